@@ -1,5 +1,5 @@
 //! Writes the bindings to libpg_query's parse tree, and the code that turns each C node into the
-//! parser crate's own type, from the field lists that libpg_query carries for its own output.
+//! parser crate's own type and that into bytes, from the field lists that libpg_query carries for its own output.
 
 #[path = "build/fields.rs"]
 mod fields;
@@ -28,6 +28,7 @@ fn main() {
     bindings(&library, &out);
     let nodes = fields::read(&library);
     fs::write(out.join("convert.rs"), generate::source(&nodes)).expect("OUT_DIR can be written");
+    fs::write(out.join("encode.rs"), generate::encoders(&nodes)).expect("OUT_DIR can be written");
 }
 
 /// Where the sources of libpg_query are: the parser crate carries them, but names them to nobody.
@@ -58,7 +59,7 @@ fn bindings(library: &Path, out: &Path) {
         .header_contents("tree.h", &text)
         .clang_args(includes.iter().map(|i| format!("-I{}", library.join(i).display())))
         .allowlist_file(".*/nodes/(parsenodes|primnodes|value|nodes|pg_list|lockoptions)\\.h")
-        .allowlist_type("PgQueryError|PgQueryInternalParsetreeAndError")
+        .allowlist_type("PgQuery(Error|InternalParsetreeAndError|Protobuf|DeparseResult)")
         .allowlist_var("PG_VERSION_NUM")
         .allowlist_type("MemoryContext")
         .opaque_type("MemoryContextData")

@@ -47,6 +47,8 @@ pub(crate) struct Arm {
 pub(crate) struct Library {
     pub(crate) nodes: Vec<Node>,
     pub(crate) arms: Vec<Arm>,
+    /// For each message: the names of its fields, and their numbers on the wire.
+    pub(crate) messages: BTreeMap<String, Vec<(String, u32)>>,
     /// For each C enum: its values and the numbers that stand for them in the message.
     pub(crate) enums: Vec<(String, Vec<(String, String)>)>,
 }
@@ -60,7 +62,7 @@ pub(crate) fn read(library: &Path) -> Library {
     let mut nodes = nodes(&file("src/include/pg_query_outfuncs_defs.c"));
     for node in &mut nodes {
         let known = messages.get(&node.message).expect("each node has a message");
-        for name in known {
+        for (name, _) in known {
             if node.fields.iter().all(|f| &f.name != name) {
                 let name = name.clone();
                 node.fields.push(Field { c_name: name.clone(), name, sort: Sort::Empty });
@@ -69,6 +71,7 @@ pub(crate) fn read(library: &Path) -> Library {
     }
     Library {
         nodes,
+        messages,
         arms: arms(&file("src/include/pg_query_outfuncs_conds.c")),
         enums: enums(&file("src/include/pg_query_enum_defs.c")),
     }
@@ -83,18 +86,19 @@ fn arguments(line: &str) -> Vec<&str> {
     between(line, "(", ")").unwrap_or_default().split(',').map(str::trim).collect()
 }
 
-/// Message names with the names of their fields.
-fn messages(proto: &str) -> BTreeMap<String, Vec<String>> {
-    let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+/// Message names with the names and numbers of their fields.
+fn messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
+    let mut all: BTreeMap<String, Vec<(String, u32)>> = BTreeMap::new();
     let mut current = None;
     for line in proto.lines().map(str::trim) {
         if let Some(name) = line.strip_prefix("message ") {
             current = Some(name.trim_end_matches('{').trim().to_owned());
-        } else if let (Some(message), Some((left, _))) = (&current, line.split_once(" = "))
+        } else if let (Some(message), Some((left, right))) = (&current, line.split_once(" = "))
             && let Some(field) = left.split_whitespace().nth_back(0)
             && left.split_whitespace().count() > 1
+            && let Some(Ok(number)) = right.split([' ', ';']).next().map(str::parse)
         {
-            all.entry(message.clone()).or_default().push(field.to_owned());
+            all.entry(message.clone()).or_default().push((field.to_owned(), number));
         } else if let Some(message) = &current
             && line.starts_with('{')
         {

@@ -64,7 +64,10 @@ fn convert(out: &mut String, node: &Node) {
         let _ = writeln!(out, "    let _ = node;\n    Err(Odd(\"{}\"))\n}}\n", node.message);
         return;
     }
-    let _ = writeln!(out, "    let _ = node;\n    // SAFETY: as promised to this function.");
+    let _ = writeln!(
+        out,
+        "    let _ = node;\n    let _level = Level::enter()?;\n    // SAFETY: as promised to this function."
+    );
     let _ = writeln!(out, "    Ok(unsafe {{ pb::{message} {{");
     for field in &node.fields {
         let _ = writeln!(out, "        {}: {},", keyword(&field.name, "r#"), value(field));
@@ -124,4 +127,28 @@ fn table(out: &mut String, library: &Library) {
         let _ = writeln!(out, "        c::{} => node_{name},", arm.tag);
     }
     let _ = writeln!(out, "        _ => return None,\n    }})\n}}");
+}
+
+/// How each message of a tree is written.
+pub(crate) fn encoders(library: &Library) -> String {
+    let mut out = String::new();
+    let nodes = library.nodes.iter().map(|node| node.message.as_str());
+    // A constant has one of several fields, and is written by hand.
+    let values = BY_HAND.iter().copied().filter(|name| *name != "A_Const");
+    for name in nodes.chain(values).chain(["ParseResult"]) {
+        let _ = writeln!(out, "impl Message for pb::{} {{", name.to_upper_camel_case());
+        let _ = writeln!(out, "    fn write(&self, out: &mut Vec<u8>) {{\n        let _ = &out;");
+        for (field, number) in &library.messages[name] {
+            let _ = writeln!(out, "        self.{}.put({number}, out);", keyword(field, "r#"));
+        }
+        let _ = writeln!(out, "    }}\n}}\n");
+    }
+    let _ =
+        writeln!(out, "fn variant(node: &NodeEnum) -> (u32, &dyn Message) {{\n    match node {{");
+    for (field, number) in &library.messages["Node"] {
+        let variant = field.to_upper_camel_case();
+        let _ = writeln!(out, "        NodeEnum::{variant}(node) => ({number}, node),");
+    }
+    let _ = writeln!(out, "    }}\n}}");
+    out
 }

@@ -3,6 +3,7 @@
 //! Every function here is unsafe for one reason: its pointers must be null or point into a parse tree
 //! whose memory lives until the function returns.
 
+use std::cell::Cell;
 use std::ffi::{CStr, c_char};
 
 use pg_query::{NodeEnum, protobuf as pb};
@@ -10,7 +11,31 @@ use pg_query::{NodeEnum, protobuf as pb};
 use crate::c;
 
 /// Something that a raw parse tree does not have; its name.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Odd(pub(crate) &'static str);
+
+pub(crate) const TOO_DEEP: Odd = Odd("depth");
+
+thread_local! {
+    /// How many more levels the tree may have below the node at hand.
+    static LEVELS_LEFT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// One level of the tree, for as long as its node is converted.
+struct Level;
+
+impl Level {
+    fn enter() -> Result<Self, Odd> {
+        LEVELS_LEFT.set(LEVELS_LEFT.get().checked_sub(1).ok_or(TOO_DEEP)?);
+        Ok(Self)
+    }
+}
+
+impl Drop for Level {
+    fn drop(&mut self) {
+        LEVELS_LEFT.set(LEVELS_LEFT.get() + 1);
+    }
+}
 
 /// Where a node's value goes: nodes are large, so each is built where it stays.
 type Slot = Option<NodeEnum>;
@@ -19,7 +44,7 @@ type Converter = unsafe fn(*const c::Node, &mut Slot) -> Result<(), Odd>;
 
 #[allow(clippy::all, clippy::undocumented_unsafe_blocks, unused_unsafe, dead_code)]
 mod generated {
-    use super::{Converter, Odd, Slot, convert_string, letter, list, pointer, text};
+    use super::{Converter, Level, Odd, Slot, convert_string, letter, list, pointer, text};
     use super::{
         node_a_const, node_bit_string, node_boolean, node_float, node_int_list, node_integer,
         node_list, node_oid_list, node_string,
@@ -42,7 +67,11 @@ mod generated {
 const VERSION: i32 = c::PG_VERSION_NUM as i32;
 
 /// The statements of a text.
-pub(crate) unsafe fn statements(tree: *const c::List) -> Result<pb::ParseResult, Odd> {
+pub(crate) unsafe fn statements(
+    tree: *const c::List,
+    depth_max: usize,
+) -> Result<pb::ParseResult, Odd> {
+    LEVELS_LEFT.set(depth_max);
     // SAFETY: as promised to this function.
     let items = unsafe { items(tree)? };
     let mut stmts = Vec::with_capacity(items.len());
@@ -168,7 +197,7 @@ unsafe fn node_bit_string(node: *const c::Node, slot: &mut Slot) -> Result<(), O
 
 unsafe fn node_list(node: *const c::Node, slot: &mut Slot) -> Result<(), Odd> {
     // SAFETY: the tag says that it is this struct.
-    let items = unsafe { list(node.cast::<c::List>())? };
+    let (_level, items) = (Level::enter()?, unsafe { list(node.cast::<c::List>())? });
     *slot = Some(NodeEnum::List(pb::List { items }));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! SQL text to the parse tree of PostgreSQL's own grammar, without a detour over encoded bytes.
+//! SQL text to the parse tree of PostgreSQL's own grammar, without a detour over encoded bytes; and back.
 //!
 //! The parser crate hands its tree out as protobuf, which costs several times what parsing does. This
 //! crate reads the C structs where the parser left them and builds the same values. All unsafe code of
@@ -20,6 +20,7 @@ mod c {
     include!(concat!(env!("OUT_DIR"), "/bindings.rs"));
 }
 mod convert;
+mod encode;
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 
@@ -35,6 +36,7 @@ unsafe extern "C" {
         options: c_int,
     ) -> c::PgQueryInternalParsetreeAndError;
     fn pg_query_free_error(error: *mut c::PgQueryError);
+    fn pg_query_deparse_protobuf(tree: c::PgQueryProtobuf) -> c::PgQueryDeparseResult;
     fn free(memory: *mut c_void);
 }
 
@@ -50,6 +52,8 @@ pub enum ParseError {
         /// Where in the text, in characters from 1; 0 where it is not known.
         position: u32,
     },
+    /// The tree is deeper than was allowed.
+    TooDeep,
     /// The tree has something that no raw parse tree should have; names it.
     Odd(&'static str),
 }
@@ -59,6 +63,7 @@ impl std::fmt::Display for ParseError {
         match self {
             Self::ZeroByte => f.write_str("the text has a zero byte"),
             Self::Syntax { message, .. } => f.write_str(message),
+            Self::TooDeep => f.write_str("the statement is nested too deeply"),
             Self::Odd(what) => write!(f, "the parse tree has an unexpected {what}"),
         }
     }
@@ -88,6 +93,11 @@ impl Drop for Memory {
 /// The caller bounds the text's size and nesting: the parser is quadratic in some things, and the
 /// conversion recurses as deep as the tree.
 pub fn parse(text: &str) -> Result<pb::ParseResult, ParseError> {
+    parse_within(text, usize::MAX)
+}
+
+/// The same, for a tree of at most `depth_max` nodes from its root to any leaf.
+pub fn parse_within(text: &str, depth_max: usize) -> Result<pb::ParseResult, ParseError> {
     let text = CString::new(text).map_err(|_| ParseError::ZeroByte)?;
     let memory = Memory::enter();
     // SAFETY: `text` ends with a zero byte and outlives the call; the library turns its own long jumps
@@ -100,9 +110,41 @@ pub fn parse(text: &str) -> Result<pb::ParseResult, ParseError> {
     }
     // SAFETY: a result without an error holds a list of RawStmt in the memory of this context, or null
     // for a text without statements, and `memory` lives until the conversion is done.
-    let tree = unsafe { convert::statements(parsed.tree) };
+    let tree = unsafe { convert::statements(parsed.tree, depth_max) };
     drop(memory);
-    tree.map_err(|convert::Odd(what)| ParseError::Odd(what))
+    tree.map_err(|odd| {
+        if odd == convert::TOO_DEEP { ParseError::TooDeep } else { ParseError::Odd(odd.0) }
+    })
+}
+
+/// A tree in the library's own encoding, in a time that grows with its size alone.
+#[must_use]
+pub fn encode(tree: &pb::ParseResult) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(1024);
+    encode::Message::write(tree, &mut bytes);
+    bytes
+}
+
+/// The text of a tree, or the printer's own words why there is none: it has 2 MiB of stack, however large the thread's is.
+///
+/// The printer has faults: who relies on the text parses it again.
+pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
+    let mut bytes = encode(tree);
+    let encoded = c::PgQueryProtobuf { len: bytes.len(), data: bytes.as_mut_ptr().cast() };
+    // SAFETY: `bytes` outlives the call; the library turns its own long jumps into an error in the result.
+    let printed = unsafe { pg_query_deparse_protobuf(encoded) };
+    if let Some(error) = Failure::take(printed.error) {
+        return Err(error.to_string());
+    }
+    if printed.query.is_null() {
+        return Err("there is no memory for the text".to_owned());
+    }
+    // SAFETY: a C string that the library allocated for the caller; it is read before it is freed, and freed once.
+    unsafe {
+        let text = CStr::from_ptr(printed.query).to_string_lossy().into_owned();
+        free(printed.query.cast());
+        Ok(text)
+    }
 }
 
 struct Failure;

@@ -1,6 +1,7 @@
 //! The tree is the very one that the parser crate gives over its encoded output.
 
-use writ_sql_tree::{ParseError, parse, protobuf as pb};
+use prost_of_pg_query::Message;
+use writ_sql_tree::{ParseError, encode, parse, print, protobuf as pb};
 
 /// Texts that together use most nodes of the grammar.
 const TEXTS: &str = include_str!("statements.sql");
@@ -27,6 +28,28 @@ fn every_statement_has_the_tree_of_the_encoded_output() {
     }
     assert_eq!(wrong, Vec::<String>::new());
     assert!(count > 150, "{count} statements");
+}
+
+#[test]
+fn every_tree_is_written_and_printed_as_the_parser_crate_does() {
+    let long = format!("SELECT '{}', -1, 0, NULL, 1.5, false, b'1'", "x".repeat(3 << 20));
+    for text in std::iter::once(long.as_str()).chain(statements().collect::<Vec<_>>()) {
+        let tree = parse(text).expect("a statement");
+        assert!(pb::ParseResult::decode(&*encode(&tree)).is_ok_and(|read| read == tree), "{text}");
+        let theirs = pg_query::deparse(&tree, pg_query::DeparseOptions::default());
+        assert_eq!(print(&tree).ok(), theirs.ok());
+    }
+}
+
+#[test]
+fn no_tree_is_deeper_than_was_allowed() {
+    for link in [" + 1", " UNION SELECT 1, 1", "::int"] {
+        let chain = |links: usize| {
+            writ_sql_tree::parse_within(&format!("SELECT 1{}", link.repeat(links)), 50)
+        };
+        assert!(chain(40).is_ok(), "{link}");
+        assert_eq!(chain(50), Err(ParseError::TooDeep), "{link}");
+    }
 }
 
 #[test]

@@ -44,10 +44,23 @@ impl Walk<'_> {
 
     /// Whether one more name may be compared with all entries.
     pub(crate) fn afford(&mut self) -> bool {
-        self.comparisons += self.levels.iter().map(|l| l.entries.len() + 1).sum::<usize>();
+        let level = |level: &crate::scope::Level| {
+            1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
+        };
+        self.spend(self.levels.iter().map(level).sum())
+    }
+
+    /// Takes `work` from the text's budget, before it is done: whatever grows faster than the text does. False: the text is closed.
+    pub(crate) fn spend(&mut self, work: usize) -> bool {
+        self.comparisons = self.comparisons.saturating_add(work);
         let affordable = self.comparisons <= COMPARISONS_MAX;
         if !affordable {
-            self.opaque(OpaqueReason::Limit("too many names in too many relations".into()));
+            let reason = OpaqueReason::Limit("too many names in too many relations".into());
+            if self.masks.is_some() {
+                // E3: what is left undone may be a mask.
+                self.refusal.get_or_insert_with(|| reason.clone());
+            }
+            self.opaque(reason);
         }
         affordable
     }

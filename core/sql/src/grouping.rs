@@ -21,7 +21,7 @@ const UNGROUPABLE: [&str; 10] =
 
 impl Walk<'_> {
     /// Adds to GROUP BY what depends on a key that is in it.
-    pub(crate) fn group_dependents(&self, select: &mut pb::SelectStmt) {
+    pub(crate) fn group_dependents(&mut self, select: &mut pb::SelectStmt) {
         let sets = |item: &Node| matches!(item.node, Some(NodeEnum::GroupingSet(_)));
         // A column of a set is NULL in the rows of the others: none may be added to all of them.
         if self.masks.is_none()
@@ -30,8 +30,14 @@ impl Walk<'_> {
         {
             return;
         }
-        let Some(level) = self.levels.last() else { return };
+        let Some(level) = self.levels.last().cloned() else { return };
+        let mut looked_through = 0;
         for entry in level.entries.iter().filter(|e| e.replaced) {
+            let work =
+                select.group_clause.len() * entry.cost() + std::mem::take(&mut looked_through);
+            if !self.spend(work) {
+                return;
+            }
             let Some(relation) = self.keyed(entry) else { continue };
             let grouped: BTreeSet<String> = select
                 .group_clause
@@ -41,8 +47,10 @@ impl Walk<'_> {
             if !self.has_key_in(entry, relation, &grouped) {
                 continue;
             }
-            let mut used = Used { entries: &level.entries, entry, columns: BTreeSet::new() };
+            let mut used =
+                Used { entries: &level.entries, entry, columns: BTreeSet::new(), nodes: 0 };
             used.all_of(select);
+            looked_through = used.nodes * entry.cost();
             let missing = relation.columns.iter().enumerate().filter(|(_, column)| {
                 used.columns.contains(&column.name)
                     && !grouped.contains(&column.name)
@@ -91,7 +99,7 @@ fn real(entries: &[Rc<Entry>], entry: &Entry, node: &Node) -> Option<String> {
     let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
     let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
     let name = match fields?[..] {
-        [name] => {
+        [name] if entry.hit(name) != Hit::None => {
             let others = entries.iter().filter(|e| e.unqualified && e.alias != entry.alias);
             others.map(|e| e.hit(name)).all(|hit| hit == Hit::None).then_some(name)?
         }
@@ -120,6 +128,8 @@ struct Used<'a> {
     entries: &'a [Rc<Entry>],
     entry: &'a Entry,
     columns: BTreeSet<String>,
+    /// How many were looked at.
+    nodes: usize,
 }
 
 impl Used<'_> {
@@ -154,6 +164,7 @@ impl Used<'_> {
 
 impl Visitor for Used<'_> {
     fn node(&mut self, node: &mut Node) {
+        self.nodes += 1;
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(_)) => self.note(node),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),

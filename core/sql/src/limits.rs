@@ -8,19 +8,38 @@ pub const TEXT_BYTES_MAX: usize = 1 << 20;
 pub const NESTING_MAX: usize = 500;
 /// The deepest nesting of comments: the C scanner is quadratic in it.
 pub(crate) const COMMENT_NESTING_MAX: usize = 32;
-/// The most tokens of all open list elements: bounds the depth of operator and join chains.
+/// The most tokens on one way down through lists and parentheses: bounds the depth of chains of operators, joins and unions.
 pub(crate) const CHAIN_TOKENS_MAX: usize = 8_000;
 /// The longest run of operator characters: the C scanner is quadratic in it.
 pub(crate) const OPERATOR_RUN_MAX: usize = 64;
 /// The most statements in one text.
 pub const STATEMENTS_MAX: usize = 10_000;
 
+/// A statement, or what is in one pair of parentheses.
+#[derive(Default, Clone, Copy)]
+struct Group {
+    /// UNION, INTERSECT and EXCEPT: each puts all before it one level down, whatever commas are between.
+    set_operators: usize,
+    /// Tokens of the list element at hand: each may put all before it one level down.
+    tokens: usize,
+    /// The depth of the deepest group that was closed in that element.
+    inner: usize,
+    /// The depth of the deepest element before it.
+    earlier: usize,
+}
+
+impl Group {
+    fn depth(&self) -> usize {
+        self.set_operators + self.earlier.max(self.tokens + self.inner)
+    }
+}
+
 struct Scan<'a> {
     bytes: &'a [u8],
     at: usize,
-    chains: Vec<usize>,
-    /// The sum of `chains`.
-    open: usize,
+    /// The innermost one that is open, and those around it.
+    group: Group,
+    around: Vec<Group>,
     longest: usize,
     statements: usize,
 }
@@ -29,15 +48,26 @@ fn limit<T>(text: String) -> Result<T, OpaqueReason> {
     Err(OpaqueReason::Limit(text))
 }
 
-/// Checks `text` against every limit of this file. Gives the depth that its tree has at most, in nodes.
+/// Checks `text` against every limit of this file. Gives the depth that its tree has, in nodes, by a guess on the safe side: it
+/// chooses the stack. What that stack holds is what parsing itself takes no more of.
 pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
     if text.len() > TEXT_BYTES_MAX {
         return limit(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
     }
-    let mut scan =
-        Scan { bytes: text.as_bytes(), at: 0, chains: vec![0], open: 0, longest: 0, statements: 1 };
+    let mut scan = Scan {
+        bytes: text.as_bytes(),
+        at: 0,
+        group: Group::default(),
+        around: Vec::new(),
+        longest: 0,
+        statements: 1,
+    };
     while scan.peek(0).is_some() {
         scan.token()?;
+    }
+    while !scan.around.is_empty() {
+        scan.close();
+        scan.count()?;
     }
     Ok(scan.longest)
 }
@@ -55,25 +85,29 @@ impl Scan<'_> {
         self.bytes.get(self.at + ahead).copied()
     }
 
-    /// Counts one token. The tree is at most as deep as the open list elements are long together.
+    /// Counts one token.
     fn count(&mut self) -> Result<(), OpaqueReason> {
-        if let Some(last) = self.chains.last_mut() {
-            *last += 1;
-        }
-        self.open += 1;
-        self.longest = self.longest.max(self.open);
-        if self.open > CHAIN_TOKENS_MAX {
+        self.group.tokens += 1;
+        self.longest = self.longest.max(self.group.depth());
+        if self.longest > CHAIN_TOKENS_MAX {
             return limit(format!("one list element has more than {CHAIN_TOKENS_MAX} tokens"));
         }
         Ok(())
     }
 
-    /// Forgets the tokens of the innermost list element.
-    fn forget(&mut self) {
-        if let Some(last) = self.chains.last_mut() {
-            self.open -= *last;
-            *last = 0;
+    /// What was in the group lies below whatever follows it.
+    fn close(&mut self) {
+        if let Some(around) = self.around.pop() {
+            self.group = Group { inner: around.inner.max(self.group.depth()), ..around };
         }
+    }
+
+    fn word(&mut self) {
+        let start = self.at;
+        self.skip_while(is_word);
+        let word = self.bytes.get(start..self.at).unwrap_or_default();
+        let is = |operator: &&str| word.eq_ignore_ascii_case(operator.as_bytes());
+        self.group.set_operators += usize::from(["union", "intersect", "except"].iter().any(is));
     }
 
     fn token(&mut self) -> Result<(), OpaqueReason> {
@@ -90,20 +124,17 @@ impl Scan<'_> {
             b'$' => self.dollar(),
             b'(' | b'[' => {
                 self.at += 1;
-                self.chains.push(0);
-                if self.chains.len() > NESTING_MAX {
+                self.around.push(std::mem::take(&mut self.group));
+                if self.around.len() >= NESTING_MAX {
                     return limit(format!("parentheses are nested deeper than {NESTING_MAX}"));
                 }
             }
             b')' | b']' => {
                 self.at += 1;
-                self.forget();
-                if self.chains.len() > 1 {
-                    self.chains.pop();
-                }
+                self.close();
             }
             b',' | b';' => return self.separator(byte),
-            _ if is_word(byte) => self.skip_while(is_word),
+            _ if is_word(byte) => self.word(),
             _ if is_operator(byte) => self.operator()?,
             _ => {
                 self.at += 1;
@@ -115,8 +146,13 @@ impl Scan<'_> {
 
     fn separator(&mut self, byte: u8) -> Result<(), OpaqueReason> {
         self.at += 1;
-        self.forget();
+        let Group { set_operators, tokens, inner, earlier } = self.group;
+        self.group =
+            Group { set_operators, earlier: earlier.max(tokens + inner), ..Group::default() };
         if byte == b';' {
+            if self.around.is_empty() {
+                self.group = Group::default();
+            }
             self.statements += 1;
             if self.statements > STATEMENTS_MAX {
                 return limit(format!("the text has more than {STATEMENTS_MAX} statements"));
@@ -263,5 +299,16 @@ mod tests {
         assert!(deep(&nested));
         let listed = format!("1{arm},").repeat(90);
         assert!(!deep(&listed));
+        // What was closed lies below what follows it.
+        assert!(deep(&format!("{}1{}", "(".repeat(9), format!("{arm})").repeat(9))));
+        assert!(!deep(&format!("(1{arm})+").repeat(90)), "these lie beside each other");
+    }
+
+    #[test]
+    fn unions_nest_across_commas() {
+        let unions = |count| format!("SELECT 1,1{}", " UNION SELECT 1,1".repeat(count));
+        assert!(check(&unions(5_000)).is_ok_and(|depth| depth > 5_000));
+        assert!(deep(&unions(CHAIN_TOKENS_MAX)));
+        assert!(!deep(&format!("{};", unions(5_000)).repeat(3)), "each statement begins anew");
     }
 }

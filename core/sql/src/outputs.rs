@@ -1,5 +1,7 @@
 //! The names of a query's output columns, as far as the text alone says them for sure.
 
+use std::collections::BTreeSet;
+
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::children::{Children, Visitor};
@@ -61,10 +63,10 @@ fn bare(item: &Node) -> Option<&str> {
 
 impl Walk<'_> {
     /// Items of ORDER BY or DISTINCT ON: a name alone is first of all an output column's.
-    pub(crate) fn ordered(&mut self, items: &mut [Node], outputs: &[String]) {
+    pub(crate) fn ordered(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             match bare(item) {
-                Some(name) if outputs.iter().any(|o| o == name) => {
+                Some(name) if outputs.contains(name) => {
                     if let Some(NodeEnum::SortBy(sort)) = &item.node {
                         self.operator(&sort.use_op);
                     }
@@ -77,15 +79,16 @@ impl Walk<'_> {
 
     /// Items of GROUP BY: a name alone is first of all a column's of this level, and then an output
     /// column's.
-    pub(crate) fn grouped(&mut self, items: &mut [Node], outputs: &[String]) {
+    pub(crate) fn grouped(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             if let Some(NodeEnum::GroupingSet(set)) = item.node.as_mut() {
                 self.grouped(&mut set.content, outputs);
                 continue;
             }
             match bare(item) {
+                Some(_) if !self.afford() => {}
                 Some(name) if self.is_here(name) => item.children(self),
-                Some(name) if outputs.iter().any(|o| o == name) && !self.may_be_here(name) => {}
+                Some(name) if outputs.contains(name) && !self.may_be_here(name) => {}
                 Some(_) => self.outputs(|walk| walk.node(item)),
                 None => item.children(self),
             }

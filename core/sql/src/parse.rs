@@ -11,6 +11,8 @@ const DEEP_STACK_BYTES: usize = 256 << 20;
 
 /// What one level of a tree takes of the stack at most, in bytes: measured, with a margin of two.
 const LEVEL_BYTES: usize = if cfg!(debug_assertions) { 128 << 10 } else { 8 << 10 };
+/// The same without the margin, for a level that is there, in bytes.
+const NODE_BYTES: usize = if cfg!(debug_assertions) { 32 << 10 } else { 4 << 10 };
 /// What must be left for what does not grow with the tree, in bytes; the C parser keeps half of it free.
 const STACK_RESERVE_BYTES: usize = 768 << 10;
 
@@ -50,9 +52,14 @@ pub(crate) fn on_large_stack<T: Send>(work: impl Fn() -> T + Sync) -> Result<T, 
     })
 }
 
-/// Parses `text` by the server's grammar. The caller has checked the limits.
+/// Parses `text` by the server's grammar. The caller has checked the limits. No tree is made that is deeper than this stack can walk, whatever
+/// was guessed of its depth.
 pub(crate) fn parse(text: &str) -> Result<pb::ParseResult, OpaqueReason> {
-    writ_sql_tree::parse(text).map_err(|e| OpaqueReason::Syntax(e.to_string()))
+    let depth_max = stacker::remaining_stack().unwrap_or(STACK_RESERVE_BYTES) / NODE_BYTES;
+    writ_sql_tree::parse_within(text, depth_max).map_err(|error| match error {
+        writ_sql_tree::ParseError::TooDeep => OpaqueReason::Limit(error.to_string()),
+        _ => OpaqueReason::Syntax(error.to_string()),
+    })
 }
 
 /// Parses one query that this crate or the server wrote.
@@ -68,10 +75,13 @@ pub(crate) fn parse_query(text: &str) -> Result<Box<pb::SelectStmt>, OpaqueReaso
 /// Prints a tree, and proves that the text means that tree and nothing else.
 pub(crate) fn print(tree: pb::ParseResult) -> Result<String, OpaqueReason> {
     let failed = |why: String| OpaqueReason::Rewrite(why);
-    let text =
-        std::panic::catch_unwind(|| pg_query::deparse(&tree, pg_query::DeparseOptions::default()))
-            .map_err(|_| failed("the statement cannot be printed".into()))?
-            .map_err(|e| failed(format!("the statement cannot be printed: {e}")))?;
+    let text = writ_sql_tree::print(&tree).map_err(|why| match why.as_str() {
+        // Both say that the printer's stack is used up.
+        "could not parse protobuf" | "stack depth limit exceeded" => {
+            failed("it has too long a chain of operators, joins or unions; split it".into())
+        }
+        _ => failed(format!("the statement cannot be printed: {why}")),
+    })?;
     let again = parse(&text).map_err(|e| failed(format!("the printed text: {}", e.detail())))?;
     if same_statements(tree, again) {
         Ok(text)

@@ -8,7 +8,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use crate::children::{Children, Visitor, descend};
 use crate::parse;
 use crate::scope::{Entry, Source};
-use crate::walk::Walk;
+use crate::walk::{WRITTEN_COLUMN_COST, Walk};
 
 /// Those that say where a row is, and in which version. What they tell of masked values is in SECURITY.md. `xmax` is left out: it
 /// says which row a new foreign key refers to, by whatever value.
@@ -76,12 +76,16 @@ impl Walk<'_> {
         let merged = select.from_clause.iter().any(merges);
         let mut list = Vec::new();
         for target in std::mem::take(&mut select.target_list) {
-            let covered = match star_of(&target) {
+            let covered = match star_of(&target).filter(|_| self.afford()) {
                 None => Vec::new(),
                 Some(None) => entries.iter().filter(|e| e.unqualified).cloned().collect(),
                 Some(Some(alias)) => entries.iter().filter(|e| e.alias == alias).cloned().collect(),
             };
             if covered.iter().all(|entry: &Rc<Entry>| entry.places.is_empty()) {
+                list.push(target);
+                continue;
+            }
+            if !self.spend(covered.iter().map(|entry| entry.width() * WRITTEN_COLUMN_COST).sum()) {
                 list.push(target);
                 continue;
             }

@@ -8,8 +8,8 @@ use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
 use crate::children::{Children, Visitor};
 use crate::names::Resolved;
-use crate::scope::{Entry, Level, Source};
-use crate::walk::Walk;
+use crate::scope::{Entry, Level, NAMES_PER_COMPARISON, Source};
+use crate::walk::{WRITTEN_COLUMN_COST, Walk};
 use crate::{mask, outputs, parse, syntax};
 
 pub(crate) fn alias_of(alias: Option<&pb::Alias>) -> (&str, Vec<String>) {
@@ -75,7 +75,8 @@ impl Walk<'_> {
             let lists = [&select.distinct_clause, &select.group_clause, &select.sort_clause];
             // Each arm of a long chain of set operations would look at all before it.
             let plain = lists.iter().all(|list| list.is_empty());
-            let names = if plain { Vec::new() } else { outputs::sure(select) };
+            let names =
+                if plain { Vec::new() } else { outputs::sure(select) }.into_iter().collect();
             walk.ordered(&mut select.distinct_clause, &names);
             walk.grouped(&mut select.group_clause, &names);
             walk.ordered(&mut select.sort_clause, &names);
@@ -207,6 +208,13 @@ impl Walk<'_> {
             entries.get(start..middle).unwrap_or_default(),
             entries.get(middle..).unwrap_or_default(),
         );
+        let width = |side: &[Rc<Entry>]| side.iter().map(|entry| entry.width()).sum::<usize>();
+        let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
+        let using =
+            join.using_clause.len() * entries.iter().map(|entry| entry.cost()).sum::<usize>();
+        if !self.spend(natural + using) {
+            return;
+        }
         for column in parse::strings(&join.using_clause) {
             self.join_column(left, &column);
             self.join_column(right, &column);
@@ -271,8 +279,12 @@ impl Walk<'_> {
     fn scan(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
         let (alias, renames) = alias_of(relation.alias.as_ref());
         let alias = alias.to_owned();
+        if !self.spend(self.ctes.len() / NAMES_PER_COMPARISON) {
+            return None;
+        }
         let cte = self.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
         if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
+            self.spend(columns.len());
             self.push_derived(relation.alias.as_ref(), &name, columns);
             return None;
         }
@@ -381,6 +393,9 @@ impl Walk<'_> {
             return None;
         }
         if masked.is_empty() && stored {
+            return None;
+        }
+        if !self.spend(found.columns.len() * WRITTEN_COLUMN_COST) {
             return None;
         }
         let inner = match (&found.definition, reaches && !stored) {

@@ -7,6 +7,9 @@ use writ_model::Relation;
 
 use crate::overlay::Seen;
 
+/// So many names are looked through for one unit of a text's budget.
+pub(crate) const NAMES_PER_COMPARISON: usize = 64;
+
 /// What a range entry stands for.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
@@ -114,6 +117,20 @@ impl Entry {
         let hidden = !alias.is_empty();
         let (schema, alias) = if hidden { ("", alias) } else { (schema, name) };
         Self { schema: schema.to_owned(), source, ..Self::derived(alias) }
+    }
+
+    /// How many names of columns it has.
+    pub(crate) fn width(&self) -> usize {
+        let columns = match &self.source {
+            Source::Relation { columns, .. } => columns.as_ref().map_or(0, |columns| columns.len()),
+            Source::Derived(columns) | Source::Known(columns) => columns.len(),
+        };
+        columns + self.renames.len()
+    }
+
+    /// What looking for a name in it takes of a text's budget.
+    pub(crate) fn cost(&self) -> usize {
+        1 + self.width() / NAMES_PER_COMPARISON
     }
 
     /// What `name` means here.

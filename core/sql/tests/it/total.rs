@@ -25,6 +25,9 @@ fn texts_of_any_depth_fit_the_callers_stack() {
                 ("f(", ")"),
                 ("ARRAY[", "]"),
                 ("1 UNION SELECT ", ""),
+                ("1, 1 UNION SELECT ", ""),
+                ("", "::text"),
+                ("", " IS NULL"),
             ] {
                 let text = format!(
                     "SELECT {}ssn{} FROM customers",
@@ -38,6 +41,61 @@ fn texts_of_any_depth_fit_the_callers_stack() {
     };
     let thread = std::thread::Builder::new().stack_size(CALLER_STACK_BYTES).spawn(work);
     thread.expect("a thread").join().expect("no overflow");
+}
+
+/// Why a text is closed, by its analysis or by its rewrite.
+fn closed(text: &str) -> Option<OpaqueReason> {
+    let analysis = analyze(text, &catalog(), &Names::default());
+    let rewrite = analysis.rewrite(&catalog(), &Names::default(), &masks());
+    analysis.facts().opaque.first().cloned().or(rewrite.err())
+}
+
+#[test]
+fn depth_that_no_count_of_open_tokens_shows_is_found() {
+    let behind =
+        format!("SELECT {}1{}", "(".repeat(490), format!("{})", "+1".repeat(1_000)).repeat(490));
+    let unions = format!("SELECT 1,1{}", " UNION SELECT 1,1".repeat(60_000));
+    for text in [behind, unions] {
+        assert!(matches!(closed(&text), Some(OpaqueReason::Limit(_))));
+    }
+    // The scan does not see that these lie within each other.
+    let within = "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; ";
+    let functions = format!("{}{}END", within.repeat(700), "END; ".repeat(699));
+    let small = std::thread::Builder::new().stack_size(4 * CALLER_STACK_BYTES);
+    let found = small.spawn(move || closed(&functions)).expect("a thread").join();
+    assert!(found.expect("no overflow").is_some());
+    let ordinary =
+        format!("SELECT id, ssn FROM customers{}", " UNION ALL SELECT 1, 'a'".repeat(300));
+    assert_eq!(closed(&ordinary), None, "control");
+}
+
+#[test]
+fn work_that_grows_faster_than_the_text_has_one_budget() {
+    let list = |count: usize, item: &dyn Fn(usize) -> String| {
+        (0..count).map(item).collect::<Vec<_>>().join(",")
+    };
+    let tables = |count| list(count, &|n| format!("customers a{n}"));
+    let same = |count, item: &'static str| list(count, &|_| item.to_owned());
+    let texts: [(&dyn Fn(usize) -> String, usize); 5] = [
+        (&|n| format!("SELECT a0.ssn AS z FROM {} GROUP BY {}", tables(n), same(n, "z")), 2_000),
+        (&|n| format!("SELECT a0.ctid, {} FROM {}", same(n, "*"), tables(n)), 500),
+        (&|n| format!("SELECT a0.ssn FROM {}", tables(n)), 40_000),
+        (&|n| format!("SELECT 1 FROM orders{}", " NATURAL JOIN orders".repeat(n)), 700),
+        (
+            &|n| {
+                format!(
+                    "WITH {} SELECT FROM {}",
+                    list(n, &|n| format!("c{n} AS (SELECT)")),
+                    same(n, "c0")
+                )
+            },
+            20_000,
+        ),
+    ];
+    for (text, hostile) in texts {
+        assert_eq!(closed(&text(5)), None, "control: {}", text(5));
+        assert!(matches!(closed(&text(hostile)), Some(OpaqueReason::Limit(_))), "{}", text(2));
+    }
 }
 
 #[test]

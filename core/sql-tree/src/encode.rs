@@ -1,0 +1,136 @@
+//! A tree as the bytes that the printer reads, in one pass. The parser crate's own encoder measures each node once more for each
+//! node above it: a chain of two thousand operators took seconds. Here a length is filled in once what it measures is written.
+
+use pg_query::{NodeEnum, protobuf as pb};
+
+// Protobuf's wire types.
+const VARINT: u64 = 0;
+const FIXED_64: u64 = 1;
+const LENGTH_FIRST: u64 = 2;
+/// A length is written in so many bytes, whatever it is: the most that a reader takes.
+const LENGTH_BYTES: usize = 5;
+
+/// A node, or a tree of them.
+pub(crate) trait Message {
+    /// Appends its fields.
+    fn write(&self, out: &mut Vec<u8>);
+}
+
+trait Field {
+    /// Appends it under its number, unless it has the value that a missing field has.
+    fn put(&self, number: u32, out: &mut Vec<u8>);
+}
+
+include!(concat!(env!("OUT_DIR"), "/encode.rs"));
+
+fn varint(mut value: u64, out: &mut Vec<u8>) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+fn key(number: u32, wire_type: u64, out: &mut Vec<u8>) {
+    varint(u64::from(number) << 3 | wire_type, out);
+}
+
+fn nested(number: u32, message: &dyn Message, out: &mut Vec<u8>) {
+    key(number, LENGTH_FIRST, out);
+    let at = out.len();
+    out.extend_from_slice(&[0x80, 0x80, 0x80, 0x80, 0]);
+    message.write(out);
+    let length = out.len() - at - LENGTH_BYTES;
+    for (place, byte) in out[at..at + LENGTH_BYTES].iter_mut().enumerate() {
+        *byte |= (length >> (7 * place)) as u8 & 0x7f;
+    }
+}
+
+impl Message for pb::Node {
+    fn write(&self, out: &mut Vec<u8>) {
+        if let Some((number, node)) = self.node.as_ref().map(variant) {
+            nested(number, node, out);
+        }
+    }
+}
+
+impl Message for pb::AConst {
+    fn write(&self, out: &mut Vec<u8>) {
+        use pb::a_const::Val;
+        let Self { isnull, location, val } = self;
+        match val {
+            Some(Val::Ival(value)) => nested(1, value, out),
+            Some(Val::Fval(value)) => nested(2, value, out),
+            Some(Val::Boolval(value)) => nested(3, value, out),
+            Some(Val::Sval(value)) => nested(4, value, out),
+            Some(Val::Bsval(value)) => nested(5, value, out),
+            None => {}
+        }
+        isnull.put(10, out);
+        location.put(11, out);
+    }
+}
+
+impl<M: Message> Message for Box<M> {
+    fn write(&self, out: &mut Vec<u8>) {
+        M::write(self, out);
+    }
+}
+
+impl<M: Message> Field for Option<M> {
+    fn put(&self, number: u32, out: &mut Vec<u8>) {
+        if let Some(message) = self {
+            nested(number, message, out);
+        }
+    }
+}
+
+impl<M: Message> Field for Vec<M> {
+    fn put(&self, number: u32, out: &mut Vec<u8>) {
+        for message in self {
+            nested(number, message, out);
+        }
+    }
+}
+
+impl Field for Vec<u64> {
+    fn put(&self, number: u32, out: &mut Vec<u8>) {
+        for value in self {
+            key(number, VARINT, out);
+            varint(*value, out);
+        }
+    }
+}
+
+impl Field for String {
+    fn put(&self, number: u32, out: &mut Vec<u8>) {
+        if !self.is_empty() {
+            key(number, LENGTH_FIRST, out);
+            varint(self.len() as u64, out);
+            out.extend_from_slice(self.as_bytes());
+        }
+    }
+}
+
+impl Field for f64 {
+    fn put(&self, number: u32, out: &mut Vec<u8>) {
+        key(number, FIXED_64, out);
+        out.extend_from_slice(&self.to_le_bytes());
+    }
+}
+
+macro_rules! integers {
+    ($($sort:ty),*) => { $(
+        impl Field for $sort {
+            fn put(&self, number: u32, out: &mut Vec<u8>) {
+                // One that is negative is written with all 64 bits.
+                let value = *self as u64;
+                if value != 0 {
+                    key(number, VARINT, out);
+                    varint(value, out);
+                }
+            }
+        }
+    )* };
+}
+integers!(bool, i32, u32, i64, u64);
