@@ -2,18 +2,14 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use datafusion::common::{DFSchema, ParamValues};
-use datafusion::logical_expr::{EmptyRelation, LogicalPlan};
+use datafusion::common::{DFSchema, DFSchemaRef};
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{
     CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, Statement,
 };
-use datafusion_postgres::QueryHook;
 use datafusion_postgres::arrow_pg::datatypes::df;
 use datafusion_postgres::hooks::HookClient;
-use datafusion_postgres::pgwire::api::ClientInfo;
 use datafusion_postgres::pgwire::api::portal::Format;
 use datafusion_postgres::pgwire::api::results::{CopyResponse, Response};
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
@@ -21,6 +17,8 @@ use datafusion_postgres::pgwire::messages::copy::CopyData;
 use datafusion_postgres::pgwire::messages::data::DataRow;
 use futures::StreamExt;
 use writ_model::sqlstate::NOT_SUPPORTED;
+
+use super::hooks::{Answer, Hook, Run};
 
 /// The length of NULL.
 const NULL: [u8; 4] = (-1_i32).to_be_bytes();
@@ -196,37 +194,13 @@ async fn copy(statement: &Statement, context: &SessionContext) -> Option<PgWireR
     Some(run.await)
 }
 
-#[async_trait]
-impl QueryHook for CopyOut {
-    async fn handle_simple_query(
-        &self,
-        statement: &Statement,
-        context: &SessionContext,
-        _client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        copy(statement, context).await
+impl Hook for CopyOut {
+    fn describe(&self, statement: &Statement) -> Option<PgWireResult<DFSchemaRef>> {
+        matches!(statement, Statement::Copy { .. }).then(|| Ok(Arc::new(DFSchema::empty())))
     }
 
-    async fn handle_extended_parse_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &(dyn ClientInfo + Send + Sync),
-    ) -> Option<PgWireResult<LogicalPlan>> {
-        let Statement::Copy { .. } = statement else { return None };
-        let schema = Arc::new(DFSchema::empty());
-        Some(Ok(LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema })))
-    }
-
-    async fn handle_extended_query(
-        &self,
-        statement: &Statement,
-        _plan: &LogicalPlan,
-        _parameters: &ParamValues,
-        context: &SessionContext,
-        _client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        copy(statement, context).await
+    fn answer<'a>(&'a self, run: Run<'a>, _: &'a mut dyn HookClient) -> Answer<'a> {
+        Box::pin(copy(run.statement, run.context))
     }
 }
 

@@ -3,8 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use datafusion::common::{DFSchema, DFSchemaRef, ParamValues};
+use datafusion::common::{DFSchema, DFSchemaRef};
 use datafusion::logical_expr::{EmptyRelation, LogicalPlan};
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{CloseCursor, Declare, FetchDirection, Statement};
@@ -12,7 +11,6 @@ use datafusion_postgres::QueryHook;
 use datafusion_postgres::arrow_pg::datatypes::{arrow_schema_to_pg_fields, df};
 use datafusion_postgres::hooks::HookClient;
 use datafusion_postgres::hooks::cursor::CursorStatementHook;
-use datafusion_postgres::pgwire::api::ClientInfo;
 use datafusion_postgres::pgwire::api::portal::{Format, Portal, PortalExecutionState};
 use datafusion_postgres::pgwire::api::results::{QueryResponse, Response, Tag};
 use datafusion_postgres::pgwire::api::stmt::StoredStatement;
@@ -22,6 +20,7 @@ use futures::{TryStreamExt, stream};
 use parking_lot::Mutex;
 use writ_model::sqlstate::SYNTAX_ERROR;
 
+use super::hooks::{Answer, Hook, Run};
 use crate::asking::Asking;
 
 /// A statement as the library keeps it: its text, and what was made of that.
@@ -69,7 +68,7 @@ impl Cursors {
     }
 
     /// Does what a statement says of cursors. What is not named here is the library's.
-    async fn answer(
+    async fn own_answer(
         &self,
         statement: &Statement,
         context: &SessionContext,
@@ -135,43 +134,25 @@ async fn rest(cursor: Option<Arc<Portal<Parsed>>>) -> Option<PgWireResult<Respon
     }
 }
 
-#[async_trait]
-impl QueryHook for Cursors {
-    async fn handle_simple_query(
-        &self,
-        statement: &Statement,
-        context: &SessionContext,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        if let Some(answer) = self.answer(statement, context, client).await {
-            return Some(answer);
-        }
-        CursorStatementHook.handle_simple_query(statement, context, client).await
+impl Hook for Cursors {
+    fn describe(&self, statement: &Statement) -> Option<PgWireResult<DFSchemaRef>> {
+        self.columns(statement).map(Ok)
     }
 
-    async fn handle_extended_parse_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &(dyn ClientInfo + Send + Sync),
-    ) -> Option<PgWireResult<LogicalPlan>> {
-        let schema = self.columns(statement)?;
-        Some(Ok(LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema })))
-    }
-
-    async fn handle_extended_query(
-        &self,
-        statement: &Statement,
-        plan: &LogicalPlan,
-        parameters: &ParamValues,
-        context: &SessionContext,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        if let Some(answer) = self.answer(statement, context, client).await {
-            return Some(answer);
-        }
-        let hook = CursorStatementHook;
-        hook.handle_extended_query(statement, plan, parameters, context, client).await
+    fn answer<'a>(&'a self, run: Run<'a>, client: &'a mut dyn HookClient) -> Answer<'a> {
+        let Run { statement, context, bound } = run;
+        Box::pin(async move {
+            if let Some(answer) = self.own_answer(statement, context, client).await {
+                return Some(answer);
+            }
+            let library = CursorStatementHook;
+            match bound {
+                None => library.handle_simple_query(statement, context, client).await,
+                Some((plan, values)) => {
+                    library.handle_extended_query(statement, plan, values, context, client).await
+                }
+            }
+        })
     }
 }
 
@@ -191,36 +172,12 @@ fn of_savepoint(statement: &Statement) -> Option<Response> {
     }
 }
 
-#[async_trait]
-impl QueryHook for Savepoints {
-    async fn handle_simple_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        of_savepoint(statement).map(Ok)
+impl Hook for Savepoints {
+    fn describe(&self, statement: &Statement) -> Option<PgWireResult<DFSchemaRef>> {
+        of_savepoint(statement).map(|_| Ok(Arc::new(DFSchema::empty())))
     }
 
-    async fn handle_extended_parse_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &(dyn ClientInfo + Send + Sync),
-    ) -> Option<PgWireResult<LogicalPlan>> {
-        of_savepoint(statement)?;
-        let schema = Arc::new(DFSchema::empty());
-        Some(Ok(LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema })))
-    }
-
-    async fn handle_extended_query(
-        &self,
-        statement: &Statement,
-        _plan: &LogicalPlan,
-        _parameters: &ParamValues,
-        _context: &SessionContext,
-        _client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        of_savepoint(statement).map(Ok)
+    fn answer<'a>(&'a self, run: Run<'a>, _: &'a mut dyn HookClient) -> Answer<'a> {
+        Box::pin(std::future::ready(of_savepoint(run.statement).map(Ok)))
     }
 }

@@ -6,6 +6,7 @@ mod auditor;
 mod catalog_queries;
 mod copy_out;
 mod cursors;
+mod hooks;
 mod larger;
 mod limits;
 mod login;

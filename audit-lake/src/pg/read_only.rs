@@ -1,19 +1,15 @@
 //! Auditors read. Everything that is not a query, SHOW, SET, a cursor or transaction control is refused. SET changes
 //! what PostgreSQL has, not how the engine works: its limits are for all sessions.
 
-use async_trait::async_trait;
-use datafusion::common::ParamValues;
-use datafusion::logical_expr::LogicalPlan;
-use datafusion::prelude::SessionContext;
+use datafusion::common::DFSchemaRef;
 use datafusion::sql::sqlparser::ast::{
     CopySource, CopyTarget, ObjectName, Query, Reset, Set, SetExpr, Statement,
 };
-use datafusion_postgres::QueryHook;
 use datafusion_postgres::hooks::HookClient;
-use datafusion_postgres::pgwire::api::ClientInfo;
-use datafusion_postgres::pgwire::api::results::Response;
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
 use writ_model::sqlstate::REFUSED;
+
+use super::hooks::{Answer, Hook, Run};
 
 /// Stands before all other hooks.
 #[derive(Debug)]
@@ -92,35 +88,13 @@ pub(super) fn is_read_only(statement: &Statement) -> bool {
     }
 }
 
-#[async_trait]
-impl QueryHook for ReadOnlyHook {
-    async fn handle_simple_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
+impl Hook for ReadOnlyHook {
+    fn describe(&self, statement: &Statement) -> Option<PgWireResult<DFSchemaRef>> {
         (!is_read_only(statement)).then(|| Err(refusal()))
     }
 
-    async fn handle_extended_parse_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &(dyn ClientInfo + Send + Sync),
-    ) -> Option<PgWireResult<LogicalPlan>> {
-        (!is_read_only(statement)).then(|| Err(refusal()))
-    }
-
-    async fn handle_extended_query(
-        &self,
-        statement: &Statement,
-        _plan: &LogicalPlan,
-        _params: &ParamValues,
-        _context: &SessionContext,
-        _client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        (!is_read_only(statement)).then(|| Err(refusal()))
+    fn answer<'a>(&'a self, run: Run<'a>, _: &'a mut dyn HookClient) -> Answer<'a> {
+        Box::pin(std::future::ready((!is_read_only(run.statement)).then(|| Err(refusal()))))
     }
 }
 

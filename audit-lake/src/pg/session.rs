@@ -41,6 +41,7 @@ use super::asked::{Asked, Questions};
 use super::auditor::Auditor;
 use super::copy_out::CopyOut;
 use super::cursors::{Cursors, Parsed, Savepoints};
+use super::hooks::Hooks;
 use super::larger::{SortedJoins, begun, is_query, is_too_large};
 use super::read_only::ReadOnlyHook;
 use super::running::{Cancellable, end_of_statement, survive};
@@ -91,15 +92,15 @@ impl SqlSessions {
         let questions = Questions::new(Asking::of(context.state_ref().write().config_mut()));
         let context = Arc::new(context);
         let cursors = Arc::new(Cursors::default());
-        let hooks: Vec<Arc<dyn QueryHook>> = vec![
+        let own = Hooks(vec![
             Arc::new(ReadOnlyHook),
             Arc::new(Savepoints),
             Arc::<Cursors>::clone(&cursors),
             Arc::new(CopyOut),
             Arc::new(TimeZone),
-            Arc::new(SetShowHook),
-            Arc::new(TransactionStatementHook),
-        ];
+        ]);
+        let hooks: Vec<Arc<dyn QueryHook>> =
+            vec![Arc::new(own), Arc::new(SetShowHook), Arc::new(TransactionStatementHook)];
         let handlers = Handlers {
             service: Arc::new(Limited {
                 inner: Arc::new(DfSessionService::new_with_hooks(Arc::clone(&context), hooks)),

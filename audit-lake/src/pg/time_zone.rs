@@ -1,17 +1,16 @@
 //! `SET TIME ZONE`. The library notes the zone and answers; that the engine goes by it is done here.
 
-use async_trait::async_trait;
 use datafusion::arrow::array::timezone::Tz;
-use datafusion::common::ParamValues;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::common::DFSchemaRef;
 use datafusion::prelude::SessionContext;
 use datafusion::sql::sqlparser::ast::{Expr, Set, Statement, UnaryOperator, Value};
 use datafusion_postgres::QueryHook;
 use datafusion_postgres::hooks::HookClient;
 use datafusion_postgres::hooks::set_show::SetShowHook;
-use datafusion_postgres::pgwire::api::ClientInfo;
 use datafusion_postgres::pgwire::api::results::Response;
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
+
+use super::hooks::{Answer, Hook, Run};
 
 /// The zone of a session that has set none.
 pub(super) const UTC: &str = "UTC";
@@ -78,35 +77,13 @@ async fn set(
     SetShowHook.handle_simple_query(&said, context, client).await
 }
 
-#[async_trait]
-impl QueryHook for TimeZone {
-    async fn handle_simple_query(
-        &self,
-        statement: &Statement,
-        context: &SessionContext,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        set(statement, context, client).await
-    }
-
-    async fn handle_extended_parse_query(
-        &self,
-        _statement: &Statement,
-        _context: &SessionContext,
-        _client: &(dyn ClientInfo + Send + Sync),
-    ) -> Option<PgWireResult<LogicalPlan>> {
+impl Hook for TimeZone {
+    fn describe(&self, _: &Statement) -> Option<PgWireResult<DFSchemaRef>> {
         // The next hook knows what it answers.
         None
     }
 
-    async fn handle_extended_query(
-        &self,
-        statement: &Statement,
-        _plan: &LogicalPlan,
-        _parameters: &ParamValues,
-        context: &SessionContext,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        set(statement, context, client).await
+    fn answer<'a>(&'a self, run: Run<'a>, client: &'a mut dyn HookClient) -> Answer<'a> {
+        Box::pin(set(run.statement, run.context, client))
     }
 }
