@@ -9,6 +9,7 @@ its records and no other, and whether the tests give the results that the pack s
 import argparse
 import base64
 import functools
+import gc
 import gzip
 import hashlib
 import io
@@ -18,7 +19,7 @@ import re
 import sqlite3
 import sys
 
-from verify_evidence_tables import Expected, Reader, apart, us
+from verify_evidence_tables import Expected, Reader, row_digest, us
 
 QUERIES = "28a4c0f732cc6d74fee2323cd095713763c122333e906857039bed9a4da332c8"  # SHA-256 of all tests, one after the other by name
 DAY_US, BEFORE_US = 86_400_000_000, 3_600_000_000  # the first checkpoint is an hour before the period
@@ -120,8 +121,17 @@ class Tree:
 
 def lines(directory, name, pairs=None):
     with gzip.open(os.path.join(directory, name), "rt", encoding="utf-8", newline="\n") as file:
-        for line in file:
-            yield json.loads(line, object_pairs_hook=pairs)
+        yield from map(json.JSONDecoder(object_pairs_hook=pairs).decode, file)
+
+
+def apart(data):
+    """Which bytes of a record its hashes are over, what it says without texts and values, and these, where they lie beside it."""
+    if data[0] != 4:
+        return data, data, b""
+    end = 5 + int.from_bytes(data[1:5], "big")
+    if data[end:] and sha256(data[end:]) != data[end - 32:end]:
+        raise ValueError("a record's text and values are not those that it was written with")
+    return data[:end], data[5:end - 32], data[end:]
 
 
 def unproven(data, with_text):
@@ -200,16 +210,16 @@ def load(directory, manifest, expected):
     database.create_function("array_has_any", 2, lambda a, b: a is not None and b is not None and bool(set(a.split(",")) & set(b.split(","))))
     database.create_function("date_trunc", 2, lambda _, time: time[:13])
     for table, columns in manifest["tables"].items():
-        names, file, due = [name for name, _ in columns], f"populations/{table}.jsonl.gz", expected.rows.get(table, {})
+        names, file, due = tuple(name for name, _ in columns), f"populations/{table}.jsonl.gz", expected.rows.get(table, {})
         database.execute(f"CREATE TABLE {table} ({', '.join(chr(34) + name + chr(34) for name in names)})")
 
         def checked():
             for number, row in enumerate(lines(directory, file, list), 1):
-                values = tuple(value for _, value in row)
-                count, *rest = due.pop(hash(values), (0,))
+                named, values = zip(*row) if row else ((), ())
+                count, *rest = due.pop(row_digest(values), (0,))
                 if count > 1:
-                    due[hash(values)] = count - 1, *rest
-                if count == 0 or [name for name, _ in row] != names:
+                    due[row_digest(values)] = count - 1, *rest
+                if count == 0 or named != names:
                     wrong(file, f"row {number} is not what the records say: {json.dumps(dict(row))[:160]}")
                 else:
                     yield values
@@ -277,6 +287,7 @@ def main():
     parser.add_argument("--seed", help="draw a sample of the statements by these words")
     parser.add_argument("--size", type=int, default=25)
     options = parser.parse_args()
+    gc.disable()  # it would look through millions of rows again and again, and find nothing
     try:
         checked = check(options.directory, options)
     except ERRORS as error:

@@ -1,6 +1,7 @@
 """For `verify-evidence.py`, which lies beside it: what records say, and the rows of all tables that follow from them."""
 import bisect
 import datetime
+import functools
 import hashlib
 import json
 
@@ -12,10 +13,14 @@ HOUR, DAY = 3_600_000_000, 86_400_000_000
 SILENT_US = 300_000_000  # who said nothing for so long, and not that it ended, is gone
 UNKNOWN = 1 << 60  # more than any server counts
 EPOCH = datetime.datetime(1970, 1, 1)
+# What many records have alike is worked out once: their second, their session, and what was decided.
+second = functools.lru_cache(4096)(lambda number: (EPOCH + datetime.timedelta(seconds=number)).isoformat())
+repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))
 
 
 def moment(micros):
-    return (EPOCH + datetime.timedelta(microseconds=min(max(micros, 0), LAST_SHOWN_US))).isoformat(timespec="microseconds")
+    seconds, rest = divmod(min(max(micros, 0), LAST_SHOWN_US), 1_000_000)
+    return f"{second(seconds)}.{rest:06}"
 
 
 def us(time):
@@ -29,12 +34,7 @@ class Reader:
 
     def read(self, shape):
         """Values by the names of their kinds: `?text` may be there, `*text` is a list."""
-        return [self.one(kind) for kind in shape.split()]
-
-    def one(self, kind):
-        if kind[0] == "*":
-            return [self.one(kind[1:]) for _ in range(self.number())]
-        return getattr(self, kind)() if kind[0] != "?" else self.one(kind[1:]) if self.byte() else None
+        return [take(self) for take in takers(shape)]
 
     def bytes(self, count):
         self.at += count
@@ -43,11 +43,13 @@ class Reader:
         return self.data[self.at - count:self.at]
 
     def number(self):
-        byte = self.byte()
+        byte = self.data[self.at]
+        self.at += 1
         return byte if byte < 128 else byte - 128 + (self.number() << 7)
 
     def byte(self):
-        return self.bytes(1)[0]
+        self.at += 1
+        return self.data[self.at - 1]
 
     def hash(self):
         return self.bytes(32)
@@ -56,7 +58,7 @@ class Reader:
         return self.bytes(self.number())
 
     def text(self):
-        return self.blob().decode()
+        return self.bytes(self.number()).decode()
 
     def time(self):
         return moment(int.from_bytes(self.bytes(8), "big", signed=True))
@@ -83,18 +85,23 @@ class Reader:
         return self.read("text byte ?time")
 
 
-def apart(data):
-    """Which bytes of a record its hashes are over, what it says without texts and values, and these, where they lie beside it."""
-    if data[0] != 4:
-        return data, data, b""
-    end = 5 + int.from_bytes(data[1:5], "big")
-    if data[end:] and hashlib.sha256(data[end:]).digest() != data[end - 32:end]:
-        raise ValueError("a record's text and values are not those that it was written with")
-    return data[:end], data[5:end - 32], data[end:]
+@functools.cache
+def takers(shape):
+    def taker(kind):
+        if kind[0] not in "*?":
+            return getattr(Reader, kind)
+        one = taker(kind[1:])
+        return (lambda r: [one(r) for _ in range(r.number())]) if kind[0] == "*" else lambda r: one(r) if r.byte() else None
+    return [taker(kind) for kind in shape.split()]
+
+
+def row_digest(values):
+    """Not Python's own hash, which is the same for many numbers. A record has 1 for true."""
+    return hashlib.blake2b(repr([+value if type(value) is bool else value for value in values]).encode(), digest_size=16).digest()
 
 
 class Expected:
-    """The rows that there should be, by hash: a million fit into memory."""
+    """The rows that there should be, by digest: a million fit into memory."""
     def __init__(self, setup, begin, tables):
         self.start, self.end = setup["settings"]["period_start"], setup["settings"]["period_end"]
         self.setup, self.begin, self.rows, self.leaves, self.unproven = setup, begin, {name: {} for name in tables}, {}, {}
@@ -102,8 +109,8 @@ class Expected:
         self.row("settings", 0, *(setup["settings"][name] for name, _ in tables["settings"]))
 
     def row(self, table, index, *values):
-        count = self.rows[table].get(hash(values), (0,))[0]
-        self.rows[table][hash(values)] = count + 1, index, values[0]
+        rows, key = self.rows[table], row_digest(values)
+        rows[key] = rows.get(key, (0,))[0] + 1, index, values[0]
 
     def take(self, index, data, leaf, beside=b""):
         r = Reader(data)
@@ -155,9 +162,9 @@ class Expected:
 
     def intent(self, index, source, seq, at, r, quoted):
         statement, session, profile, _, effect, approval = r.read("text blob blob byte byte ?text")
-        _, user, behalf, _, _, database, environment, _ = Reader(session).read("text text *text text text text text text")
-        text, kinds, reads, writes, _, _, decision, rules, _, epoch = Reader(profile).read(
-            "said *byte *relation *relation *text *pair byte *text text number")
+        _, user, behalf, _, _, database, environment, _ = repeated(session, "text text *text text text text text text")
+        text, kinds, reads, writes, _, _, decision, rules, _, epoch = repeated(
+            profile, "said *byte *relation *relation *text *pair byte *text text number")
         kinds, where, effect = ",".join(KINDS[kind - 1] for kind in kinds), (environment, database), EFFECTS[effect - 1]
         self.open[statement] = index, (at, index, statement, user, user.split(":")[0], ",".join(behalf), *where, quoted or text, kinds,
                                        DECISIONS[decision - 1], effect, ",".join(rules), epoch, approval, None, None, None, source, seq)

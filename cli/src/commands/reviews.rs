@@ -16,6 +16,9 @@ use crate::settings::Settings;
 /// So many accounts are signed for at once.
 const AT_ONCE: usize = 1_000;
 
+/// The first line of the list to fill in. The groups are there to be read.
+const TITLE: &str = "who,answer,why,groups";
+
 /// What somebody says of an account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Said {
@@ -26,10 +29,14 @@ struct Said {
 /// Reads answers: who, `keep` or `disable`, and why; one a line. Lines without an answer are left out, and so is a title.
 fn answers(text: &str) -> Result<BTreeMap<String, Said>> {
     let mut answers = BTreeMap::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    let text = text.trim_start_matches('\u{feff}');
+    let has_groups = text.starts_with(TITLE);
+    for (number, line) in (1..).zip(text.lines()) {
         let mut cells = line.splitn(3, ',').map(str::trim);
         let (id, answer) = (cells.next().unwrap_or_default(), cells.next().unwrap_or_default());
-        let note = cells.next().unwrap_or_default().to_owned();
+        let rest = cells.next().unwrap_or_default();
+        let note = rest.rsplit_once(',').filter(|_| has_groups).map_or(rest, |(note, _)| note);
+        let note = note.trim().trim_matches('"').to_owned();
         let keep = match answer {
             "keep" => true,
             "disable" => false,
@@ -120,7 +127,7 @@ pub(crate) async fn run(settings: &Settings, given: Option<&Path>) -> Result<Ans
         Some(path) => answers(&std::fs::read_to_string(path).map_err(|error| file(path, error))?)?,
         None if io::stdin().is_terminal() => asked(&accounts)?,
         None => {
-            say!("who,answer,why,groups");
+            say!("{TITLE}");
             accounts.iter().for_each(|a| say!("{},,,{}", a.id, a.groups.join(" ")));
             return Ok(Answer::Done);
         }
@@ -184,6 +191,9 @@ mod tests {
         let said = |keep, note: &str| Said { keep, note: note.to_owned() };
         assert_eq!(read.get("user:eve"), Some(&said(false, "left, in May")));
         assert_eq!((read.get("user:dana"), read.len()), (Some(&said(true, "")), 2));
+        let filled = answers(&format!("{TITLE}\nuser:eve,keep,\"here, still\",dba admins"))
+            .expect("answers");
+        assert_eq!(filled.get("user:eve"), Some(&said(true, "here, still")), "without the groups");
         assert!(answers("user:dana,maybe").is_err() && answers("a,keep\na,keep").is_err());
     }
 }

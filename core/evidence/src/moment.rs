@@ -52,11 +52,15 @@ impl Moment {
         Self(self.0 - self.0 % DAY_US)
     }
 
-    /// For people: `2026-07-01 09:30`, or the day alone where it begins there.
+    /// For people: `2026-07-01 09:30`, with seconds where it has some, or the day alone where it begins there.
     #[must_use]
     pub fn short(self) -> String {
         let text = self.to_string().replace('T', " ");
-        let length = if self.0 % DAY_US == 0 { 10 } else { 16 };
+        let length = match self.0 {
+            at if at % DAY_US == 0 => 10,
+            at if at % 60_000_000 == 0 => 16,
+            _ => 19,
+        };
         text.get(..length).unwrap_or(&text).to_owned()
     }
 }

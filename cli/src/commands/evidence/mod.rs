@@ -86,15 +86,15 @@ fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
         args::Framework::Nist80053 => (Framework::Nist80053, true),
         args::Framework::Fedramp => (Framework::Fedramp, false),
     };
-    let limit = |given: Option<u32>, common: u32, option: &str| {
-        given.or(usual.then_some(common)).ok_or_else(|| {
-            Failure::usage(format!("FedRAMP has each provider set its own limits: give --{option}"))
-        })
-    };
+    if !usual && [dormant_days, leaver_hours, review_days].contains(&None) {
+        return Err(Failure::usage(
+            "FedRAMP has you set your own limits: give --dormant-days, --leaver-hours and --review-days",
+        ));
+    }
     let limits = Limits {
-        dormant_days: limit(dormant_days, DORMANT_DAYS, "dormant-days")?,
-        leaver_hours: limit(leaver_hours, LEAVER_HOURS, "leaver-hours")?,
-        review_days: limit(review_days, REVIEW_DAYS, "review-days")?,
+        dormant_days: dormant_days.unwrap_or(DORMANT_DAYS),
+        leaver_hours: leaver_hours.unwrap_or(LEAVER_HOURS),
+        review_days: review_days.unwrap_or(REVIEW_DAYS),
         refused_burst,
         bulk_rows,
     };

@@ -17,23 +17,21 @@ pub(super) fn facts(evidence: &Evidence) -> Vec<(&'static str, Line)> {
         "databases {}; {}, {}, {}",
         names(tables.sessions.iter().map(|row| &row.database)),
         count(tables.accounts.len(), "account", "accounts"),
-        count(tables.sessions.len(), "session", "sessions"),
+        count(tables.sessions.len(), "session of a client", "sessions of clients"),
         count(tables.statements.len(), "statement", "statements"),
     );
     let judged = evidence.of_kind(Kind::Review).filter(|r| !r.found.items.is_empty()).count();
     let judged = count(judged, "list", "lists");
-    let missing = not_shown(evidence);
-    vec![
+    let mut facts = vec![
         ("Period", plain(format!("{from} to {to}, the end excluded (UTC)"))),
         ("Scope", plain(scope)),
         ("Complete", completeness(evidence)),
         ("Exceptions", exceptions(evidence)),
-        (
-            "To be judged",
-            plain(format!("{judged} for a person to read; they neither pass nor fail")),
-        ),
-        ("Not shown", plain(missing)),
-    ]
+        ("Not shown", plain(not_shown(evidence))),
+        ("To be judged", plain(format!("{judged} for a person to read: neither pass nor fail"))),
+    ];
+    facts.extend(not_proven(evidence).map(|line| ("On trust", line)));
+    facts
 }
 
 /// What has to be answered from other places.
@@ -50,7 +48,7 @@ fn not_shown(evidence: &Evidence) -> String {
         .collect();
     let some = some.join(", ");
     format!(
-        "{tests}Access to databases says nothing about {some}{more}; where their evidence is stands below"
+        "{tests}Access to databases says nothing about the controls {some}{more}; a table below says where to look"
     )
 }
 
@@ -91,17 +89,25 @@ pub(super) fn lead(evidence: &Evidence) -> Line {
     line
 }
 
-/// What the exporter alone stands for, right where it is said that nothing is missing.
-fn not_proven(evidence: &Evidence) -> Line {
-    let which = evidence.not_proven();
-    if which.is_empty() {
-        return Vec::new();
-    }
+/// What the exporter alone stands for.
+fn not_proven(evidence: &Evidence) -> Option<Line> {
+    let which = Some(evidence.not_proven()).filter(|which| !which.is_empty())?.join("; ");
+    let remedy =
+        if evidence.setup.with_text { "" } else { " A pack made --with-text leaves out less." };
     let what = format!(
-        ": {}. A part of these records was left out: that a record is in each one's place is proven, but what it says, and that it is of this kind, is the word of whoever exported this pack",
-        which.join("; ")
+        ": {which}. A part of these records was left out. That there is a record in each one's place is proven; its kind and what it says are the word of whoever exported this pack.{remedy}"
     );
-    vec![piece(Tone::Plain, ". "), piece(Tone::Look, "Not proven"), piece(Tone::Plain, what)]
+    Some(vec![piece(Tone::Look, "Not proven"), piece(Tone::Plain, what)])
+}
+
+/// That there is such a thing, right where it is said that nothing is missing.
+fn on_trust(evidence: &Evidence) -> Line {
+    match evidence.counts.partial {
+        0 => Vec::new(),
+        some => {
+            vec![piece(Tone::Plain, "; "), piece(Tone::Look, format!("{} on trust", grouped(some)))]
+        }
+    }
 }
 
 fn completeness(evidence: &Evidence) -> Line {
@@ -115,11 +121,11 @@ fn completeness(evidence: &Evidence) -> Line {
     if missing.is_empty() {
         let all = format!(": all {records} records that {streams} wrote are here, none is missing");
         let yes = vec![piece(Tone::Good, "Yes"), piece(Tone::Plain, all)];
-        return [yes, not_proven(evidence)].concat();
+        return [yes, on_trust(evidence)].concat();
     }
     let missing = missing.join("; ");
     let but = format!(": {missing}. Otherwise all {records} records of {streams} are here");
-    [vec![piece(Tone::Bad, "Not fully"), piece(Tone::Plain, but)], not_proven(evidence)].concat()
+    [vec![piece(Tone::Bad, "Not fully"), piece(Tone::Plain, but)], on_trust(evidence)].concat()
 }
 
 fn exceptions(evidence: &Evidence) -> Line {

@@ -65,7 +65,7 @@ pub(super) fn badge(outcome: &Outcome) -> Piece {
         (_, 0) if outcome.found.cases == 0 => (Tone::Soft, "no case".to_owned()),
         (Kind::Review, 0) => (Tone::Soft, "nothing to judge".to_owned()),
         (Kind::Review, found) => (Tone::Look, format!("{} to judge", grouped(found as u64))),
-        (Kind::Exception, 0) => (Tone::Good, "none found".to_owned()),
+        (Kind::Exception, 0) => (Tone::Good, "no exception".to_owned()),
         (Kind::Exception, found) => (Tone::Bad, count(found, "exception", "exceptions")),
         (Kind::Completeness, 0) => (Tone::Good, "yes".to_owned()),
         (Kind::Completeness, found) => (Tone::Bad, format!("no: {}", grouped(found as u64))),
@@ -81,8 +81,14 @@ fn results_of(evidence: &Evidence, kind: Kind, title: &str, about: &str) -> Sect
     let result = |outcome: &Outcome| {
         let Outcome { id, question, population, found, .. } = outcome;
         let cells = vec![
-            Cell { text: plain(*question), notes: items(found.items.iter()) },
-            Cell { text: plain(grouped(found.cases)), notes: vec![plain(*population)] },
+            Cell {
+                text: vec![piece(Tone::Plain, *question), piece(Tone::Soft, format!(" ({id})"))],
+                notes: items(found.items.iter()),
+            },
+            Cell {
+                text: plain(grouped(found.cases)),
+                notes: vec![plain(format!("in {population}"))],
+            },
             Cell {
                 text: vec![badge(outcome)],
                 notes: vec![vec![linked("SQL", format!("queries/{id}.sql"))]],
@@ -155,7 +161,7 @@ fn not_shown(evidence: &Evidence, controls: &Controls) -> Section {
         let why = "access to databases says nothing about them";
         rows.push(line(&ids.join(", "), why, "other systems"));
     }
-    let table = Table { head: &["", "Why", "Evidence is in"], shares: &[34, 33, 33], rows };
+    let table = Table { head: &["What", "Why", "Evidence is in"], shares: &[34, 33, 33], rows };
     Section {
         title: "What is not shown, and where it is".to_owned(),
         blocks: vec![Block::Table(table)],

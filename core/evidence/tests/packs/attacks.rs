@@ -115,6 +115,20 @@ fn a_population_that_was_filtered_is_found_though_all_hashes_are_right() {
 }
 
 #[test]
+fn a_value_that_python_hashes_alike_is_another_value() {
+    let (whole, _) = Pack::quarter(false);
+    let file = "populations/access.jsonl.gz";
+    for other in [((1_u64 << 61) - 1).to_string(), "\"\"".to_owned()] {
+        let mut pack = whole.clone();
+        let text = pack.text(file).replace("\"masked\":false", &format!("\"masked\":{other}"));
+        assert_ne!(text, pack.text(file));
+        pack.put(file, &text);
+        pack.list_anew();
+        found(&other, &pack, file, "");
+    }
+}
+
+#[test]
 fn a_result_that_was_improved_is_found() {
     let (whole, _) = Pack::quarter(false);
     let mut pack = whole.clone();
@@ -123,7 +137,7 @@ fn a_result_that_was_improved_is_found() {
     pack.list_anew();
     found("results", &pack, "results.json", "");
     let mut pack = whole;
-    let report = pack.text("report.html").replace("1 exception<", "none found<");
+    let report = pack.text("report.html").replace("1 exception<", "no exception<");
     pack.put("report.html", &report);
     pack.list_anew();
     let findings = pack.verify().findings;

@@ -46,7 +46,7 @@ fn a_quarter_shows_what_was_planted() {
         "2026-04-01 to 2026-07-01",
         "databases shop; 4 accounts",
         "Yes</span>: all 180 records that 2 sources wrote are here",
-        "says nothing about CC6.4, CC6.5,",
+        "says nothing about the controls CC6.4, CC6.5,",
         "The databases counted 3 sessions, 3 came through Writ</span>.",
     ] {
         assert!(top.contains(words), "{words} in {top}");
