@@ -668,9 +668,9 @@ def a_taken_port_is_named():
 
 # ---- outages -------------------------------------------------------------------------------------------------------
 
-def kill(plane):
+def kill(plane, how=signal.SIGKILL):
     pid = int(ENV[f"WRIT_PID_{plane}"])
-    os.kill(pid, signal.SIGKILL)
+    os.kill(pid, how)
     until("the process to end", lambda: not os.path.exists(f"/proc/{pid}") or "Z" in open(f"/proc/{pid}/stat").read().split(")")[1][:3])
 
 

@@ -1,8 +1,9 @@
-"""Three nodes of the control plane: the one that leads is killed, and nobody who works with a database notices."""
+"""Three nodes of the control plane: the one that leads is killed, all get another version and go back, and nobody who works with a database notices."""
 
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import threading
@@ -40,14 +41,102 @@ class Node:
         smoke.until("the node to have the log", lambda: smoke.writ(
             "cluster", "promote", str(self.id), token="ADMIN", check=False).returncode == 0)
 
-    def start(self):
+    def start(self, binary=None):
         with open(os.path.join(self.smoke.DIR, "log", os.path.basename(self.data) + ".log"), "a", encoding="utf-8") as log:
-            self.process = subprocess.Popen([self.smoke.WRIT, "control-plane", "--config", self.config], env=self.smoke.ENV,
+            self.process = subprocess.Popen([binary or self.smoke.WRIT, "control-plane", "--config", self.config], env=self.smoke.ENV,
                                             stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
+    def end(self, how=signal.SIGKILL):
+        self.process.send_signal(how)
+        self.process.wait(30)
+
+
+class First:
+    """The node of `writ dev`."""
+    id = 1
+
+    def __init__(self, smoke):
+        self.smoke, self.url = smoke, smoke.ENV["WRIT_CONTROL_PLANE"]
+
+    def start(self, binary=None):
+        urls = self.smoke.ENV["WRIT_CONTROL_PLANE"]
+        self.smoke.run([binary or self.smoke.WRIT, "dev", "start", "control-plane", "--data-dir", self.smoke.DIR])
+        self.smoke.read_env()
+        # `dev.env` knows one address.
+        self.smoke.ENV["WRIT_CONTROL_PLANE"] = urls
+
+    def end(self, how=signal.SIGKILL):
+        self.smoke.kill("CONTROL_PLANE", how)
+
+
+class Three:
+    """The control plane with two more nodes, until this ends. Edge and lake get no new configuration: they learn of them."""
+
+    def __init__(self, smoke, name, planes=("edge", "lake")):
+        self.smoke, self.added, self.name, self.planes = smoke, [], name, planes
+        self.first, self.others = First(smoke), [Node(smoke, f"{name}-{number}") for number in (2, 3)]
+
+    def __enter__(self):
+        for node in self.others:
+            node.join()
+        self.nodes = {node.id: node for node in (self.first, *self.others)}
+        self.smoke.ENV["WRIT_CONTROL_PLANE"] = ",".join(node.url for node in self.nodes.values())
+        assert [m["role"] for m in self.status()["members"]] == ["voter"] * 3, self.status()
+        for plane in self.planes:
+            self.smoke.until(f"the {plane} to know all nodes", lambda: all(str(node.port) in self.known_to(plane) for node in self.others))
+        self.are_well()
+        return self
+
+    def __exit__(self, failed, *_):
+        try:
+            if not failed:
+                self.writ("cluster", "transfer", "1")
+                for node in self.others:
+                    self.writ("cluster", "remove", str(node.id))
+                assert [m["id"] for m in self.status()["members"]] == [1]
+        finally:
+            self.smoke.ENV["WRIT_CONTROL_PLANE"] = self.first.url
+            for node in self.others:
+                node.end()
+
+    def known_to(self, plane):
+        try:
+            with open(os.path.join(self.smoke.DIR, plane, "control-plane.json"), encoding="utf-8") as file:
+                return file.read()
+        except FileNotFoundError:
+            return ""
+
+    def writ(self, *args, **more):
+        return self.smoke.writ(*args, token="ADMIN", **more).stdout
+
+    def status(self):
+        # It answers no while the lake is behind.
+        return json.loads(self.writ("cluster", "status", "--json", check=False))
+
+    def leader(self):
+        return self.nodes[self.smoke.until("a leader", lambda: self.status()["leader"])]
+
+    def are_well(self):
+        self.smoke.until("all nodes to have the log", lambda: all(m["state"] == "up to date" for m in self.status()["members"]))
+
+    def add(self):
+        """The next write, which has to succeed, whoever is gone; how long it took."""
+        name, began = f"user:{self.name}-{len(self.added)}", time.monotonic()
+        self.writ("identities", "add", name)
+        self.added.append(name)
+        return time.monotonic() - began
+
+    def all_is_there(self):
+        """What was added is in the log, at the edge, and once in the lake."""
+        self.smoke.until("the edge to be up to date", lambda: json.loads(self.writ("edges", "list", "--json"))[0]["state"] == "up to date", 30.0)
+        people = self.writ("identities", "list")
+        assert all(name in people for name in self.added), people
+        last = self.status()["last_event"]
+        # L1: each event once, whichever node shipped it.
+        self.smoke.until("the lake", lambda: self.status()["recorded"] >= last, 60.0)
+        rows = self.smoke.lake("SELECT source, count(*) AS n, count(DISTINCT event_seq) AS d, max(event_seq) AS last FROM control_events "
+                               "GROUP BY source ORDER BY last DESC")
+        assert rows[0]["n"] == rows[0]["d"] and int(rows[0]["last"]) >= last, rows
 
 
 class Work:
@@ -86,85 +175,44 @@ class Work:
         print(f"    {len(self.done)} statements meanwhile, none failed, the longest took {longest * 1000:.0f} ms", flush=True)
 
 
-def follow(smoke, urls):
-    """Edge and lake get new addresses of the control plane, as an operator gives them."""
-    for plane, name in (("EDGE", "edge"), ("LAKE", "lake")):
-        path = os.path.join(smoke.DIR, f"{name}.toml")
-        with open(path, encoding="utf-8") as file:
-            text = re.sub(r'(?m)^control_plane = .*$', f'control_plane = "{urls}"', file.read())
-        with open(path, "w", encoding="utf-8") as file:
-            file.write(text)
-        smoke.kill(plane)
-        smoke.bring_back(name)
-
-
 def add_last(step, smoke):
-    """Adds the step that has three nodes, and one again when it ends."""
-
-    def status(**more):
-        return json.loads(smoke.writ("cluster", "status", "--json", token="ADMIN", **more).stdout)
-
-    def leader(nodes):
-        """Who leads; the first node is not ours."""
-        return nodes.get(status()["leader"])
+    """Adds the steps that have three nodes, and one again when they end."""
 
     @step
     def leaders_are_killed_and_nobody_notices():
-        first = smoke.ENV["WRIT_CONTROL_PLANE"]
-        others = [Node(smoke, "control-plane-2"), Node(smoke, "control-plane-3")]
-        for node in others:
-            node.join()
-        nodes = {node.id: node for node in others}
-        urls = ",".join([first, *(node.url for node in others)])
-        follow(smoke, urls)
-        smoke.ENV["WRIT_CONTROL_PLANE"] = urls
-        assert len([m for m in status()["members"] if m["role"] == "voter" and m["state"] == "up to date"]) == 3, status()
-        work = Work(smoke)
-        added, waited = [], []
-
-        def add():
-            """The next write: it succeeds at once, though its leader is gone."""
-            name = f"user:cluster-{len(added)}"
-            began = time.monotonic()
-            smoke.writ("identities", "add", name, token="ADMIN")
-            waited.append(time.monotonic() - began)
-            added.append(name)
-
-        work.go_on()
-        add()
-        for _ in range(3):
-            killed = leader(nodes)
-            killed.kill() if killed else smoke.kill("CONTROL_PLANE")
-            add()
-            work.go_on()
-            killed.start() if killed else smoke.bring_back("control-plane")
-            smoke.until("it to be back", lambda: all(m["state"] == "up to date" for m in status()["members"]))
-            read_back(smoke, urls)
-        print(f"    writes after a kill took {', '.join(f'{seconds:.1f}' for seconds in waited[1:])} s", flush=True)
-        # The edge follows whoever is there.
-        smoke.until("the edge to be up to date", lambda: json.loads(
-            smoke.writ("edges", "list", "--json", token="ADMIN").stdout)[0]["state"] == "up to date", 30.0)
-        people = smoke.writ("identities", "list", token="ADMIN").stdout
-        assert all(name in people for name in added), people
-        last = status()["last_event"]
-        # L1: each event once, whichever node shipped it.
-        smoke.until("the lake", lambda: status()["recorded"] >= last, 60.0)
-        rows = smoke.lake("SELECT source, count(*) AS n, count(DISTINCT event_seq) AS d, max(event_seq) AS last FROM control_events "
-                          "GROUP BY source ORDER BY last DESC")
-        assert rows[0]["n"] == rows[0]["d"] and int(rows[0]["last"]) >= last, rows
-        if (leading := leader(nodes)) is not None:
-            smoke.writ("cluster", "transfer", "1", token="ADMIN")
-            assert leader(nodes) is None, leading.id
-        for node in others:
-            smoke.writ("cluster", "remove", str(node.id), token="ADMIN")
-            node.kill()
-        assert [m["id"] for m in status()["members"]] == [1]
-        add()
+        work, waited = Work(smoke), []
+        with Three(smoke, "killed") as three:
+            for _ in range(3):
+                work.go_on()
+                killed = three.leader()
+                killed.end()
+                waited.append(three.add())
+                work.go_on()
+                killed.start()
+                three.are_well()
+            print(f"    writes after a kill took {', '.join(f'{seconds:.1f}' for seconds in waited)} s", flush=True)
+            three.all_is_there()
+        three.add()
         work.end()
-        smoke.ENV["WRIT_CONTROL_PLANE"] = first
-        follow(smoke, first)
 
-
-def read_back(smoke, urls):
-    """Bringing a plane back reads `dev.env`, which knows one address."""
-    smoke.ENV["WRIT_CONTROL_PLANE"] = urls
+    @step
+    def nodes_get_another_version_by_turns_and_go_back():
+        """SMOKE_OTHER_VERSION is that version's executable; without one, the nodes are only started anew."""
+        other = os.environ.get("SMOKE_OTHER_VERSION")
+        work, edge = Work(smoke), smoke.ENV["WRIT_PID_EDGE"]
+        with Three(smoke, "upgraded") as three:
+            for binary in (other, smoke.WRIT):
+                for node in three.nodes.values():
+                    if three.leader() is node:
+                        three.writ("cluster", "transfer", str(next(id for id in three.nodes if id != node.id)))
+                    node.end(signal.SIGTERM)
+                    three.add()
+                    node.start(binary)
+                    three.are_well()
+                    # It leads nodes of both versions.
+                    three.writ("cluster", "transfer", str(node.id))
+                    three.add()
+                    work.go_on()
+                three.all_is_there()
+        work.end()
+        assert smoke.ENV["WRIT_PID_EDGE"] == edge and os.path.exists(f"/proc/{edge}"), "nobody touched the edge"

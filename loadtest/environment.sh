@@ -48,11 +48,16 @@ run_edge() { # BINARY
   start_plane edge "$1"
 }
 
+# Builds $target/release/writ with edge and control plane, which takes half as long as with the lake.
+release_without_lake() {
+  (cd "$here" && cargo build --release --workspace --bin writ --bin writ-fleet --no-default-features --features writ/edge,writ/control-plane --quiet)
+}
+
 environment() { # NAME PORT_BASE
   "$here/deploy/install-deps" >&2
   (cd "$here" && cargo build --workspace --quiet)
   if [ -z "${EDGE:-}" ]; then
-    (cd "$here" && cargo build --release -p writ --no-default-features --features edge --quiet)
+    release_without_lake
     EDGE="$target/release/writ"
   fi
   dir=$(mktemp -d "${TMPDIR:-/tmp}/writ-$1-XXXXXX")

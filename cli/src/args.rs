@@ -491,6 +491,8 @@ pub(crate) enum Cluster {
     Transfer { node: u64 },
     /// Take a node out for good, whether it is there or not
     Remove { node: u64 },
+    /// Once all nodes are upgraded: use what is new in this version, with no way back to the one before
+    Finalize,
     /// On the control plane's machine: invite a person where no administrator can; it is recorded
     Recover {
         /// The control plane's configuration file

@@ -16,6 +16,7 @@ mod token_exchange;
 use std::process::ExitCode;
 
 use clap::Parser;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::args::{Cli, Command};
 use crate::failure::{Answer, Failure, Result};
@@ -36,6 +37,9 @@ fn main() -> ExitCode {
         eprintln!("writ: {failure}");
         return ExitCode::from(failure.code());
     }
+    if cli.command.is_server() {
+        open_all_files_allowed();
+    }
     if cli.command.keeps_data() {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(OTHERS));
     }
@@ -53,6 +57,13 @@ fn main() -> ExitCode {
             ExitCode::from(failure.code())
         }
     }
+}
+
+/// Each connection is a file, and a service begins with room for 1,024 unless it asks for more.
+fn open_all_files_allowed() {
+    let limit = getrlimit(Resource::Nofile);
+    // Where the system says no, there is the room that there was.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
 fn runtime(command: &Command) -> tokio::runtime::Builder {

@@ -429,7 +429,10 @@ impl AdminService for Admin {
         let members = metrics.membership_config.nodes().map(|(id, node)| {
             let Progress { behind, is_silent } = progress(self.leader.raft(), *id);
             let (address, voter) = (node.addr.clone(), voters.contains(id));
-            v1::Member { id: *id, address, voter, silent: is_silent, behind }
+            let said = self.leader.contact().greeting(*id);
+            let clock_ahead_ms = if said.clocks_differ() { said.clock_ahead_ms } else { 0 };
+            let level = if *id == metrics.id { writ_control_core::LEVEL } else { said.level };
+            v1::Member { id: *id, address, voter, silent: is_silent, behind, clock_ahead_ms, level }
         });
         Ok(Response::new(v1::ClusterStatusReply {
             node: metrics.id,
@@ -443,6 +446,7 @@ impl AdminService for Admin {
             recorded,
             unrecorded,
             diverged: state.log.diverged.clone().unwrap_or_default(),
+            level: state.log.level,
         }))
     }
 

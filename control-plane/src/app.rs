@@ -41,7 +41,7 @@ use crate::relay::Relay;
 use crate::ship::{Recording, Shipper, Stream};
 use crate::tokens::sign;
 use crate::visible::Visible;
-use crate::{backup, double, message_size, raft, server};
+use crate::{backup, double, message_size, raft, revocations, server};
 
 pub use crate::keys::KeysError;
 pub use crate::tokens::TOKEN_VALID_MAX;
@@ -404,22 +404,8 @@ impl Parts {
         let tls = server::tls(&self.keys.ca, Arc::clone(&presented))?;
         let strangers = server::strangers();
         let incoming = server::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
-        let fleet = Arc::new(Fleet::default());
-        let start = u64::try_from((self.clock)().0).unwrap_or(0);
-        let lines = Arc::new(Lines::new(start));
-        let publisher = Arc::new(Publisher::new(Arc::clone(&self.keys)));
-        self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
-        let edges = Edges {
-            leader: Arc::clone(&self.leader),
-            keys: Arc::clone(&self.keys),
-            fleet: Arc::clone(&fleet),
-            lines: Arc::clone(&lines),
-            publisher,
-            store: Arc::clone(&self.store),
-            own_host_names: self.config.host_names.clone(),
-            ids: self.ids.clone(),
-            stop: self.stop.clone(),
-        };
+        let edges = self.edges();
+        let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.lines));
         let admin = Admin {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
@@ -465,6 +451,26 @@ impl Parts {
         Ok(())
     }
 
+    /// The nodes' side, with what tells them of changes running.
+    fn edges(&self) -> Edges {
+        let fleet = Arc::new(Fleet::default());
+        let lines = Arc::new(Lines::new(u64::try_from((self.clock)().0).unwrap_or(0)));
+        let publisher = Arc::new(Publisher::new(Arc::clone(&self.keys)));
+        self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
+        self.spawn(revocations::tell(self.leader.watch(), Arc::clone(&fleet), Arc::clone(&lines)));
+        Edges {
+            leader: Arc::clone(&self.leader),
+            keys: Arc::clone(&self.keys),
+            fleet,
+            lines,
+            publisher,
+            store: Arc::clone(&self.store),
+            own_host_names: self.config.host_names.clone(),
+            ids: self.ids.clone(),
+            stop: self.stop.clone(),
+        }
+    }
+
     fn cluster(&self) -> Cluster {
         Cluster {
             leader: Arc::clone(&self.leader),
@@ -481,6 +487,8 @@ impl Parts {
             store: Arc::clone(&self.store),
             own: self.nodes.own.clone(),
             state: self.leader.watch(),
+            contact: self.leader.contact().clone(),
+            clock: self.clock.clone(),
             process,
         }
     }

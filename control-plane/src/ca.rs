@@ -26,6 +26,8 @@ pub const OWN_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(24 * 60 *
 pub const CA_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(10 * 365 * 24 * 60 * 60);
 /// Certificates begin this much earlier, for clocks that are behind.
 const BEGINS_EARLIER_MICROS: i64 = 5 * 60 * 1_000_000;
+/// The control plane's own begin earlier still: a node whose clock is hours off has to be heard by the others, to find that out.
+const OWN_BEGINS_EARLIER_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
 /// The largest signing request, in bytes.
 const CSR_BYTES_MAX: usize = 64 * 1024;
 
@@ -221,7 +223,8 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<OwnCertificate, CaError> {
         let key = KeyPair::generate().map_err(authority)?;
-        let params = self.params(subject, host_names, now)?;
+        let mut params = self.params(subject, host_names, now)?;
+        params.not_before = moment(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(authority)?;
         Ok(OwnCertificate {
             certificate_pem: certificate.pem(),

@@ -53,16 +53,17 @@ fn changed<T>(changed: Changed<T>) -> Result<(), Status> {
 }
 
 impl Cluster {
-    fn administrator(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+    /// Who asks for `command`, if they may. That they may not is in the log.
+    async fn administrator(&self, metadata: &MetadataMap, command: &str) -> Result<Caller, Status> {
         let state = self.leader.state();
         let caller = Caller::of(metadata, &state, self.leader.now())?;
-        match state.is_member(caller.id(), &[GROUP_ADMINS]) {
-            true => Ok(caller),
-            false => Err(Status::permission_denied(format!(
-                "{} may not do this; it takes a member of {GROUP_ADMINS}",
-                caller.id()
-            ))),
+        if state.is_member(caller.id(), &[GROUP_ADMINS]) {
+            return Ok(caller);
         }
+        let reason =
+            format!("{} may not do this; it takes a member of {GROUP_ADMINS}", caller.id());
+        self.leader.note_refused(caller.id(), command.to_owned(), reason.clone()).await;
+        Err(Status::permission_denied(reason))
     }
 
     /// Whether node `id` could lead.
@@ -164,7 +165,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        self.administrator(request.metadata())?;
+        self.administrator(request.metadata(), "promote node").await?;
         let id = request.into_inner().id;
         if !self.known(id)? {
             // One that cannot answer would be waited for by all.
@@ -179,7 +180,7 @@ impl ClusterService for Cluster {
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        let caller = self.administrator(request.metadata())?;
+        let caller = self.administrator(request.metadata(), "remove node").await?;
         let id = request.into_inner().id;
         let votes = self.known(id)?;
         if id == self.own.id {
@@ -197,11 +198,21 @@ impl ClusterService for Cluster {
         Ok(Response::new(v1::Empty {}))
     }
 
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let caller = self.administrator(request.metadata(), "finalize upgrade").await?;
+        let command = Command::Cluster(cluster::Command::FinalizeUpgrade);
+        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        Ok(Response::new(v1::Empty {}))
+    }
+
     async fn lead_by_node(
         &self,
         request: Request<v1::NodeRequest>,
     ) -> Result<Response<v1::Empty>, Status> {
-        self.administrator(request.metadata())?;
+        self.administrator(request.metadata(), "transfer lead").await?;
         let id = request.into_inner().id;
         if !self.known(id)? {
             return Err(Status::failed_precondition(format!(
@@ -210,6 +221,11 @@ impl ClusterService for Cluster {
         }
         if id != self.own.id {
             self.has_the_log(id)?;
+            if self.leader.contact().greeting(id).clocks_differ() {
+                return Err(Status::failed_precondition(format!(
+                    "the clock of node {id} is not the leader's; set it right, and try again"
+                )));
+            }
             // To its end, though the request ends with this node's lead: it is asked again of the next leader.
             let over = tokio::spawn(raft::hand_over(self.leader.raft().clone(), id));
             over.await.map_err(|e| e.to_string()).flatten().map_err(Status::unavailable)?;

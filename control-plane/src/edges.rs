@@ -5,6 +5,8 @@ use std::sync::Arc;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 use writ_control_core::{
     ActorName, Command, EventHash, Node, NodeKind, State, approvals, fleet, host_names,
@@ -21,7 +23,7 @@ use crate::fleet::Fleet;
 use crate::keys::Keys;
 use crate::leader::Leader;
 use crate::lines::Lines;
-use crate::push::Publisher;
+use crate::push::{Publisher, frames};
 use crate::raft::Store;
 use crate::relay::Client;
 use crate::subscription::{Subscriber, Subscription};
@@ -90,6 +92,28 @@ impl Edges {
             Some(node) if node.kind == kind && node.is_held_by(&key) => Ok((name, node.clone())),
             _ => Err(not_enrolled(&state, &name, &key)),
         }
+    }
+
+    /// Begins a node's subscription, whose messages are [`frames`].
+    pub(crate) fn subscribed(
+        &self,
+        request: Request<Streaming<v1::EdgeToControl>>,
+    ) -> Result<http::Response<Body>, Status> {
+        let (name, node) = self.node(&request)?;
+        let (_, key) = certified(&request)?;
+        let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+        let Node { kind, environment, .. } = node;
+        let who = Subscriber { name, key, kind, environment };
+        let subscription = Subscription::new(self, who, sender);
+        let stop = self.stop.clone();
+        let incoming = request.into_inner();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = subscription.run(incoming) => {}
+                () = stop.cancelled() => {}
+            }
+        });
+        Ok(frames::response(stream))
     }
 
     /// The enrolled edge behind a request: only edges know of databases, and of who works with them.
@@ -235,25 +259,12 @@ impl EdgeService for Edges {
 
     type SubscribeStream = Stream<v1::ControlToEdge>;
 
+    /// [`Edges::subscribed`] answers in its place.
     async fn subscribe(
         &self,
-        request: Request<Streaming<v1::EdgeToControl>>,
+        _: Request<Streaming<v1::EdgeToControl>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let (name, node) = self.node(&request)?;
-        let (_, key) = certified(&request)?;
-        let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
-        let Node { kind, environment, .. } = node;
-        let who = Subscriber { name, key, kind, environment };
-        let subscription = Subscription::new(self, who, sender);
-        let stop = self.stop.clone();
-        let incoming = request.into_inner();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = subscription.run(incoming) => {}
-                () = stop.cancelled() => {}
-            }
-        });
-        Ok(Response::new(Stream::new(stream)))
+        Err(Status::internal("subscriptions have a route of their own"))
     }
 
     async fn report_classification(

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use writ_control_core::State;
 use writ_model::{EdgeId, EnvironmentName, Timestamp};
 use writ_proto::usage::UsageTable;
-use writ_proto::v1;
+use writ_proto::{grounds, v1};
 
 use crate::convert::wire_kind;
 
@@ -39,8 +39,16 @@ struct Said {
 impl Said {
     /// Two processes of one node, as one: what they have is added up, and what holds of the node holds of both.
     fn and(self, newer: &Self) -> Self {
-        let v1::EdgeHeartbeat { sessions, spool_bytes, held, draining, diverged, epoch, unreached } =
-            newer.heartbeat.clone();
+        let v1::EdgeHeartbeat {
+            sessions,
+            spool_bytes,
+            held,
+            draining,
+            diverged,
+            epoch,
+            unreached,
+            grounds: _,
+        } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
         Self {
             acknowledged: self.acknowledged.min(newer.acknowledged),
@@ -55,6 +63,7 @@ impl Said {
                 // The newer one is the one that new sessions come to.
                 epoch,
                 unreached,
+                grounds: Vec::new(),
             },
             last_seen: self.last_seen.max(newer.last_seen),
             software_version: newer.software_version.clone(),
@@ -66,7 +75,7 @@ impl Said {
 struct Live {
     /// The connections, the newest last; an edge has two while one process takes over from another. `None`: it has not
     /// said who it is yet.
-    connections: BTreeMap<u64, Option<Said>>,
+    connections: BTreeMap<u64, Option<Box<Said>>>,
     /// What the last one said that is gone.
     before: Said,
     last_seen: Timestamp,
@@ -74,7 +83,7 @@ struct Live {
 
 impl Live {
     fn said(&self) -> Said {
-        let all = || self.connections.values().flatten();
+        let all = || self.connections.values().flatten().map(|said| &**said);
         let newest = all().map(|said| said.last_seen).max().unwrap_or_default();
         let heard = all().filter(|said| newest.since(said.last_seen).0 <= SILENT_MS_MAX);
         let said = heard.fold(None, |all: Option<Said>, said| {
@@ -121,6 +130,17 @@ impl Fleet {
         after: u64,
     ) -> Option<(v1::UsageReport, u64)> {
         self.usage.lock().get(environment)?.changes(after, None)
+    }
+
+    /// The edges that said last that a session rests on what has this digest.
+    pub(crate) fn resting_on(&self, digest: u32) -> Vec<EdgeId> {
+        let has = |live: &Live| {
+            let mut processes = live.connections.values().flatten();
+            processes.any(|said| said.heartbeat.grounds.binary_search(&digest).is_ok())
+        };
+        let all = self.live.lock();
+        let found = all.iter().filter(|(_, live)| has(live));
+        found.map(|(name, _)| name.clone()).collect()
     }
 
     /// Every enrolled node with how it is.
@@ -202,6 +222,7 @@ impl Connected<'_> {
 
     pub(crate) fn heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
         heartbeat.diverged = shortened(&heartbeat.diverged);
+        heartbeat.grounds = grounds::bounded(heartbeat.grounds);
         heartbeat.unreached.truncate(UNREACHED_MAX);
         heartbeat.unreached.iter_mut().for_each(|name| *name = shortened(name));
         self.says(now, |said| said.heartbeat = heartbeat);
@@ -213,7 +234,7 @@ impl Drop for Connected<'_> {
         if let Some(live) = self.fleet.live.lock().get_mut(self.name)
             && let Some(Some(said)) = live.connections.remove(&self.number)
         {
-            live.before = said;
+            live.before = *said;
         }
     }
 }

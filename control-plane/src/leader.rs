@@ -11,11 +11,11 @@ use writ_control_core::{
     ActorName, ChainError, Command, Event, Refusal, RefusalKind, State, Submission, decide, policy,
 };
 use writ_model::config::PolicyFile;
-use writ_model::{DurationMs, Epoch, EventSeq, Timestamp};
+use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
 use writ_proto::node::Clock;
 
 use crate::leading::{self, Standing, until};
-use crate::raft::{Node, Raft};
+use crate::raft::{Contact, Node, Raft};
 use crate::refused::{self, RefusedCommands};
 use crate::writer::{Remembered, Waiting, Writer};
 
@@ -120,6 +120,7 @@ impl RequestId {
 /// Takes commands.
 pub struct Leader {
     raft: Raft,
+    contact: Contact,
     standing: watch::Receiver<Standing>,
     state: watch::Receiver<Arc<State>>,
     clock: Clock,
@@ -135,10 +136,11 @@ impl Leader {
     /// The leader's side of `node`, with its writer running.
     #[must_use]
     pub fn start(node: Node, clock: Clock, check_policies: PolicyPort) -> Self {
-        let Node { raft, state, prepared, unchecked: _, answered, known_to_all, store } = node;
+        let Node { raft, state, prepared, unchecked: _, answered, known_to_all, contact, store } =
+            node;
         let log_clock = Arc::new(LogClock::new(clock.clone()));
         let (queue, commands) = mpsc::channel(WAITING_COMMANDS_MAX);
-        let standing = leading::follow(&raft);
+        let standing = leading::follow(&raft, contact.clone());
         let writer = Writer {
             known_to_all,
             raft: raft.clone(),
@@ -150,7 +152,23 @@ impl Leader {
         tokio::spawn(writer.run(commands));
         let compiles = tokio::sync::Mutex::default();
         let refused = RefusedCommands::default();
-        Self { raft, standing, state, clock, log_clock, check_policies, compiles, queue, refused }
+        Self {
+            raft,
+            contact,
+            standing,
+            state,
+            clock,
+            log_clock,
+            check_policies,
+            compiles,
+            queue,
+            refused,
+        }
+    }
+
+    /// What this node hears of the others.
+    pub(crate) fn contact(&self) -> &Contact {
+        &self.contact
     }
 
     /// Who leads.
@@ -211,16 +229,22 @@ impl Leader {
             return self.carry_out(actor, command).await;
         };
         let (person, name) = (person.clone(), refused::name(&command));
-        let outcome = self.carry_out(actor.clone(), command).await;
+        let outcome = self.carry_out(actor, command).await;
         if let Err(SubmitError::Refused(refusal)) = &outcome
             && refusal.kind() == RefusalKind::Forbidden
-            && let Some(note) =
-                self.refused.note(&person, (name, refusal.to_string()), self.log_time())
-            && let Err(error) = self.carry_out(actor, note).await
+        {
+            self.note_refused(&person, name, refusal.to_string()).await;
+        }
+        outcome
+    }
+
+    /// Writes down that a person may not do what they asked for.
+    pub(crate) async fn note_refused(&self, person: &PrincipalId, command: String, reason: String) {
+        if let Some(note) = self.refused.note(person, (command, reason), self.log_time())
+            && let Err(error) = self.carry_out(ActorName::Principal(person.clone()), note).await
         {
             tracing::warn!(%person, %error, "a refused command could not be noted");
         }
-        outcome
     }
 
     async fn carry_out(&self, actor: ActorName, command: Command) -> Result<Outcome, SubmitError> {

@@ -7,12 +7,12 @@ use openraft::Instant;
 use openraft::type_config::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
-use crate::raft::Raft;
+use crate::raft::{Contact, Raft};
 
 /// A node that was not heard for so long is silent.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
-/// A leader that no majority answered for so long leads nobody.
+/// A leader that no majority answered for so long leads nobody, and a node that did not hear its leader for so long has none.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 /// How often a node looks whether that is so.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -33,17 +33,21 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    pub(crate) fn of(raft: &Raft) -> Self {
+    pub(crate) fn of(raft: &Raft, contact: &Contact) -> Self {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let (own, members) = (metrics.id, &metrics.membership_config);
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         let decides_alone = voters.iter().eq([&own]);
         // The others have elected another one by then, or cannot.
-        let is_cut_off = !decides_alone && majority_heard(raft) > Some(CUT_OFF_AFTER);
+        let is_cut_off = |leader: u64| match leader == own {
+            true => !decides_alone && majority_heard(raft) > Some(CUT_OFF_AFTER),
+            // Raft goes on naming it, and what is passed on to it would wait for ever.
+            false => contact.silence(leader) > CUT_OFF_AFTER,
+        };
         Self {
             own,
-            leader: metrics.current_leader.filter(|leader| *leader != own || !is_cut_off),
+            leader: metrics.current_leader.filter(|leader| !is_cut_off(*leader)),
             term: metrics.vote.leader_id.term,
             nodes: members.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
             voters,
@@ -92,13 +96,13 @@ pub(crate) fn majority_heard(raft: &Raft) -> Option<Duration> {
 }
 
 /// Follows it for as long as the log runs.
-pub(crate) fn follow(raft: &Raft) -> watch::Receiver<Standing> {
+pub(crate) fn follow(raft: &Raft, contact: Contact) -> watch::Receiver<Standing> {
     let mut metrics = raft.server_metrics();
-    let (sender, standing) = watch::channel(Standing::of(raft));
+    let (sender, standing) = watch::channel(Standing::of(raft, &contact));
     let raft = raft.clone();
     tokio::spawn(async move {
         loop {
-            let now = Standing::of(&raft);
+            let now = Standing::of(&raft, &contact);
             // Nobody has to hear of a node that is alone, and nothing wakes it.
             raft.runtime_config().tick(!now.is_alone() || !now.leads());
             let look = if now.is_alone() { Duration::MAX } else { LOOK_EVERY };

@@ -27,7 +27,7 @@ pub(crate) struct Lines {
 #[derive(Debug, Default)]
 struct Open {
     /// An edge has several for a moment: when it connected again, or while one process takes over from another.
-    lines: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<ToEdge>>>,
+    lines: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<Box<ToEdge>>>>,
     asked: HashMap<u64, Asked>,
 }
 
@@ -88,8 +88,8 @@ impl Lines {
         self.last.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 
-    /// An edge is there; what it is to be told comes out of the receiver.
-    pub(crate) fn open(self: &Arc<Self>, edge: &EdgeId) -> (Line, mpsc::Receiver<ToEdge>) {
+    /// An edge is there; what it is to be told comes out of the receiver, in boxes: a queue has room for 32 from its start.
+    pub(crate) fn open(self: &Arc<Self>, edge: &EdgeId) -> (Line, mpsc::Receiver<Box<ToEdge>>) {
         let (sender, messages) = mpsc::channel(WAITING_MAX);
         let number = self.next();
         self.open.lock().lines.entry(edge.clone()).or_default().insert(number, sender);
@@ -107,6 +107,14 @@ impl Lines {
         }
     }
 
+    /// Tells every process of `edge`, where it has room: nobody waits for a slow one.
+    pub(crate) fn tell(&self, edge: &EdgeId, message: &ToEdge) {
+        let open = self.open.lock();
+        for sender in open.lines.get(edge).into_iter().flat_map(BTreeMap::values) {
+            let _ = sender.try_send(Box::new(message.clone()));
+        }
+    }
+
     fn put(&self, edge: &EdgeId, make: impl Fn(u64) -> ToEdge) -> Vec<Waiting<'_>> {
         let mut open = self.open.lock();
         let senders: Vec<_> =
@@ -118,7 +126,7 @@ impl Lines {
             open.asked.insert(number, Asked { edge: edge.clone(), answer: give });
             waiting.push(Waiting { lines: self, number, answer });
             // A line that takes nothing more is found silent below.
-            let _ = sender.try_send(make(number));
+            let _ = sender.try_send(Box::new(make(number)));
         }
         waiting
     }
@@ -167,8 +175,8 @@ mod tests {
         FromEdge::SessionEnded(v1::SessionEnded { number, found: true })
     }
 
-    async fn asked(messages: &mut mpsc::Receiver<ToEdge>) -> u64 {
-        match messages.recv().await {
+    async fn asked(messages: &mut mpsc::Receiver<Box<ToEdge>>) -> u64 {
+        match messages.recv().await.map(|message| *message) {
             Some(ToEdge::EndSession(order)) => order.number,
             other => panic!("{other:?}"),
         }

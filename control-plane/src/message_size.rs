@@ -17,15 +17,16 @@ use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_proto::guests::Guests;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
-use writ_proto::v1::edge_service_server::EdgeServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
 
 use crate::admin::Admin;
 use crate::ca::Subject;
 use crate::cluster::Cluster;
+use crate::edge_routes::EdgeRoutes;
 use crate::edges::Edges;
 use crate::leader::Leader;
 use crate::people::makes_backup;
+use crate::push::frames::MESSAGE_HEADER_BYTES;
 use crate::raft::Replication;
 use crate::relay::{Answer, Client, Relay};
 use crate::tokens::Caller;
@@ -38,9 +39,6 @@ const ADMINISTRATORS_MESSAGE_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
 const SUBMIT: &str = "/writ.v1.AdminService/Submit";
 /// It reads the log of the machine that it is made on.
 const BACKUP: &str = "/writ.v1.AdminService/Backup";
-
-/// What comes before a message, in bytes.
-const MESSAGE_HEADER_BYTES: usize = 5;
 
 enum Size {
     Small,
@@ -92,9 +90,9 @@ pub(crate) struct Limited<S> {
 }
 
 /// Enrolled nodes report all columns of a database at once. Others enrol, or hear that they were removed.
-pub(crate) fn of_nodes(edges: Edges, relay: Arc<Relay>) -> Limited<EdgeServiceServer<Edges>> {
+pub(crate) fn of_nodes(edges: Edges, relay: Arc<Relay>) -> Limited<EdgeRoutes> {
     let leader = Arc::clone(&edges.leader);
-    let service = EdgeServiceServer::new(edges);
+    let edges = Arc::new(edges);
     let rule = move |request: &http::Request<Body>| {
         let client = request.extensions().get::<Client>();
         let certificate = client.and_then(|client| client.certificate.as_ref());
@@ -107,8 +105,8 @@ pub(crate) fn of_nodes(edges: Edges, relay: Arc<Relay>) -> Limited<EdgeServiceSe
     Limited {
         bytes_max: GRPC_MESSAGE_BYTES_MAX,
         relay,
-        small: service.clone().max_decoding_message_size(STRANGERS_MESSAGE_BYTES_MAX),
-        large: service.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX),
+        small: EdgeRoutes::new(&edges, STRANGERS_MESSAGE_BYTES_MAX),
+        large: EdgeRoutes::new(&edges, GRPC_MESSAGE_BYTES_MAX),
         rule: Arc::new(rule),
     }
 }

@@ -19,6 +19,13 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How long a check may take.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// So many requests go over one connection to another node at one time: it takes no more than 200.
+pub(crate) const REQUESTS_PER_CONNECTION: usize = 100;
+/// So much of one answer may be on its way unread, in bytes.
+const ANSWER_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The connection has room for all of them: edges that read slowly hold up no other one whose stream is passed on beside theirs.
+const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * ANSWER_WINDOW_BYTES;
+
 /// A connection is made anew after this: the certificate that it shows ends.
 pub(crate) const CHANNEL_LASTS: Duration = Duration::from_secs(8 * 60 * 60);
 
@@ -43,6 +50,8 @@ impl Nodes {
         let expected = Expected::enrolled(Role::ControlPlane, is_it);
         let endpoint = self.endpoint(self.own.id, address, expected)?;
         let endpoint = endpoint
+            .initial_stream_window_size(ANSWER_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true);

@@ -29,13 +29,13 @@ use crate::app::Ids;
 use crate::ca::Subject;
 use crate::leader::{REQUEST, RequestId};
 use crate::leading::{Standing, majority_heard, until};
-use crate::nodes::{CHANNEL_LASTS, Nodes};
+use crate::nodes::{CHANNEL_LASTS, Nodes, REQUESTS_PER_CONNECTION};
 use crate::raft::Raft;
 
 /// How long a request waits for somebody to lead.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
 /// The same for whoever asks another node after that: this one may be cut off from the others.
-const LEADER_OR_ANOTHER_WITHIN: Duration = Duration::from_secs(3);
+const LEADER_OR_ANOTHER_WITHIN: Duration = Duration::from_secs(1);
 /// How long a leader may take to find out that it is one.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 /// A leader that a majority did not answer for so long makes sure that it is one before it begins with a command.
@@ -43,7 +43,7 @@ const MAJORITY_HEARD_WITHIN: Duration = Duration::from_millis(500);
 /// The pause before a request is tried again.
 const AGAIN_AFTER: Duration = Duration::from_millis(25);
 /// The one call whose request goes on for as long as its answer.
-const SUBSCRIBE: &str = "/writ.v1.EdgeService/Subscribe";
+pub(crate) const SUBSCRIBE: &str = "/writ.v1.EdgeService/Subscribe";
 /// The one call that is answered where nobody leads: it says so.
 const STATUS: &str = "/writ.v1.AdminService/ClusterStatus";
 /// How long that waits for a leader.
@@ -142,9 +142,6 @@ impl Asked {
         }
     }
 }
-
-/// So many requests go over one connection to another node at one time: it takes no more than 200.
-const REQUESTS_PER_CONNECTION: usize = 100;
 
 /// A connection to another node.
 pub(crate) struct Open {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,6 +26,10 @@ const ACCEPTED_MAX: usize = 256;
 const STRANGERS_MAX: usize = 256;
 /// How long such a connection lasts: to enrol or to log in takes one call.
 const STRANGER_MAX: Duration = Duration::from_secs(15);
+/// Of the files that the process may open, one in so many may be a handshake, and no more than [`FLEET_HANDSHAKES_MAX`].
+const FILES_PER_HANDSHAKE: u64 = 4;
+/// A stranger can make each take 75 KB.
+const FLEET_HANDSHAKES_MAX: u64 = 2_000;
 /// The pause after the system has no more sockets for us.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -68,7 +73,9 @@ pub(crate) fn incoming(
 ) -> ReceiverStream<io::Result<Accepted>> {
     let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
     let acceptor = TlsAcceptor::from(Arc::new(config));
-    let mut handshakes = Handshakes::default();
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let room = (files / FILES_PER_HANDSHAKE).min(FLEET_HANDSHAKES_MAX);
+    let mut handshakes = Handshakes::with_room(usize::try_from(room).unwrap_or_default());
     tokio::spawn(async move {
         loop {
             let socket = tokio::select! {

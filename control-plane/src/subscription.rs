@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
 use tonic::{Status, Streaming};
@@ -13,16 +14,16 @@ use writ_control_core::{
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
 use writ_proto::store::{ConfigStore, Proven};
+use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
-use writ_proto::{parts, v1};
 
 use crate::edges::{Edges, not_enrolled};
 use crate::fleet::{Connected, Fleet, shortened};
 use crate::keys::Keys;
 use crate::leader::Leader;
 use crate::lines::Lines;
-use crate::push::{Feed, Mark, Publisher};
+use crate::push::{Feed, Mark, Publisher, frames};
 use crate::raft::Store;
 
 /// How often a subscriber hears that the control plane is there; the contract is 5 seconds.
@@ -32,7 +33,7 @@ const ALIVE_EVERY: Duration = Duration::from_secs(2);
 const OFFER_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
 
 /// Where messages to a node go.
-pub(crate) type Sender = mpsc::Sender<Result<v1::ControlToEdge, Status>>;
+pub(crate) type Sender = mpsc::Sender<Result<Bytes, Status>>;
 
 /// Who subscribes: what its certificate says, and the log knows.
 pub(crate) struct Subscriber {
@@ -119,7 +120,7 @@ impl Subscription {
                     if changed.is_err() { return }
                     self.push().await
                 },
-                Some(message) = messages.recv() => self.tell(message).await,
+                Some(message) = messages.recv() => self.tell(*message).await,
                 _ = alive.tick() => {
                     self.say_alive().await
                 },
@@ -391,8 +392,8 @@ impl Subscription {
     }
 
     async fn tell(&self, message: ToEdge) -> Option<()> {
-        for part in parts::split(v1::ControlToEdge { message: Some(message) }) {
-            self.sender.send(Ok(part)).await.ok()?;
+        for frame in frames::of(message) {
+            self.sender.send(Ok(frame)).await.ok()?;
         }
         Some(())
     }

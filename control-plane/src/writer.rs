@@ -90,7 +90,7 @@ pub(crate) struct Writer {
 fn decide_one(
     head: &Arc<State>,
     waiting: &Waiting,
-    known_to_all: u32,
+    known_to_all: &KnownToAll,
 ) -> Result<(Outcome, Vec<EventEnvelope>, Arc<State>), SubmitError> {
     let unknown = || Err("they were not compiled".to_owned());
     let check = |_: &[PolicyFile]| waiting.policies.clone().unwrap_or_else(unknown);
@@ -99,11 +99,8 @@ fn decide_one(
         true => Vec::new(),
         false => seal(head, &waiting.submission, events.clone())?,
     };
-    let is_too_new = |event: &EventEnvelope| matches!(event.event, Event::LevelRaised { level, .. } if level > known_to_all);
-    if sealed.iter().any(is_too_new) {
-        return Err(SubmitError::Unavailable(
-            "not all nodes of the control plane are known to be of a version that has this; upgrade them, or remove those that are gone".to_owned(),
-        ));
+    if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
+        known_to_all.allows(*level, &waiting.submission.command)?;
     }
     // On a copy, which shares everything that stays: an error leaves no half of a command behind.
     let mut next = Arc::clone(head);
@@ -129,7 +126,7 @@ fn may_still_ask(head: &Arc<State>, waiting: &Waiting, known: &Reply) -> Result<
 /// Takes commands from the front until the batch is full.
 fn decide_together(
     state: Arc<State>,
-    (clock, remembered, known_to_all): (&LogClock, &Remembered, u32),
+    (clock, remembered, known_to_all): (&LogClock, &Remembered, &KnownToAll),
     waiting: &mut VecDeque<Waiting>,
 ) -> Decided {
     let batch = Batch { after: state.last, events: Vec::new(), answered: Vec::new() };
@@ -181,10 +178,13 @@ impl Writer {
                 waiting.extend(new);
             }
             let (state, clock) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.clock));
-            let (remembered, known_to_all) = (self.answered.clone(), self.known_to_all.level());
+            let (remembered, known_to_all) = (self.answered.clone(), self.known_to_all.clone());
             // A hundred thousand columns take a while, and Raft needs the runtime's threads.
             let work = move || {
-                (decide_together(state, (&clock, &remembered, known_to_all), &mut waiting), waiting)
+                (
+                    decide_together(state, (&clock, &remembered, &known_to_all), &mut waiting),
+                    waiting,
+                )
             };
             let Ok((decided, left)) = tokio::task::spawn_blocking(work).await else {
                 tracing::error!("commands could not be decided; who sent them is told to look");

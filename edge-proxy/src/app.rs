@@ -531,6 +531,7 @@ fn follow_ports(
                 diverged: shipping.borrow().divergence(),
                 epoch,
                 unreached,
+                grounds: sessions.grounds(),
             }
         }),
     }

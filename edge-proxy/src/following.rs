@@ -51,6 +51,9 @@ pub(crate) async fn keep_following(
             }
             command = followed.commands.recv() => match command {
                 Some(NodeCommand::EndSessions(principal)) => sessions.revoke(&principal),
+                Some(NodeCommand::Revoke(revocation)) => {
+                    sessions.revoke_ahead(revocation, &|| databases.config());
+                }
                 Some(NodeCommand::ListSessions(ask)) => {
                     // Beside the loop: whoever is revoked meanwhile must not wait for it.
                     let (sessions, answers) = (Arc::clone(&sessions), followed.answers.clone());

@@ -14,6 +14,7 @@ use writ_edge_core::{Activity, ApprovalNews, EndReason, Stop};
 use writ_model::config::EdgeConfig;
 use writ_model::login::ClientCertificates;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
+use writ_proto::{grounds, v1};
 
 use crate::limits::cancel_rate;
 use crate::login::{Newest, Proven, client_cas};
@@ -120,6 +121,8 @@ pub struct Sessions {
     open: Mutex<HashMap<i32, Open>>,
     /// Whose certificates let clients in, at the last sweep.
     swept_for: Mutex<Option<ClientCertificates>>,
+    /// Revocations that came ahead of their configuration.
+    ahead: Mutex<Vec<v1::Revocation>>,
 }
 
 /// A session's place among the open ones; leaving it takes it out.
@@ -141,7 +144,10 @@ impl Sessions {
     pub(crate) fn enter(self: &Arc<Self>, reach: Reach, newest: Newest<'_>) -> Option<Place> {
         let proven = Arc::clone(&reach.proven);
         let place = self.place(reach);
-        newest().is_some_and(|config| proven.stands(&config)).then_some(place)
+        // Before the configuration: a revocation is forgotten only once that says the same.
+        let is_its = |revoked: &v1::Revocation| proven.grounds().any(|own| own == revoked.ground);
+        let is_revoked = self.ahead.lock().iter().any(is_its);
+        newest().is_some_and(|config| !is_revoked && proven.stands(&config)).then_some(place)
     }
 
     fn place(self: &Arc<Self>, reach: Reach) -> Place {
@@ -204,6 +210,38 @@ impl Sessions {
         }
     }
 
+    /// Ends what rests on a principal or a token, and lets nothing begin on it until the configuration is there that says so.
+    pub(crate) fn revoke_ahead(&self, revocation: v1::Revocation, newest: Newest<'_>) {
+        let (ground, epoch) = (revocation.ground.clone(), revocation.epoch);
+        {
+            let mut ahead = self.ahead.lock();
+            // It is there already, and its sweep has done all of this.
+            if newest().is_some_and(|config| config.epoch.0 >= epoch) {
+                return;
+            }
+            ahead.push(revocation);
+        }
+        for (proven, events) in self.all() {
+            if proven.grounds().any(|own| own == ground) {
+                let _ = events.send(SessionEvent::Revoked);
+            }
+        }
+    }
+
+    /// What the open sessions rest on, as the control plane is told.
+    #[must_use]
+    pub fn grounds(&self) -> Vec<u32> {
+        let all = self.all();
+        let all = all.iter().flat_map(|(proven, _)| proven.grounds());
+        grounds::bounded(all.map(|ground| grounds::digest(&ground)).collect())
+    }
+
+    /// A copy, so that looking through it holds nobody up.
+    fn all(&self) -> Vec<(Arc<Proven>, EventSender)> {
+        let open = self.open.lock();
+        open.values().map(|o| (Arc::clone(&o.reach.proven), o.reach.events.clone())).collect()
+    }
+
     /// Ends the sessions of everyone whom `config` lets in no more, whatever was missed of what was said about it (E5):
     /// also of who was disabled and enabled again in between.
     pub fn sweep(&self, config: &EdgeConfig) {
@@ -211,11 +249,8 @@ impl Sessions {
         // Checking a chain takes some 100 µs: done where it may have another outcome, and without holding anybody up.
         let is_new = std::mem::replace(&mut *self.swept_for.lock(), rule.clone()) != rule;
         let cas = is_new.then(|| client_cas(config));
-        let open: Vec<_> = {
-            let open = self.open.lock();
-            open.values().map(|o| (Arc::clone(&o.reach.proven), o.reach.events.clone())).collect()
-        };
-        for (proven, events) in open {
+        self.ahead.lock().retain(|revocation| revocation.epoch > config.epoch.0);
+        for (proven, events) in self.all() {
             let is_trusted = cas.as_ref().is_none_or(|cas| proven.is_trusted(cas.as_ref()));
             if !is_trusted || !proven.may_act(config) {
                 let _ = events.send(SessionEvent::Revoked);
@@ -431,6 +466,35 @@ mod tests {
         assert_eq!(sessions.count(), 0);
         let (in_time, _incoming) = reach("user:dana", "early", &[0; 4]);
         assert!(sessions.enter(in_time, &|| Some(with(0))).is_some(), "control");
+    }
+
+    #[test]
+    fn a_revocation_holds_until_its_configuration_is_there() {
+        let sessions = Arc::new(Sessions::default());
+        let at = |epoch| {
+            Some(Arc::new(EdgeConfig {
+                epoch: writ_model::Epoch(epoch),
+                ..config("user:dana", false)
+            }))
+        };
+        let enters =
+            |epoch| sessions.enter(reach("user:dana", "new", &[0; 4]).0, &|| at(epoch)).is_some();
+        let (_ada, mut of_ada) = enter(&sessions, "user:ada", "a");
+        let (_dana, mut of_dana) = enter(&sessions, "user:dana", "d");
+        assert!(sessions.grounds().contains(&grounds::digest("user:dana")));
+        let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
+        sessions.revoke_ahead(revocation.clone(), &|| at(8));
+        assert!(
+            enters(8) && of_dana.try_recv().is_none(),
+            "control: it comes late, and is old news"
+        );
+        sessions.revoke_ahead(revocation, &|| at(6));
+        assert!(matches!(of_dana.try_recv(), Some(SessionEvent::Revoked)));
+        assert!(of_ada.try_recv().is_none(), "nobody else");
+        sessions.sweep(&at(7).expect("one"));
+        assert!(!enters(7), "that one does not know of it");
+        sessions.sweep(&at(8).expect("one"));
+        assert!(enters(8), "from here on the configuration decides");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, StdError, http};
@@ -28,7 +29,8 @@ type Others = Arc<dyn Fn() -> Option<Channel> + Send + Sync>;
 /// A channel for requests that are known as a whole when they are sent.
 #[derive(Clone)]
 pub struct Again {
-    channel: Channel,
+    /// To the node that answered last: one that is cut off from the others is not asked first for ever.
+    channel: Arc<Mutex<Channel>>,
     others: Option<Others>,
 }
 
@@ -41,7 +43,7 @@ impl std::fmt::Debug for Again {
 impl From<Channel> for Again {
     /// There is one node: who asks looks what became of a request that got no answer.
     fn from(channel: Channel) -> Self {
-        Self { channel, others: None }
+        Self { channel: Arc::new(Mutex::new(channel)), others: None }
     }
 }
 
@@ -51,11 +53,12 @@ impl Again {
         channel: Channel,
         others: impl Fn() -> Option<Channel> + Send + Sync + 'static,
     ) -> Self {
-        Self { channel, others: Some(Arc::new(others)) }
+        Self { others: Some(Arc::new(others)), ..channel.into() }
     }
 
     async fn send(self, request: http::Request<Body>) -> Result<http::Response<Body>, StdError> {
-        let Self { mut channel, others } = self;
+        let Self { channel: preferred, others } = self;
+        let mut channel = preferred.lock().clone();
         let Some(others) = others else { return ask(&mut channel, request).await };
         let (mut parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
@@ -67,6 +70,7 @@ impl Again {
             let answer = ask(&mut channel, http::Request::from_parts(parts.clone(), body)).await;
             let answer = answer.unwrap_or_else(|error| no_answer(&*error).into_http());
             if !is_lost(&answer) {
+                *preferred.lock() = channel;
                 return Ok(answer);
             }
             fate.note(&answer);

@@ -13,26 +13,41 @@ pub const HANDSHAKES_MAX: usize = 256;
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
 /// Those of one port, the oldest first.
-#[derive(Debug, Default)]
-pub struct Handshakes(VecDeque<Weak<Notify>>);
+#[derive(Debug)]
+pub struct Handshakes {
+    under_way: VecDeque<Weak<Notify>>,
+    room: usize,
+}
+
+impl Default for Handshakes {
+    fn default() -> Self {
+        Self::with_room(HANDSHAKES_MAX)
+    }
+}
 
 impl Handshakes {
+    /// For a port that a whole fleet comes to at once: honest clients must not push each other out. At least [`HANDSHAKES_MAX`].
+    #[must_use]
+    pub fn with_room(room: usize) -> Self {
+        Self { under_way: VecDeque::new(), room: room.max(HANDSHAKES_MAX) }
+    }
+
     /// Runs a client's handshake. `None`: it took too long, or it gave way to another one.
     pub fn begin<F: Future>(
         &mut self,
         handshake: F,
     ) -> impl Future<Output = Option<F::Output>> + use<F> {
         let give_way = Arc::new(Notify::new());
-        if self.0.len() >= HANDSHAKES_MAX {
+        if self.under_way.len() >= self.room {
             // Most have ended by now.
-            self.0.retain(|known| known.strong_count() > 0);
+            self.under_way.retain(|known| known.strong_count() > 0);
         }
-        if self.0.len() >= HANDSHAKES_MAX
-            && let Some(oldest) = self.0.pop_front().and_then(|oldest| oldest.upgrade())
+        if self.under_way.len() >= self.room
+            && let Some(oldest) = self.under_way.pop_front().and_then(|oldest| oldest.upgrade())
         {
             oldest.notify_one();
         }
-        self.0.push_back(Arc::downgrade(&give_way));
+        self.under_way.push_back(Arc::downgrade(&give_way));
         async move {
             let done = tokio::select! {
                 done = tokio::time::timeout(HANDSHAKE_MAX, handshake) => done.ok(),

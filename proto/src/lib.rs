@@ -3,6 +3,7 @@
 
 pub mod again;
 pub mod convert;
+pub mod grounds;
 pub mod guests;
 pub mod handshakes;
 pub mod logins;

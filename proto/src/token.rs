@@ -166,7 +166,7 @@ pub enum TokenError {
     Actor(#[from] ActorError),
     /// Its principal, or who issued it, was disabled since, or is to be confirmed before it decides.
     #[error(
-        "the token was ended: its principal, or who issued it, was disabled or became an approver since; get a new one with `writ login`"
+        "the token was ended: it was revoked, or its principal or who issued it was disabled or became an approver since; get a new one (`writ login`; for a program, `writ token issue`)"
     )]
     Ended,
 }
@@ -193,6 +193,12 @@ impl VerifiedToken {
     /// Whether who has it, and who had it issued, may still act: for a session that it opened, which may outlast its time.
     pub fn stands(&self, principals: &dyn Principals) -> Result<(), TokenError> {
         self.claims.acting(principals).map(drop)
+    }
+
+    /// The token's own id.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.claims.jti
     }
 
     /// Who had it issued, where that was somebody else.

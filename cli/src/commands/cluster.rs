@@ -9,7 +9,7 @@ use writ_proto::v1;
 use crate::args::Cluster;
 use crate::client;
 use crate::commands::identities;
-use crate::failure::{Answer, Result};
+use crate::failure::{Answer, Failure, Result};
 use crate::output::{Format, moment, object, rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
 use crate::settings::Settings;
@@ -31,6 +31,19 @@ pub(crate) async fn run(settings: &Settings, command: Cluster) -> Result<Answer>
         Cluster::Remove { node: id } => {
             client::cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
             done(settings, id, "is out, and its number is not given again")
+        }
+        Cluster::Finalize => {
+            match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
+                Err(status) if status.code() == tonic::Code::Unimplemented => {
+                    return Err(Failure::no(
+                        "the node that leads is of an earlier version; upgrade all nodes first",
+                    ));
+                }
+                finalized => drop(finalized?),
+            }
+            let said = "the upgrade is final: all of this version can be used, and an earlier one may not start on this log";
+            crate::output::sentence(settings.format, said, &json!({ "final": true }));
+            Ok(Answer::Done)
         }
         Cluster::Recover { config, id } => recover(settings, &config, &id).await,
         Cluster::Backup { file, config, new_recovery_key } => {
@@ -60,6 +73,40 @@ async fn recover(settings: &Settings, config: &Path, id: &str) -> Result<Answer>
     Ok(Answer::Done)
 }
 
+fn member(member: &v1::Member, is_led: bool) -> Value {
+    let v1::Member { id, address, voter, silent, behind, clock_ahead_ms, level } = member;
+    let role = if *voter { "voter" } else { "learner" };
+    let state = match (silent, behind) {
+        _ if !is_led => "not known".to_owned(),
+        (true, _) => "silent".to_owned(),
+        _ if *clock_ahead_ms != 0 => {
+            let way = if *clock_ahead_ms > 0 { "ahead" } else { "behind" };
+            let minutes = (clock_ahead_ms.unsigned_abs() + 30_000) / 60_000;
+            format!("its clock is {minutes} min {way}; set it right")
+        }
+        (false, 0) => "up to date".to_owned(),
+        (false, _) => "catching up".to_owned(),
+    };
+    json!({
+        "id": id, "address": address, "role": role, "state": state, "behind": behind,
+        "clock_ahead_ms": clock_ahead_ms, "level": level,
+    })
+}
+
+/// How far an upgrade of several nodes is; empty: none is under way.
+fn upgrade(status: &v1::ClusterStatusReply) -> &'static str {
+    let newer = status.members.iter().filter(|member| member.level > status.level).count();
+    match newer {
+        _ if newer == 0 || status.members.len() == 1 => "",
+        _ if newer == status.members.len() => {
+            "all nodes know a higher level than the log has; `writ cluster finalize` switches on what is new, with no way back"
+        }
+        _ => {
+            "some nodes know a higher level than the log has; upgrade the others, or take these back"
+        }
+    }
+}
+
 async fn status(settings: &Settings) -> Result<Answer> {
     let reply = client::connect(settings).await?.cluster_status(v1::Empty {}).await?.into_inner();
     let is_led = reply.leader != 0;
@@ -67,22 +114,14 @@ async fn status(settings: &Settings) -> Result<Answer> {
     let unled = format!(
         "nothing can change until {needed} voters reach each other; start those that are missing"
     );
-    let member = |m: v1::Member| {
-        let role = if m.voter { "voter" } else { "learner" };
-        let state = match (m.silent, m.behind) {
-            _ if !is_led => "not known",
-            (true, _) => "silent",
-            (false, 0) => "up to date",
-            (false, _) => "catching up",
-        };
-        json!({ "id": m.id, "address": m.address, "role": role, "state": state, "behind": m.behind })
-    };
-    let members: Vec<Value> = reply.members.into_iter().map(member).collect();
+    let upgrade = if is_led { upgrade(&reply) } else { "" };
+    let members: Vec<Value> = reply.members.iter().map(|m| member(m, is_led)).collect();
     let value = json!({
         "node": reply.node, "leader": reply.leader, "unled": if is_led { "" } else { &unled }, "term": reply.term, "epoch": reply.epoch,
         "last_applied": reply.last_applied, "last_event": reply.last_event,
         "last_event_hash": hex::encode(&reply.last_event_hash), "members": members,
         "recorded": reply.recorded, "unrecorded": reply.unrecorded, "diverged": reply.diverged,
+        "level": reply.level, "upgrade": upgrade,
     });
     let fields = [
         ("Node", "node"),
@@ -92,9 +131,11 @@ async fn status(settings: &Settings) -> Result<Answer> {
         ("Epoch", "epoch"),
         ("Last event", "last_event"),
         ("Its hash", "last_event_hash"),
+        ("Log's level", "level"),
         ("In the lake", "recorded"),
         ("Not recorded", "unrecorded"),
         ("Replaced log", "diverged"),
+        ("Upgrade", "upgrade"),
     ];
     // What is wrong is only shown where something is.
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");
@@ -104,7 +145,13 @@ async fn status(settings: &Settings) -> Result<Answer> {
         crate::output::say!("");
         rows(
             settings.format,
-            &[("MEMBER", "id"), ("ADDRESS", "address"), ("ROLE", "role"), ("STATE", "state")],
+            &[
+                ("MEMBER", "id"),
+                ("ADDRESS", "address"),
+                ("ROLE", "role"),
+                ("STATE", "state"),
+                ("KNOWS LEVEL", "level"),
+            ],
             &members,
             "no members",
         );

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{By, needs, needs_system};
+use crate::decide::{By, level_raised, needs, needs_system};
 use crate::envelope::EventEnvelope;
-use crate::event::{Event, EventHash};
+use crate::event::{Event, EventHash, LEVEL};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::table::Table;
@@ -37,6 +37,8 @@ pub enum Command {
     RemoveNode {
         id: u64,
     },
+    /// From now on the log may hold all that this version knows, and no earlier one starts on it.
+    FinalizeUpgrade,
 }
 
 /// Who keeps the log.
@@ -70,7 +72,10 @@ pub(crate) fn decide(
             if *expires_at > at.plus(INVITATION_VALID_MAX) {
                 return Err(Refusal::Invalid("a node has at most 24 hours to join".to_owned()));
             }
-            Ok(vec![Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at }])
+            // Several nodes begin with all that their version has. After that it takes an administrator.
+            let raised = raised(state).filter(|_| nodes.is_untouched());
+            let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
+            Ok(raised.into_iter().chain([invited]).collect())
         }
         Command::JoinNode { hash, address, above } => {
             needs_system(actor)?;
@@ -91,7 +96,15 @@ pub(crate) fn decide(
             let is_news = !nodes.removed.contains(id);
             Ok(is_news.then_some(Event::ControlNodeRemoved { id: *id }).into_iter().collect())
         }
+        Command::FinalizeUpgrade => {
+            needs(state, actor, &[GROUP_ADMINS])?;
+            Ok(raised(state).into_iter().collect())
+        }
     }
+}
+
+fn raised(state: &State) -> Option<Event> {
+    (state.log.level < LEVEL).then(|| level_raised(LEVEL))
 }
 
 pub(crate) fn invited(state: &mut State, envelope: &EventEnvelope) {

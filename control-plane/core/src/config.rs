@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::config::{EdgeConfig, EnrolledNode};
-use writ_model::{DatabaseName, EdgeId, EnvironmentName};
+use writ_model::{DatabaseName, EdgeId, EnvironmentName, PrincipalId};
 
 use crate::databases::classifications::ClassifiedColumns;
 use crate::event::NodeKind;
@@ -59,6 +59,20 @@ impl State {
             self.databases.get(name).is_some_and(|database| database.environment == *environment)
         };
         self.classifications.iter().filter(move |(name, _)| here(name))
+    }
+
+    /// Whose sessions are over since `before`, an earlier state: they were disabled, or their tokens were ended.
+    pub fn ended_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a PrincipalId> {
+        self.principals.since(&before.principals).filter_map(|(id, now)| {
+            let then = before.principals.get(id)?;
+            (then.token_generation != now.token_generation).then_some(id)
+        })
+    }
+
+    /// The ids of single tokens that were revoked since then.
+    pub fn revoked_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a String> {
+        let (now, then) = (&self.entrances.tokens.revoked, &before.entrances.tokens.revoked);
+        now.since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
     }
 
     /// The newest of those that are out, as all nodes know them: they tell it where this log was restored from before.

@@ -97,6 +97,11 @@ pub(crate) fn short(what: &str, text: &str) -> Result<(), Refusal> {
     )))
 }
 
+/// Says that it takes this version from here on.
+pub(crate) fn level_raised(level: u32) -> Event {
+    Event::LevelRaised { level, needs: env!("CARGO_PKG_VERSION").to_owned() }
+}
+
 /// Puts events in their place after `state`: numbered, chained, and under a new epoch where any of them
 /// changes what edges get (E5: one command, one epoch). Where they are newer than the log, that comes first.
 pub fn seal(
@@ -105,8 +110,11 @@ pub fn seal(
     events: Vec<Event>,
 ) -> Result<Vec<EventEnvelope>, ChainError> {
     let level = events.iter().map(Event::level).max().unwrap_or(0);
-    let needs = env!("CARGO_PKG_VERSION").to_owned();
-    let raised = (level > state.log.level).then_some(Event::LevelRaised { level, needs });
+    let allowed = match events.first() {
+        Some(Event::LevelRaised { level, .. }) => *level,
+        _ => state.log.level,
+    };
+    let raised = (level > allowed).then(|| level_raised(level));
     let events: Vec<Event> = raised.into_iter().chain(events).collect();
     let changes = events.iter().any(Event::changes_configuration);
     let passed = events.iter().filter_map(|event| match event {

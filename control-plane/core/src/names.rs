@@ -19,7 +19,9 @@ pub(crate) fn is_distinct<'a>(
             escaped(name)
         )));
     }
-    let like = known.find(|known| looks_like(name, known));
+    // Plain ASCII is for people to tell apart: `modern` and `modem` are both fine.
+    let is_plain = name.is_ascii();
+    let like = known.find(|known| !(is_plain && known.is_ascii()) && looks_like(name, known));
     like.map_or(Ok(()), |like| {
         Err(Refusal::Conflict(format!(
             "`{name}` looks like `{like}`, which is there; take another name"
@@ -33,9 +35,9 @@ fn is_of_one_script(part: &str) -> bool {
     letters.check_restriction_level(RestrictionLevel::HighlyRestrictive)
 }
 
-/// Plain ASCII is for people to tell apart: `modern` and `modem` are both fine.
+#[cold]
 fn looks_like(name: &str, known: &str) -> bool {
-    name != known && !(name.is_ascii() && known.is_ascii()) && skeleton(name).eq(skeleton(known))
+    name != known && skeleton(name).eq(skeleton(known))
 }
 
 /// Shows what only looks like ASCII.

@@ -42,6 +42,16 @@ impl<K: Ord, V> Table<K, V> {
     pub fn contains_key(&self, key: &K) -> bool {
         self.place(key).1.is_ok()
     }
+
+    /// The entries that may be others than in `before`, an earlier copy: what both still share is passed over unread.
+    pub fn since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+        let is_shared = move |number: usize, piece: &Arc<Piece<K, V>>| {
+            let is_at = |at: usize| before.0.get(at).is_some_and(|then| Arc::ptr_eq(then, piece));
+            is_at(number) || piece.first().is_some_and(|(key, _)| is_at(before.place(key).0))
+        };
+        let pieces = self.0.iter().enumerate().filter(move |(at, piece)| !is_shared(*at, piece));
+        pieces.flat_map(|(_, piece)| piece.iter()).map(|(key, value)| (key, &**value))
+    }
 }
 
 impl<K, V> Table<K, V> {

@@ -8,20 +8,17 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
-use writ_control_plane::app::Ports;
-use writ_control_plane::{Joining, node_proof};
 use writ_proto::again::Again;
 use writ_proto::peer::{self, Expected, Role};
 use writ_proto::reach::{self, Places};
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
-use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 use writ_proto::v1::command::Command;
 
-use crate::Result;
 use crate::nodes::Node;
+use crate::{Result, joining};
 
-/// How long the first node may take to start, and another one to get the log.
+/// How long the first node may take to start, and one to lead.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How often a connection is checked.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
@@ -111,26 +108,12 @@ impl Clients {
 
     /// Lets `node` in, and gives it its directory.
     pub(crate) async fn join(&self, first: &Node, node: &Node) -> Result<()> {
-        let proof = node_proof(&first.dir, (Ports::standard().clock)())?;
-        let mut machine =
-            ClusterServiceClient::with_interceptor(self.channel(0)?, Self::bearer(&proof)?);
-        let invited = machine.invite_node(v1::InviteNodeRequest::default()).await?.into_inner();
-        let joining = Joining::new(&node.dir)?;
-        let request = joining.request(invited.join_token, node.address());
-        let reply = ClusterServiceClient::new(self.channel(0)?).join_cluster(request).await?;
-        joining.finish(&reply.into_inner())?;
-        Ok(())
+        joining::join(self.channel(0)?, &first.dir, &node.dir, node.address()).await.map(drop)
     }
 
     /// Lets it vote, once it has the log.
-    pub(crate) async fn promote(&self, url: &str, id: u64) -> Result<()> {
-        let cluster =
-            ClusterServiceClient::with_interceptor(self.channel(0)?, Self::bearer(&self.token)?);
-        until(&format!("node {id} by {url}"), || async {
-            cluster.clone().promote_node(v1::NodeRequest { id }).await.ok()
-        })
-        .await
-        .map(drop)
+    pub(crate) async fn promote(&self, id: u64) -> Result<()> {
+        joining::promote(self.channel(0)?, &self.token, id).await
     }
 
     async fn status(&self) -> Result<v1::ClusterStatusReply> {

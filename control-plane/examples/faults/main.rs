@@ -16,6 +16,8 @@ use writ_model::EventSeq;
 
 mod clients;
 mod history;
+#[path = "../joining/mod.rs"]
+mod joining;
 mod nodes;
 mod relay;
 
@@ -27,8 +29,12 @@ use relay::Links;
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const CLIENTS: usize = 16;
-/// How long a fault lasts that ends by itself.
-const FAULT_LASTS: Duration = Duration::from_secs(2);
+/// How long a fault that ends by itself goes on after the others have taken over.
+const FAULT_LASTS: Duration = Duration::from_secs(1);
+/// The longest pause of a client between two requests. Without one, a thousand rounds would add more people than there can be.
+const PAUSE_MS_MAX: u64 = 400;
+/// So many writes are measured at each node with nobody else there.
+const WRITES_ALONE: usize = 20;
 /// How long all may take to be as before.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -83,7 +89,7 @@ impl Cluster {
             let mut node = Node::new(id, root, &links, small_disks).await?;
             clients.join(&nodes[0], &node).await?;
             node.start(&links, Durability::Synced)?;
-            clients.promote(&nodes[0].url(), id).await?;
+            clients.promote(id).await?;
             nodes.push(node);
         }
         for node in &mut nodes {
@@ -110,6 +116,8 @@ impl Cluster {
                     if stop.load(Ordering::Relaxed) {
                         return;
                     }
+                    let pause = rand::random_range(0..=PAUSE_MS_MAX);
+                    tokio::time::sleep(Duration::from_millis(pause)).await;
                     let name = (number % 4 != 3).then(|| format!("user:c{client}n{number}"));
                     let asked = begun.elapsed();
                     let told = match &name {
@@ -189,10 +197,10 @@ impl Cluster {
                 Some(answered)
             }
             Fault::StopLeader => {
-                self.nodes[place].signal("STOP")?;
+                self.nodes[place].stop()?;
                 let answered = self.next_answer().await?;
                 tokio::time::sleep(FAULT_LASTS).await;
-                self.nodes[place].signal("CONT")?;
+                self.nodes[place].go_on()?;
                 Some(answered)
             }
             Fault::CutOff | Fault::NothingArrives | Fault::NothingLeaves => {
@@ -207,10 +215,7 @@ impl Cluster {
                 Some(answered)
             }
             Fault::FullDisk => {
-                self.nodes[place].fill()?;
-                let answered = self.next_answer().await?;
-                tokio::time::sleep(FAULT_LASTS).await;
-                self.nodes[place].clear(&links, durability)?;
+                let answered = self.without_room(place).await?;
                 Some(answered)
             }
             Fault::KillAll => {
@@ -218,21 +223,47 @@ impl Cluster {
                 None
             }
             Fault::StartFromCopies => {
-                self.nodes.iter().try_for_each(|node| node.signal("STOP"))?;
-                for node in &mut self.nodes {
-                    let copy = node.dir.with_extension("copy");
-                    copied(&node.dir, &copy)?;
-                    node.kill()?;
-                    std::fs::remove_dir_all(&node.dir)?;
-                    std::fs::rename(copy, &node.dir)?;
-                }
-                self.nodes.iter_mut().try_for_each(|node| node.start(&links, durability))?;
+                self.start_from_copies()?;
                 None
             }
         };
         self.next_answer().await?;
         self.recovered().await?;
         Ok(answered)
+    }
+
+    /// C3: a node that cannot write ends. It is started again as a service manager does, once there is room.
+    async fn without_room(&mut self, place: usize) -> Result<Duration> {
+        let answered = async {
+            let begun = Instant::now();
+            // Again and again: it removes files of its own, and the last page of its log has room.
+            while !self.nodes[place].has_ended()? {
+                if begun.elapsed() > RECOVERY_TIMEOUT {
+                    return Err("it goes on as if there were room".into());
+                }
+                self.nodes[place].fill()?;
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            self.next_answer().await
+        };
+        let answered = answered.await;
+        self.nodes[place].clear()?;
+        self.nodes[place].kill()?;
+        self.nodes[place].start(&self.links, self.durability)?;
+        answered
+    }
+
+    /// All nodes lose power at once.
+    fn start_from_copies(&mut self) -> Result<()> {
+        self.nodes.iter().try_for_each(Node::stop)?;
+        for node in &mut self.nodes {
+            let copy = node.dir.with_extension("copy");
+            copied(&node.dir, &copy)?;
+            node.kill()?;
+            std::fs::remove_dir_all(&node.dir)?;
+            std::fs::rename(copy, &node.dir)?;
+        }
+        self.nodes.iter_mut().try_for_each(|node| node.start(&self.links, self.durability))
     }
 
     /// Starts all nodes anew, with whole links between them.
@@ -280,6 +311,17 @@ fn copied(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
+/// How many there are; their median, 99th percentile and longest.
+fn figures(mut times: Vec<Duration>) -> String {
+    times.sort_unstable();
+    let at =
+        |percent: usize| match times.get((times.len() * percent).div_ceil(100).saturating_sub(1)) {
+            Some(time) => format!("{} ms", time.as_millis()),
+            None => "–".to_owned(),
+        };
+    format!("{} | {} | {} | {}", times.len(), at(50), at(99), at(100))
+}
+
 /// Runs `rounds`, and returns what is wrong.
 async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
     let root = tempfile::tempdir()?;
@@ -292,10 +334,12 @@ async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
     let mut answered: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     let mut found = Vec::new();
     for (round, fault) in rounds.iter().enumerate() {
+        let begun = Instant::now();
         match cluster.suffer(*fault).await {
             Ok(next) => {
                 eprintln!("{round}: {fault:?}, the next write took {next:?}");
-                answered.entry(format!("{fault:?}")).or_default().extend(next);
+                let lasted = begun.elapsed();
+                answered.entry(format!("{fault:?}")).or_default().push(next.unwrap_or(lasted));
             }
             Err(error) => {
                 eprintln!("{round}: {fault:?}: {error}");
@@ -324,17 +368,9 @@ async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
         rounds.len(),
         found.len()
     );
-    println!("\n| fault | rounds | next write, median | longest |\n|---|---|---|---|");
-    for (fault, mut times) in answered {
-        times.sort_unstable();
-        if let (Some(median), Some(longest)) = (times.get(times.len() / 2), times.last()) {
-            println!(
-                "| {fault} | {} | {} ms | {} ms |",
-                times.len(),
-                median.as_millis(),
-                longest.as_millis()
-            );
-        }
+    println!("\n| fault | rounds | next write, median | 99 % | longest |\n|---|---|---|---|---|");
+    for (fault, times) in answered {
+        println!("| {fault} | {} |", figures(times));
     }
     Ok(found)
 }
@@ -353,14 +389,23 @@ async fn far_apart(takes: Duration, clients: usize, lasts: Duration) -> Result<(
         "{} ms between nodes, there and back; {elections} elections in {lasts:?}\n",
         2 * takes.as_millis()
     );
-    println!("| | answers | median | 99 % |\n|---|---|---|---|");
+    println!("| | answers | median | 99 % | longest |\n|---|---|---|---|---|");
     let history = std::mem::take(&mut *cluster.history.lock());
-    for (name, writes) in [("writes", true), ("reads", false)] {
+    for (name, writes) in [("writes of all clients", true), ("their reads", false)] {
         let told = history.iter().filter(|told| told.added.is_some() == writes);
-        let mut times: Vec<Duration> = told.map(|told| told.heard - told.asked).collect();
-        times.sort_unstable();
-        let at = |part: usize| times.get(times.len() * part / 100).map_or(0, Duration::as_millis);
-        println!("| {name} | {} | {} ms | {} ms |", times.len(), at(50), at(99));
+        println!("| {name} | {} |", figures(told.map(|told| told.heard - told.asked).collect()));
+    }
+    let leader = cluster.clients.leader().await?;
+    for (place, node) in cluster.nodes.iter().enumerate() {
+        let (mut admin, mut times) = (cluster.clients.admin(place), Vec::new());
+        clients::look(&mut admin).await?;
+        for number in 0..WRITES_ALONE {
+            let begun = Instant::now();
+            clients::add(&mut admin, &format!("user:at{place}n{number}")).await?;
+            times.push(begun.elapsed());
+        }
+        let asked = if node.id == leader { "the leader" } else { "another node" };
+        println!("| one write after the other, at {asked} | {} |", figures(times));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use writ_control_plane::app::{Config, Ports, start};
 use writ_control_plane::raft::Durability;
 
@@ -21,7 +22,7 @@ pub(crate) struct Node {
 }
 
 /// What the smallest disk of a node has, in bytes.
-const SMALL_DISK_BYTES: u64 = 256 * 1024 * 1024;
+const SMALL_DISK_BYTES: u64 = 192 * 1024 * 1024;
 
 /// A file system in memory, which only an administrator can make.
 struct SmallDisk(PathBuf);
@@ -39,6 +40,16 @@ impl SmallDisk {
 
     fn ballast(&self) -> PathBuf {
         self.0.join("ballast")
+    }
+
+    fn fill(&self) -> Result<()> {
+        let mut ballast =
+            std::fs::File::options().create(true).append(true).open(self.ballast())?;
+        // First in large pieces, then to the last byte.
+        for piece in [1024 * 1024, 4096, 1] {
+            while ballast.write_all(&vec![1; piece]).is_ok() {}
+        }
+        Ok(())
     }
 }
 
@@ -64,26 +75,31 @@ impl Node {
         Ok(Self { id, dir: root.join(id.to_string()), port, process: None, disk })
     }
 
-    /// Leaves no room on its disk.
+    /// Leaves no room on its disk, nor in what RocksDB has reserved for its log.
     pub(crate) fn fill(&self) -> Result<()> {
         let disk = self.disk.as_ref().ok_or("it has no disk of its own")?;
-        let mut ballast = std::fs::File::create(disk.ballast())?;
-        // First in large pieces, then to the last byte.
-        for piece in [1024 * 1024, 4096, 1] {
-            while ballast.write_all(&vec![1; piece]).is_ok() {}
+        disk.fill()?;
+        self.stop()?;
+        for entry in std::fs::read_dir(self.dir.join("raft"))? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "log") {
+                let log = std::fs::File::options().write(true).open(path)?;
+                log.set_len(log.metadata()?.len())?;
+            }
         }
-        Ok(())
+        disk.fill()?;
+        self.go_on()
     }
 
-    /// Makes room again, and starts it as a service manager does where it has ended.
-    pub(crate) fn clear(&mut self, links: &Links, durability: Durability) -> Result<()> {
+    /// Whether its process has ended by itself.
+    pub(crate) fn has_ended(&mut self) -> Result<bool> {
+        Ok(self.process.as_mut().ok_or("it does not run")?.try_wait()?.is_some())
+    }
+
+    /// Makes room again.
+    pub(crate) fn clear(&self) -> Result<()> {
         let disk = self.disk.as_ref().ok_or("it has no disk of its own")?;
-        std::fs::remove_file(disk.ballast())?;
-        let has_ended = match &mut self.process {
-            Some(process) => process.try_wait()?.is_some(),
-            None => true,
-        };
-        if has_ended { self.start(links, durability) } else { Ok(()) }
+        Ok(std::fs::remove_file(disk.ballast())?)
     }
 
     /// Where clients reach it.
@@ -112,11 +128,23 @@ impl Node {
         Ok(())
     }
 
-    /// Sends a signal by its name, such as `STOP`.
-    pub(crate) fn signal(&self, name: &str) -> Result<()> {
-        let process = self.process.as_ref().ok_or("it does not run")?;
-        Command::new("kill").arg(format!("-{name}")).arg(process.id().to_string()).status()?;
+    /// Returns once all its threads stand still.
+    pub(crate) fn stop(&self) -> Result<()> {
+        let process = self.pid()?;
+        kill_process(process, Signal::STOP)?;
+        waitid(
+            WaitId::Pid(process),
+            WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT,
+        )?;
         Ok(())
+    }
+
+    pub(crate) fn go_on(&self) -> Result<()> {
+        Ok(kill_process(self.pid()?, Signal::CONT)?)
+    }
+
+    fn pid(&self) -> Result<Pid> {
+        Ok(Pid::from_child(self.process.as_ref().ok_or("it does not run")?))
     }
 
     pub(crate) fn kill(&mut self) -> Result<()> {

@@ -1,6 +1,6 @@
 //! What nodes are told: made once for each environment, beside the threads that serve, and only where something is new for its nodes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +14,16 @@ use writ_proto::v1;
 use crate::convert;
 use crate::keys::Keys;
 
+pub(crate) mod frames;
 mod set;
 
 pub(crate) use set::{Mark, Set};
 
 /// How long after a set could not be made that is tried again.
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Of so many epochs the state is kept. A node that begins to lead has told nobody anything, and its edges hold one of the last few: they
+/// get what they lack, and not everything.
+const RECENT_EPOCHS_MAX: usize = 8;
 
 /// What the nodes of one environment are told now.
 #[derive(Clone, Default)]
@@ -34,6 +38,8 @@ pub(crate) struct Feed {
     departures: Departures,
     /// Whether the set names other nodes than there are.
     outdated: bool,
+    /// Whether nobody listened since the set was made.
+    unheard: bool,
 }
 
 /// What a node is told of itself, and what others are told of it.
@@ -85,7 +91,7 @@ impl Feed {
         self.outdated = !named.eq(State::peers(&self.nodes, environment))
             || State::told_departures(&set.state().departures)
                 != State::told_departures(&self.departures);
-        self.set = Some(set);
+        (self.set, self.unheard) = (Some(set), false);
     }
 
     fn is_outdated(&self, state: &State) -> bool {
@@ -118,6 +124,9 @@ impl Publisher {
         let feed = feeds
             .entry(environment.cloned())
             .or_insert_with(|| watch::Sender::new(Feed::default()));
+        if feed.receiver_count() == 0 {
+            feed.send_modify(|feed| feed.unheard = true);
+        }
         let feed = feed.subscribe();
         self.joined.notify_one();
         feed
@@ -141,15 +150,20 @@ impl Publisher {
 
     /// Runs for as long as there is a state to tell of.
     pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<State>>) {
-        let mut making = None;
+        let (mut making, mut recent) = (None, VecDeque::<Arc<State>>::new());
         loop {
             let now = Arc::clone(&state.borrow_and_update());
+            recent.pop_back_if(|last| last.epoch == now.epoch);
+            if recent.len() == RECENT_EPOCHS_MAX {
+                recent.pop_front();
+            }
+            recent.push_back(Arc::clone(&now));
             let outdated = self.look(&now);
             // One at a time: what comes meanwhile is in the next one, and nobody waits for a set to hear that a node is out.
             if making.is_none()
                 && let Some(environment) = outdated
             {
-                making = Some(Box::pin(self.make(environment, now)));
+                making = Some(Box::pin(self.make(environment, recent.clone())));
             }
             let made = async {
                 match making.as_mut() {
@@ -165,13 +179,26 @@ impl Publisher {
         }
     }
 
-    async fn make(&self, environment: Option<EnvironmentName>, state: Arc<State>) {
-        let before = self.feeds.lock().get(&environment).and_then(|feed| feed.borrow().set.clone());
+    /// Makes the set of the last of the `recent` states.
+    async fn make(&self, environment: Option<EnvironmentName>, mut recent: VecDeque<Arc<State>>) {
+        let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
+        let Feed { set: before, unheard, .. } = feed.unwrap_or_default();
+        let Some(state) = recent.pop_back() else { return };
+        let made = before.as_ref().map(|set| set.mark().epoch);
+        recent.retain(|missed| unheard && Some(missed.epoch) > made);
         let (keys, of) = (Arc::clone(&self.keys), environment.clone());
         // Thousands of people take a while, and Raft needs the runtime's threads.
-        let make = move || Set::make(&keys, of.as_ref(), state, before.as_deref());
+        let make = move || {
+            let next = |before: Option<Arc<Set>>, state| {
+                Arc::new(Set::make(&keys, of.as_ref(), state, before.as_deref()))
+            };
+            next(
+                recent.into_iter().fold(before, |before, missed| Some(next(before, missed))),
+                state,
+            )
+        };
         let set = match tokio::task::spawn_blocking(make).await {
-            Ok(set) => Arc::new(set),
+            Ok(set) => set,
             Err(error) => {
                 tracing::error!(%error, "a configuration could not be made; trying again");
                 return tokio::time::sleep(MAKE_AGAIN_AFTER).await;

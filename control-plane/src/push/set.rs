@@ -10,10 +10,11 @@ use writ_control_core::{EventHash, State};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
 use writ_proto::store::{Proven, sign_statement, summary};
+use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;
-use writ_proto::{parts, v1};
 
+use super::frames;
 use crate::keys::Keys;
 
 /// A signature older than this is made again for the next node that connects: one that starts without the control plane may count its
@@ -42,7 +43,7 @@ impl From<Proven> for Mark {
 }
 
 /// What makes a node hold a set, as it goes over the wire.
-pub(crate) type Messages = Arc<[v1::ControlToEdge]>;
+pub(crate) type Messages = Arc<[Bytes]>;
 
 /// Encoded; some are secret, so it is not printed.
 #[derive(Clone)]
@@ -121,13 +122,8 @@ impl Set {
         let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));
         let gone = self.resources.keys().filter(|key| !resources.contains_key(*key));
         let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
-        let is_over = |id: &PrincipalId, then: u32| {
-            state.principals.get(id).is_none_or(|now| now.token_generation != then)
-        };
-        let changed_people = !self.state.principals.is_same(&state.principals);
-        let people = self.state.principals.values().filter(|_| changed_people);
-        let ended = people.filter(|p| is_over(&p.id, p.token_generation)).map(|p| p.id.clone());
-        let step = Step { from: self.mark, changed, ended: ended.collect() };
+        let ended = state.ended_since(&self.state).cloned().collect();
+        let step = Step { from: self.mark, changed, ended };
         let mut steps: Vec<Arc<Step>> =
             self.steps.iter().cloned().chain([Arc::new(step)]).collect();
         let mut bytes: usize = steps.iter().map(|step| step.bytes()).sum();
@@ -225,7 +221,7 @@ impl Set {
                 ToEdge::Delta(delta)
             }
         };
-        parts::split(v1::ControlToEdge { message: Some(message) }).into()
+        frames::of(message).into()
     }
 }
 

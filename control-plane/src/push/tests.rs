@@ -115,9 +115,11 @@ impl World {
 }
 
 /// What a node makes of what it is sent, and whether that was all there is.
-fn take(store: &mut ConfigStore, messages: &[v1::ControlToEdge]) -> (EdgeConfig, bool) {
+fn take(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig, bool) {
     let mut joined = Joined::default();
-    for message in messages {
+    for frame in frames {
+        let message: v1::ControlToEdge =
+            prost::Message::decode(&frame[frames::MESSAGE_HEADER_BYTES..]).expect("a message");
         let whole = match &message.message {
             Some(ToEdge::Part(part)) => joined.add(part).expect("joined"),
             _ => Some(message.clone()),
@@ -221,4 +223,28 @@ fn changes_are_kept_for_who_comes_back_and_have_a_bound() {
     }
     assert!(last.since(&first.mark()).is_none(), "that is long ago");
     assert!(last.since(&last.mark()).is_some());
+}
+
+#[tokio::test]
+async fn a_new_leader_sends_what_its_edges_lack() {
+    let mut world = World::new();
+    let (state, states) = watch::channel(Arc::new(world.state.clone()));
+    let publisher = Arc::new(Publisher::new(Arc::clone(&world.keys)));
+    let mut running = std::pin::pin!(Arc::clone(&publisher).run(states));
+    // It follows the log, while the edges are told by another node.
+    let mut told = Vec::new();
+    for n in 0..=RECENT_EPOCHS_MAX {
+        world.add(&format!("user:p{n}"));
+        state.send_replace(Arc::new(world.state.clone()));
+        assert!(futures::poll!(&mut running).is_pending());
+        told.push(world.set(None).mark());
+    }
+    let mut feed = publisher.subscribe(Some(&prod()));
+    let set = tokio::select! {
+        feed = feed.wait_for(|feed| feed.set.is_some()) => feed.expect("fed").set.clone(),
+        () = running => None,
+    };
+    let set = set.expect("made");
+    assert!(told[1..].iter().all(|held| set.since(held).is_some()));
+    assert!(set.since(&told[0]).is_none(), "control: that is too long ago");
 }

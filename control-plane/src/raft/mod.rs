@@ -3,6 +3,7 @@
 mod answered;
 mod checkpoint;
 mod codec;
+mod greetings;
 mod hand_over;
 mod log;
 mod machine;
@@ -10,6 +11,7 @@ mod network;
 mod serve;
 mod start;
 mod store;
+mod succession;
 mod synced;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ use tokio::sync::watch;
 use writ_control_core::{EventEnvelope, State};
 use writ_model::EventSeq;
 
+pub use crate::contact::Contact;
 pub use crate::versions::KnownToAll;
 pub use answered::{Answer, Answered};
 pub use checkpoint::check;
@@ -87,6 +90,8 @@ pub struct Node {
     pub answered: Answered,
     /// How new an event may be.
     pub known_to_all: KnownToAll,
+    /// What it hears of the others.
+    pub contact: Contact,
     /// Its copy of the log.
     pub store: Arc<Store>,
 }

@@ -5,11 +5,13 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::{Stream, StreamExt};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, BasicNode, OptionalSend};
 use parking_lot::Mutex;
@@ -17,23 +19,27 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
-use writ_model::EventSeq;
+use writ_model::{EventSeq, Timestamp};
 use writ_proto::v1;
 use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
 use super::machine::Snapshot;
 use super::{SnapshotRef, Types, Vote, codec, wire};
+use crate::contact::Greeting;
 use crate::nodes::{CHANNEL_LASTS, Nodes};
 
 /// How long another node may take to keep entries that are sent to it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long another node may take to say that it is there.
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
+/// How long a machine may take to refuse a connection.
+const REFUSED_WITHIN: Duration = Duration::from_millis(250);
 /// So much of the event log goes into one message, in bytes, and the rest of the last event.
 const PART_BYTES: usize = 1024 * 1024;
 
 type Client = ReplicationServiceClient<Channel>;
+type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// What a connection is for: nothing large is in the way of what has to be in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,16 +77,31 @@ impl Network {
         Ok(client)
     }
 
-    /// Opens all connections to a node, and asks what it holds.
-    pub(crate) async fn greet(&self, id: u64, address: &str) -> Option<v1::EventsHeldReply> {
-        let ask = async |load| {
-            let held = v1::EventsHeldRequest { call: Some(self.nodes.call(id)) };
-            let mut client = self.client(id, address, load).ok()?;
-            let reply = tokio::time::timeout(GREETED_WITHIN, client.events_held(held)).await;
-            Some(reply.ok()?.ok()?.into_inner())
-        };
+    /// `None`: no answer within `within`.
+    async fn ask(
+        &self,
+        (id, address): (u64, &str),
+        load: Load,
+        within: Duration,
+    ) -> Option<Result<v1::EventsHeldReply, Status>> {
+        let held = v1::EventsHeldRequest { call: Some(self.nodes.call(id)) };
+        let mut client = self.client(id, address, load).ok()?;
+        let reply = tokio::time::timeout(within, client.events_held(held)).await.ok()?;
+        Some(reply.map(Response::into_inner))
+    }
+
+    /// Opens all connections to a node, and hears what it says of itself.
+    pub(super) async fn greet(&self, id: u64, address: &str) -> Option<Greeting> {
+        let asked = (self.nodes.clock)();
+        let ask = |load| self.ask((id, address), load, GREETED_WITHIN);
         let (held, _) = tokio::join!(ask(Load::Small), ask(Load::Large));
-        held
+        let v1::EventsHeldReply { level, now_micros, .. } = held?.ok()?;
+        Some(Greeting::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)())))
+    }
+
+    /// Whether its machine says that the node is not there. One that is slow, or cannot be reached, says nothing.
+    pub(super) async fn is_gone(&self, id: u64, address: &str) -> bool {
+        matches!(self.ask((id, address), Load::Small, REFUSED_WITHIN).await, Some(Err(_)))
     }
 }
 
@@ -93,6 +114,7 @@ impl RaftNetworkFactory<Types> for Network {
 }
 
 /// The way to one node.
+#[derive(Clone)]
 pub struct ToNode {
     network: Network,
     id: u64,
@@ -126,6 +148,76 @@ impl ToNode {
         self.network.nodes.call(self.id)
     }
 
+    /// The next answer, and whether all was taken. That entries are committed is said by a message without any, and the next entries do not wait
+    /// for its answer: between regions, that would be one more round trip for each write.
+    ///
+    /// That answer is then dropped. Raft takes one for all that it has handed out up to the same entry, and would believe that the node
+    /// had heard it later than it did.
+    async fn append_next(
+        &self,
+        requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
+        option: RPCOption,
+    ) -> Option<(Appended, bool)> {
+        let mut request = requests.next().await?;
+        loop {
+            let previous = request.prev_log_id;
+            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+            let reply = if request.entries.is_empty() {
+                let (node, option) = (self.clone(), option.clone());
+                let notice = tokio::spawn(async move { node.append(request, &option).await });
+                tokio::select! {
+                    biased;
+                    reply = notice => reply.unwrap_or_else(|error| Err(unreachable(error).into())),
+                    Some(next) = requests.next() => {
+                        request = next;
+                        continue;
+                    }
+                }
+            } else {
+                self.append(request, &option).await
+            };
+            let reply = reply.map(|reply| reply.into_stream_result(previous, last));
+            let is_whole = matches!(&reply, Ok(Ok(upto)) if *upto == last);
+            return Some((reply, is_whole));
+        }
+    }
+
+    async fn append(
+        &self,
+        rpc: AppendEntriesRequest<Types>,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
+        let (load, within) = match entries.is_empty() {
+            true => (Load::Small, option.hard_ttl()),
+            false => (Load::Large, APPEND_TIMEOUT),
+        };
+        let encoded = entries.iter().map(codec::encode_entry).collect::<Result<_, _>>();
+        let mut client = self.client(load)?;
+        let request = v1::AppendRequest {
+            call: Some(self.call()),
+            vote: Some(wire::vote(&vote)),
+            previous: prev_log_id.map(wire::position),
+            entries: encoded.map_err(unreachable)?,
+            committed: leader_commit.map(wire::position),
+        };
+        let reply = answer(within, client.append(request)).await?;
+        match reply.outcome() {
+            Outcome::Whole => Ok(AppendEntriesResponse::Success),
+            Outcome::Part => {
+                Ok(AppendEntriesResponse::PartialSuccess(reply.upto.map(wire::log_id)))
+            }
+            Outcome::Conflict => Ok(AppendEntriesResponse::Conflict),
+            Outcome::NewerVote => {
+                let vote = wire::of_vote(reply.vote).map_err(|e| unreachable(e.message()))?;
+                Ok(AppendEntriesResponse::HigherVote(vote))
+            }
+            Outcome::Unspecified => {
+                Err(RPCError::Unreachable(unreachable("it gives an answer that is not known here")))
+            }
+        }
+    }
+
     async fn elect(
         &mut self,
         VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<Types>,
@@ -154,8 +246,7 @@ impl ToNode {
     ) -> Result<Vote, Status> {
         let Snapshot { meta, snapshot } = snapshot;
         let held = v1::EventsHeldRequest { call: Some(call.clone()) };
-        let v1::EventsHeldReply { event, hash, process: _, level: _ } =
-            client.events_held(held).await?.into_inner();
+        let v1::EventsHeldReply { event, hash, .. } = client.events_held(held).await?.into_inner();
         let internal = |error: std::io::Error| Status::internal(error.to_string());
         let held = EventSeq(event);
         if held.0 > 0 && held <= snapshot.last {
@@ -204,35 +295,28 @@ impl RaftNetworkV2<Types> for ToNode {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
-        let (load, within) = match entries.is_empty() {
-            true => (Load::Small, option.hard_ttl()),
-            false => (Load::Large, APPEND_TIMEOUT),
-        };
-        let encoded = entries.iter().map(codec::encode_entry).collect::<Result<_, _>>();
-        let mut client = self.client(load)?;
-        let request = v1::AppendRequest {
-            call: Some(self.call()),
-            vote: Some(wire::vote(&vote)),
-            previous: prev_log_id.map(wire::position),
-            entries: encoded.map_err(unreachable)?,
-            committed: leader_commit.map(wire::position),
-        };
-        let reply = answer(within, client.append(request)).await?;
-        match reply.outcome() {
-            Outcome::Whole => Ok(AppendEntriesResponse::Success),
-            Outcome::Part => {
-                Ok(AppendEntriesResponse::PartialSuccess(reply.upto.map(wire::log_id)))
+        self.append(rpc, &option).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<Types>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+    {
+        let node = &*self;
+        let replies = futures::stream::unfold(Some(requests.fuse()), move |requests| {
+            let option = option.clone();
+            async move {
+                let mut requests = requests?;
+                let (reply, is_whole) = node.append_next(&mut requests, option).await?;
+                // What is not taken whole is the last: Raft begins anew from there.
+                Some((reply, is_whole.then_some(requests)))
             }
-            Outcome::Conflict => Ok(AppendEntriesResponse::Conflict),
-            Outcome::NewerVote => {
-                let vote = wire::of_vote(reply.vote).map_err(|e| unreachable(e.message()))?;
-                Ok(AppendEntriesResponse::HigherVote(vote))
-            }
-            Outcome::Unspecified => {
-                Err(RPCError::Unreachable(unreachable("it gives an answer that is not known here")))
-            }
-        }
+        });
+        Box::pin(std::future::ready(Ok(replies.boxed())))
     }
 
     async fn vote(

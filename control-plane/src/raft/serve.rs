@@ -10,12 +10,13 @@ use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
 use writ_control_core::{LEVEL, State};
 use writ_model::EventSeq;
+use writ_proto::node::Clock;
 use writ_proto::v1;
 use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_server::ReplicationService;
 
 use super::machine::{Snapshot, SnapshotMeta};
-use super::{Raft, SnapshotRef, Store, codec, wire};
+use super::{Contact, Raft, SnapshotRef, Store, codec, wire};
 use crate::ca::Subject;
 use crate::member::Member;
 
@@ -25,6 +26,8 @@ pub(crate) struct Replication {
     pub(crate) store: Arc<Store>,
     pub(crate) own: Member,
     pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) contact: Contact,
+    pub(crate) clock: Clock,
     /// Made anew at each start.
     pub(crate) process: Vec<u8>,
 }
@@ -91,8 +94,8 @@ impl ReplicationService for Replication {
         request: Request<v1::AppendRequest>,
     ) -> Result<Response<v1::AppendReply>, Status> {
         self.check(&request, request.get_ref().call.as_ref())?;
-        let v1::AppendRequest { call: _, vote, previous, entries, committed } =
-            request.into_inner();
+        let v1::AppendRequest { call, vote, previous, entries, committed } = request.into_inner();
+        self.contact.appends(call.map_or(0, |call| call.from));
         let rpc = AppendEntriesRequest {
             vote: wire::of_vote(vote)?,
             prev_log_id: previous.map(wire::log_id),
@@ -161,6 +164,7 @@ impl ReplicationService for Replication {
             hash,
             process: self.process.clone(),
             level: LEVEL,
+            now_micros: (self.clock)().0,
         }))
     }
 

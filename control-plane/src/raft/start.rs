@@ -10,10 +10,12 @@ use openraft::type_config::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, ReadPolicy};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{KnownToAll, LogStore, Machine, Network, Node, Raft, Store, Types};
+use super::{
+    Contact, KnownToAll, LogStore, Machine, Network, Node, Raft, Store, Types, greetings,
+    succession,
+};
 use crate::app::StartError;
 use crate::nodes::Nodes;
-use crate::versions;
 
 /// How long a log of one node may take to come up.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,11 +26,15 @@ const HEARTBEAT_MS: u64 = 225;
 const ELECTION_MS_MIN: u64 = 350;
 /// And at the most. A leader that a majority does not answer for so long takes no commands.
 const ELECTION_MS_MAX: u64 = 450;
+/// For so long after it heard its leader a node votes for no other.
+pub(super) const LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
 /// A leader without a majority is silent for so long, and then speaks for as long, in milliseconds: others need about one to elect another one.
 const SILENT_MS: u64 = 2_000;
 
 /// How many threads Raft has.
 const THREADS: usize = 2;
+/// How long they may take to end.
+const THREADS_END_WITHIN: Duration = Duration::from_secs(5);
 /// How long the replicated log may take to give way to a snapshot.
 const SHORTENED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -78,7 +84,8 @@ impl Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         if let Some(threads) = self.0.take() {
-            threads.shutdown_background();
+            // Waited for, on a thread that may wait: the store closes with its last task, and RocksDB aborts where the process ends meanwhile.
+            let _ = std::thread::spawn(move || threads.shutdown_timeout(THREADS_END_WITHIN)).join();
         }
     }
 }
@@ -124,8 +131,10 @@ pub(crate) async fn start(
             moved.await.map_err(failed)?;
         }
     }
-    tokio::spawn(versions::follow(raft.clone(), network, known_to_all.clone()));
-    Ok(Node { raft, state, prepared, unchecked, answered, known_to_all, store })
+    let contact = Contact::default();
+    tokio::spawn(succession::watch(raft.clone(), network.clone(), contact.clone()));
+    tokio::spawn(greetings::exchange(raft.clone(), network, contact.clone(), known_to_all.clone()));
+    Ok(Node { raft, state, prepared, unchecked, answered, known_to_all, contact, store })
 }
 
 /// Sees to it that a node which is new gets the event log itself. The replicated one may have begun later: that of a log which was restored

@@ -188,7 +188,8 @@ async fn node(dir: &Path) -> Node {
     let wait = raft.wait(Some(std::time::Duration::from_secs(20)));
     wait.current_leader(1, "leads").await.expect("a leader");
     raft.ensure_linearizable(openraft::raft::ReadPolicy::ReadIndex).await.expect("caught up");
-    Node { raft, state, prepared, unchecked, answered, known_to_all: KnownToAll::default(), store }
+    let (known_to_all, contact) = (KnownToAll::default(), super::Contact::default());
+    Node { raft, state, prepared, unchecked, answered, known_to_all, contact, store }
 }
 
 fn group(state: &State, name: &str) -> Batch {
@@ -360,7 +361,7 @@ async fn commands_that_wait_share_an_entry() {
 
 /// A node of an earlier version stops at an event that it does not know.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_new_waits_until_all_nodes_know_it() {
+async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = node(dir.path()).await;
     let known_to_all = node.known_to_all.clone();
@@ -378,8 +379,18 @@ async fn what_is_new_waits_until_all_nodes_know_it() {
     let refused = invite("too new").await.expect_err("another node would stop");
     assert!(refused.to_string().contains("upgrade them"), "{refused}");
     assert!(leader.state().log.nodes.invitations.is_empty());
+    let finalize = |by: ActorName| leader.submit(by, cluster::Command::FinalizeUpgrade.into());
+    let admin = ActorName::Principal("user:admin".parse().expect("id"));
+    finalize(admin.clone()).await.expect_err("nor on anybody's word");
     known_to_all.set(LEVEL);
-    invite("known").await.expect("all know it");
+    let refused = invite("not final").await.expect_err("there would be no way back");
+    assert!(refused.to_string().contains("writ cluster finalize"), "{refused}");
+    finalize(ActorName::System).await.expect_err("it takes an administrator");
+    assert_eq!(leader.state().log.level, 0);
+    finalize(admin.clone()).await.expect("all know it");
+    assert_eq!(leader.state().log.level, LEVEL);
+    assert!(finalize(admin).await.expect("it is so already").events.is_empty());
+    invite("final").await.expect("the log may hold it");
 }
 
 /// As many events as a checkpoint is made after; they change nothing but the state's place in the log.

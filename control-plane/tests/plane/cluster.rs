@@ -1,14 +1,17 @@
 //! Three nodes of one control plane: any of them answers, and what was acknowledged outlives each.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use tempfile::TempDir;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Code, Request, Status};
-use writ_control_plane::app::{Config, Running, StartError, start};
+use writ_control_plane::app::{Config, Ports, Running, StartError, start};
 use writ_control_plane::backup::restore;
 use writ_control_plane::{Joining, node_proof};
+use writ_model::Timestamp;
 use writ_proto::again::REQUEST_HEADER;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
@@ -136,12 +139,16 @@ struct Node {
     running: Option<Running>,
     port: u16,
     id: u64,
+    /// How far its clock is ahead, in microseconds.
+    ahead: Arc<AtomicI64>,
 }
 
 impl Node {
     async fn start(&mut self) -> Result<(), StartError> {
         let config = Config::loopback(self.dir.path().join("control"), self.port);
-        self.running = Some(start(config, ports()).await?);
+        let (right, ahead) = (ports().clock, Arc::clone(&self.ahead));
+        let clock = Arc::new(move || Timestamp(right().0 + ahead.load(Ordering::Relaxed)));
+        self.running = Some(start(config, Ports { clock, ..ports() }).await?);
         Ok(())
     }
 
@@ -187,7 +194,7 @@ impl Three {
         let (first, its) = (self.first(), self.world.dir.path().join("control"));
         let place = dir.path().join("control");
         let id = self.clients.join(&first, &its, (&place, port)).await;
-        let mut node = Node { dir, running: None, port, id };
+        let mut node = Node { dir, running: None, port, id, ahead: Arc::default() };
         node.start().await.expect("started");
         self.others.push(node);
         id
@@ -319,7 +326,8 @@ async fn a_copy_of_a_nodes_disk_does_not_go_on_as_that_node() {
     let from = three.others[0].dir.path().join("control");
     copied(&from, &place);
     three.others[0].start().await.expect("started again");
-    let mut double = Node { dir: copy, running: None, port: free_port(), id: 2 };
+    let mut double =
+        Node { dir: copy, running: None, port: free_port(), id: 2, ahead: Arc::default() };
     double.start().await.expect("it finds out later");
     let stopped = double.running.as_ref().expect("started").wait();
     tokio::time::timeout(PATIENCE, stopped).await.expect("it stops");
@@ -352,4 +360,88 @@ async fn one_of_three_acknowledges_nothing() {
     assert_eq!(refused.expect_err("no majority").code(), Code::Unavailable);
     three.others[1].start().await.expect("started again");
     assert_eq!(clients.policies(&[urls[0].clone(), urls[2].clone()]).await, ["// all"; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_tries_to_administer_nodes_is_in_the_log() {
+    let world = World::new().await;
+    world.add("user:dana", &["developers"], "").await;
+    let (ca, url) = (world.running.ca_file.clone(), world.running.url("localhost"));
+    let dana = Clients { ca, token: world.token_of("user:dana").await };
+    let refused =
+        dana.cluster(&url).finalize_upgrade(v1::Empty {}).await.expect_err("no administrator");
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    let mut admin = Clients { token: world.admin_token(), ..dana }.admin(&url);
+    let from = admin.cluster_status(v1::Empty {}).await.expect("told").into_inner().last_event;
+    let events = admin.list_events(v1::ListEventsRequest { from, follow: false }).await;
+    let last = events.expect("listed").into_inner().message().await.expect("read").expect("one");
+    assert!(
+        last.kind == "command_refused" && last.payload_json.contains("finalize upgrade"),
+        "{last:?}"
+    );
+}
+
+const HOUR_MICROS: i64 = 3_600_000_000;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_clock_is_an_hour_off_is_named_and_does_not_lead() {
+    let mut three = Three::new().await;
+    let (urls, clients) = (three.urls(), three.clients.clone());
+    let lead = async || clients.cluster(&urls[0]).lead_by_node(v1::NodeRequest { id: 2 }).await;
+    // As another node that leads has it.
+    let named = |hours: i64| {
+        let (clients, url) = (&clients, &urls[2]);
+        eventually(move || async move {
+            let status = clients.admin(url).cluster_status(v1::Empty {}).await.ok()?.into_inner();
+            let off =
+                status.members.iter().map(|m| (m.clock_ahead_ms as f64 / 3.6e6).round() as i64);
+            (![0, 2].contains(&status.leader) && off.eq([0, hours, 0])).then_some(())
+        })
+    };
+    // It starts so, and has the log all the same.
+    three.others[0].stop().await;
+    three.others[0].ahead.store(HOUR_MICROS, Ordering::Relaxed);
+    three.others[0].start().await.expect("started again");
+    named(1).await;
+    submit(&mut clients.admin(&urls[1]), policies("// by 2")).await.expect("it passes it on");
+    eventually(|| async { lead().await.err().filter(|e| e.message().contains("clock")) }).await;
+    // Control: set right, it leads.
+    three.others[0].ahead.store(0, Ordering::Relaxed);
+    eventually(|| async { lead().await.ok() }).await;
+    eventually(|| async { clients.leader(&urls[2..]).await.filter(|leader| *leader == 2) }).await;
+    // It goes wrong while it leads.
+    three.others[0].ahead.store(-HOUR_MICROS, Ordering::Relaxed);
+    named(-1).await;
+    submit(&mut clients.admin(&urls[1]), policies("// after it")).await.expect("another leads");
+}
+
+/// Their streams go over one connection from the node that they follow to the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn edges_that_read_nothing_hold_up_no_other() {
+    let three = Three::new().await;
+    let (urls, clients) = (three.urls(), three.clients.clone());
+    let join = async |name: &str| {
+        let mut config = three.world.node(name, v1::NodeKind::Edge).await;
+        config.control_plane.clone_from(&urls[1]);
+        let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
+        (config, identity)
+    };
+    let mut stalled = Vec::new();
+    for number in 0..6 {
+        let (_, identity) = join(&format!("stalled-{number}")).await;
+        let channel = identity.channel(&urls[1], writ_proto::peer::Role::ControlPlane);
+        let hello = v1::edge_to_control::Message::Hello(v1::EdgeHello::default());
+        let said = tokio_stream::once(v1::EdgeToControl { message: Some(hello) });
+        let said = tokio_stream::StreamExt::chain(said, tokio_stream::pending());
+        let mut edge = v1::edge_service_client::EdgeServiceClient::new(channel.expect("a channel"));
+        stalled.push(edge.subscribe(said).await.expect("subscribed"));
+    }
+    let (config, identity) = join("edge-1").await;
+    let mut edge = Edge::start(config, identity);
+    // More than all buffers between the leader and an edge hold.
+    for number in 0..4 {
+        let text = format!("// {number} {}", "x".repeat(2_000_000));
+        submit(&mut clients.admin(&urls[0]), policies(&text)).await.expect("applied");
+        edge.until(|config| config.policies.iter().any(|file| file.text == text)).await;
+    }
 }

@@ -131,6 +131,52 @@ async fn disabling_somebody_ends_their_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_goes_to_the_edges_where_somebody_works_by_that_right() {
+    use v1::control_to_edge::Message as Told;
+    use v1::edge_to_control::Message as Said;
+    let world = World::new().await;
+    world.shop().await;
+    let mut edges = Vec::new();
+    for (name, who) in [("edge-1", "user:dana"), ("edge-2", "user:ada")] {
+        world.person(who, &["developers"], "").await;
+        let config = world.node(name, v1::NodeKind::Edge).await;
+        let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
+        let channel = identity.channel(&config.control_plane, writ_proto::peer::Role::ControlPlane);
+        let grounds = vec![writ_proto::grounds::digest(who)];
+        let said = [
+            Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
+            Said::Hello(v1::EdgeHello::default()),
+        ];
+        let said = tokio_stream::iter(said.map(|said| v1::EdgeToControl { message: Some(said) }));
+        let said = tokio_stream::StreamExt::chain(said, tokio_stream::pending());
+        let mut edge = v1::edge_service_client::EdgeServiceClient::new(channel.expect("a channel"));
+        let mut told = edge.subscribe(said).await.expect("subscribed").into_inner();
+        // Then its heartbeat was heard.
+        while !matches!(
+            told.message().await.expect("told").expect("more").message,
+            Some(Told::Snapshot(_))
+        ) {}
+        edges.push((who, told));
+    }
+    for (who, _) in &edges {
+        world.run(Command::DisablePrincipal(v1::DisablePrincipal { id: (*who).into() })).await;
+    }
+    for (who, mut told) in edges {
+        let first = async {
+            loop {
+                if let Some(Told::Revocation(first)) =
+                    told.message().await.expect("told").expect("more").message
+                {
+                    return first;
+                }
+            }
+        };
+        let first = tokio::time::timeout(PATIENCE, first).await.expect("in time");
+        assert_eq!(first.ground, who, "its own, and none of the other's");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_edge_hears_that_the_control_plane_is_there() {
     let world = World::new().await;
     world.shop().await;

@@ -45,7 +45,8 @@ impl Connection {
             SessionEvent::DatabaseFresh => self.session.on_database_fresh(),
             SessionEvent::DatabaseUnread => self.session.on_database_unread(),
             SessionEvent::Revoked => {
-                let text = "this principal's access was revoked";
+                let text =
+                    "access was revoked: this session's principal, or what it logged in with";
                 self.session.end_with(sqlstate::ADMIN_SHUTDOWN, text, EndReason::Revoked, &mut cx);
             }
             SessionEvent::Killed(killed) => {

@@ -61,6 +61,17 @@ impl Proven {
         issued_by == Some(id) || self.actor().involves(id)
     }
 
+    /// All that it rests on, as a revocation names it: principals, and its token.
+    pub(crate) fn grounds(&self) -> impl Iterator<Item = String> {
+        let token = match &self.by {
+            Evidence::Token(token) => Some(token),
+            Evidence::Password(_) | Evidence::Certificate(..) => None,
+        };
+        let principals = std::iter::once(self.principal()).chain(self.actor().chain_ids());
+        let principals = principals.chain(token.and_then(VerifiedToken::issued_by));
+        principals.map(ToString::to_string).chain(token.map(|token| token.id().to_owned()))
+    }
+
     /// Whether it is still let in by what it showed.
     pub(crate) fn stands(&self, config: &EdgeConfig) -> bool {
         self.may_act(config) && self.is_trusted(client_cas(config).as_ref())

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use sha2::{Digest, Sha256};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
@@ -15,7 +14,7 @@ use writ_model::{DurationMs, EnvironmentName, PrincipalId, Timestamp};
 
 use super::heard::Keeper;
 use super::identity::{chain, learn, renew};
-use super::{Clock, Heard, NodeConfig, NodeError, NodeIdentity, Removal, files};
+use super::{Backoff, Clock, Heard, NodeConfig, NodeError, NodeIdentity, Removal, files};
 use crate::GRPC_MESSAGE_BYTES_MAX;
 use crate::parts::Joined;
 use crate::peer::Role;
@@ -27,10 +26,6 @@ use v1::edge_to_control::Message as ToControl;
 
 /// How often a node tells how it is.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// The first wait before connecting again; doubles up to [`RECONNECT_MAX`]. Each node waits for a share of its own.
-const RECONNECT_MIN: Duration = Duration::from_millis(200);
-/// The longest wait before connecting again.
-const RECONNECT_MAX: Duration = Duration::from_secs(4);
 /// How long after a certificate could not be renewed that is tried again, while it is good.
 const RENEW_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The same for one that has expired: the control plane takes no connection with it.
@@ -51,6 +46,8 @@ const ANSWERS_MAX: usize = 16;
 pub enum NodeCommand {
     /// End the sessions of this principal and of every agent acting for it.
     EndSessions(PrincipalId),
+    /// End what rests on a principal or a token, ahead of the configuration that says so.
+    Revoke(v1::Revocation),
     /// Say which sessions there are, with [`Answers`].
     ListSessions(v1::ListSessions),
     /// End one session, and say whether it was there, with [`Answers`].
@@ -267,19 +264,17 @@ impl Follower {
     }
 
     async fn run(&mut self) {
-        let (mut wait, mut attempt) = (RECONNECT_MIN, 0);
+        let mut backoff = Backoff::new(&self.node.name);
         while !self.is_out() {
             match self.connected().await {
-                Ok(()) => wait = RECONNECT_MIN,
+                Ok(()) => backoff.reset(),
                 Err(_) if self.is_out() => break,
                 Err(reason) => {
                     self.identity.borrow().places.ask_another();
                     tracing::warn!(%reason, "not connected to the control plane; going on with what is held");
                 }
             }
-            tokio::time::sleep(share(wait, &self.node.name, attempt)).await;
-            attempt += 1;
-            wait = (wait * 2).min(RECONNECT_MAX);
+            tokio::time::sleep(backoff.pause()).await;
         }
         // Only a new join token changes that, and it is read at the start. Who watches this task takes its end for a fault.
         std::future::pending().await
@@ -364,6 +359,10 @@ impl Follower {
                 let _ = self.commands.send(NodeCommand::EndSessions(principal)).await;
                 None
             }
+            Some(FromControl::Revocation(revocation)) => {
+                self.revoke(revocation).await;
+                None
+            }
             Some(FromControl::ListSessions(ask)) => {
                 let _ = self.commands.send(NodeCommand::ListSessions(ask)).await;
                 None
@@ -390,6 +389,25 @@ impl Follower {
                 );
             }
         };
+        self.confirm(answer, is_newest, send).await
+    }
+
+    /// Unless the configuration that says the same was quicker.
+    async fn revoke(&self, revocation: v1::Revocation) {
+        if revocation.epoch > self.store.epoch().0 {
+            let _ = self.commands.send(NodeCommand::Revoke(revocation)).await;
+            // That configuration comes next, and keeps this thread for a while.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Says what became of an epoch that was offered. `is_newest`: the control plane said that it has no newer one than is held.
+    async fn confirm(
+        &mut self,
+        answer: Option<(u64, Result<(), String>)>,
+        is_newest: bool,
+        send: &mpsc::Sender<v1::EdgeToControl>,
+    ) -> Result<(), String> {
         // E5: a control plane that is heard and not obeyed is as good as silent. What is refused here, or was never sent, does not
         // keep the old rights in force for longer than the environment's rule says.
         if is_newest || matches!(answer, Some((_, Ok(())))) {
@@ -497,14 +515,6 @@ impl Follower {
     }
 }
 
-/// The part of `wait` that this node waits for. All lose their connection at the same moment when the control plane ends, and must not come
-/// back at the same one.
-fn share(wait: Duration, name: &str, attempt: u64) -> Duration {
-    let hash = Sha256::new().chain_update(name).chain_update(attempt.to_be_bytes()).finalize();
-    let part = hash.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
-    wait.mul_f64(f64::from(part) / f64::from(u32::MAX))
-}
-
 fn offered_epoch(signed: &v1::SignedEpoch) -> u64 {
     v1::EpochStatement::decode(signed.statement.as_slice()).map_or(0, |s| s.epoch)
 }
@@ -521,24 +531,4 @@ async fn tell(send: &mpsc::Sender<v1::EdgeToControl>, message: ToControl) -> Res
     send.send(v1::EdgeToControl { message: Some(message) })
         .await
         .map_err(|_| "the connection to the control plane ended".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nodes_come_back_one_after_the_other() {
-        let wait = Duration::from_millis(1_000);
-        for attempt in 0..3 {
-            let mut tenths = [0; 10];
-            for node in 0..10_000 {
-                let share = share(wait, &format!("edge-{node}"), attempt);
-                let tenth = usize::try_from(share.as_millis() / 100).expect("small").min(9);
-                tenths[tenth] += 1;
-            }
-            assert!(tenths.iter().all(|nodes| (800..1_200).contains(nodes)), "{tenths:?}");
-        }
-        assert_ne!(share(wait, "edge-1", 0), share(wait, "edge-1", 1), "nobody is always last");
-    }
 }

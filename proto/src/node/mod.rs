@@ -1,6 +1,7 @@
 //! What every node beside the control plane does alike: enrol with a join token, keep its certificate fresh,
 //! follow its configuration, start from the last known good one when the control plane is away, and end when it is removed.
 
+mod backoff;
 mod directory;
 pub mod files;
 mod follow;
@@ -8,6 +9,7 @@ mod heard;
 mod identity;
 mod removal;
 
+pub use backoff::Backoff;
 pub use directory::private_directory;
 pub use files::{read as read_file, remove as remove_file, write as write_file};
 pub use follow::{Answers, FollowPorts, Followed, NodeCommand, follow};

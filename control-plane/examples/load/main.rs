@@ -24,6 +24,9 @@ use writ_proto::v1::command::Command as Order;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
 mod alone;
+mod etcd;
+#[path = "../joining/mod.rs"]
+mod joining;
 
 use alone::Alone;
 
@@ -49,11 +52,13 @@ struct Plane {
 }
 
 impl Plane {
-    fn start(dir: &Path) -> Result<Self> {
+    /// `port`: 0 takes a free one.
+    fn start(dir: &Path, port: u16) -> Result<Self> {
         let begun = Instant::now();
         let mut process = Process::new(std::env::current_exe()?)
             .arg("serve")
             .arg(dir)
+            .arg(port.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -81,8 +86,8 @@ impl Plane {
     }
 }
 
-async fn serve(dir: &Path) -> Result<()> {
-    let running = start(Config::loopback(dir.to_owned(), 0), Ports::standard()).await?;
+async fn serve(dir: &Path, port: u16) -> Result<()> {
+    let running = start(Config::loopback(dir.to_owned(), port), Ports::standard()).await?;
     println!("{}", running.url("localhost"));
     let ended = || std::io::stdin().lines().for_each(drop);
     tokio::task::spawn_blocking(ended).await?;
@@ -93,6 +98,7 @@ async fn serve(dir: &Path) -> Result<()> {
 /// An administrator with a connection of its own.
 #[derive(Clone)]
 struct Client {
+    channel: Channel,
     admin: AdminServiceClient<Channel>,
     token: MetadataValue<tonic::metadata::Ascii>,
 }
@@ -104,7 +110,7 @@ impl Client {
         let channel = Endpoint::from_shared(url.to_owned())?.tls_config(tls)?.connect_lazy();
         let token =
             format!("Bearer {}", std::fs::read_to_string(dir.join("admin.token"))?).parse()?;
-        Ok(Self { admin: AdminServiceClient::new(channel), token })
+        Ok(Self { admin: AdminServiceClient::new(channel.clone()), channel, token })
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -294,16 +300,21 @@ async fn lengthen(dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Gives a new control plane much to remember; its clients.
+async fn fill(dir: &Path, plane: &Plane) -> Result<Vec<Client>> {
+    let clients: Vec<Client> =
+        (0..CLIENTS).map(|_| Client::new(dir, &plane.url)).collect::<Result<_>>()?;
+    each(&clients, PRINCIPALS, add).await?;
+    let mut edge = fill_edge(dir, &plane.url, &mut clients[0].clone()).await?;
+    fill_approvals(&mut edge).await?;
+    Ok(clients)
+}
+
 async fn run() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
-    let plane = Plane::start(dir)?;
-    let clients: Vec<Client> =
-        (0..CLIENTS).map(|_| Client::new(dir, &plane.url)).collect::<Result<_>>()?;
-    let mut first = clients[0].clone();
-    each(&clients, PRINCIPALS, add).await?;
-    let mut edge = fill_edge(dir, &plane.url, &mut first).await?;
-    fill_approvals(&mut edge).await?;
+    let plane = Plane::start(dir, 0)?;
+    let clients = fill(dir, &plane).await?;
     println!("| commands | events a second | ms of CPU an event |\n|---|---|---|");
     let change = |number: u64| match number / PRINCIPALS % 2 {
         0 => groups(number % PRINCIPALS, &["developers", "dba"]),
@@ -320,7 +331,7 @@ async fn run() -> Result<()> {
     plane.stop()?;
     lengthen(dir).await?;
     for start in ["the first", "the second"] {
-        let plane = Plane::start(dir)?;
+        let plane = Plane::start(dir, 0)?;
         println!(
             "{start} start with {LONG_LOG_EVENTS} events: {:.1} s",
             plane.started_in.as_secs_f64()
@@ -332,9 +343,11 @@ async fn run() -> Result<()> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let mut arguments = std::env::args().skip(1);
-    match (arguments.next().as_deref(), arguments.next()) {
-        (Some("serve"), Some(dir)) => serve(Path::new(&dir)).await,
-        _ => run().await,
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["serve", dir, port] => serve(Path::new(dir), port.parse()?).await,
+        ["etcd"] => etcd::compare().await,
+        [] => run().await,
+        _ => Err("usage: load [etcd]".into()),
     }
 }

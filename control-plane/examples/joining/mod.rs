@@ -1,0 +1,46 @@
+//! Another node for a control plane, as `writ cluster invite`, `join` and `promote` make one.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tonic::Request;
+use writ_control_plane::app::Ports;
+use writ_control_plane::{Joining, node_proof};
+use writ_proto::again::Again;
+use writ_proto::v1;
+use writ_proto::v1::cluster_service_client::ClusterServiceClient;
+
+use crate::Result;
+
+/// How long a node may take to get the log.
+const READY_WITHIN: Duration = Duration::from_secs(60);
+
+pub(crate) fn with_token<T>(token: &str, message: T) -> Result<Request<T>> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse()?);
+    Ok(request)
+}
+
+/// Makes `dir` the directory of a node at `address`; `first` is that of a node which is there. Its number.
+pub(crate) async fn join(channel: Again, first: &Path, dir: &Path, address: String) -> Result<u64> {
+    let mut cluster = ClusterServiceClient::new(channel);
+    let proof = node_proof(first, (Ports::standard().clock)())?;
+    let invited =
+        cluster.invite_node(with_token(&proof, v1::InviteNodeRequest::default())?).await?;
+    let joining = Joining::new(dir)?;
+    let reply =
+        cluster.join_cluster(joining.request(invited.into_inner().join_token, address)).await?;
+    Ok(joining.finish(&reply.into_inner())?)
+}
+
+/// Lets it vote, once it has the log.
+pub(crate) async fn promote(channel: Again, token: &str, id: u64) -> Result<()> {
+    let (mut cluster, begun) = (ClusterServiceClient::new(channel), Instant::now());
+    while let Err(status) = cluster.promote_node(with_token(token, v1::NodeRequest { id })?).await {
+        if begun.elapsed() > READY_WITHIN {
+            return Err(status.into());
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}

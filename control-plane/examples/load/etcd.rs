@@ -1,0 +1,148 @@
+//! One client's writes at three nodes with much to remember, in turn with those at three members of etcd. Both sync each write, and both are
+//! asked at their leader, over gRPC; etcd has no TLS here, and no token to check.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
+
+use crate::{Client, PRINCIPALS, Plane, Result, fill, groups, joining};
+
+const ROUNDS: u64 = 7;
+/// Of each, in a round.
+const WRITES: u64 = 500;
+/// How long etcd may take to have a leader.
+const READY_WITHIN: Duration = Duration::from_secs(30);
+
+/// etcd's `PutRequest`, as much as is used.
+#[derive(prost::Message)]
+struct Put {
+    #[prost(bytes, tag = "1")]
+    key: Vec<u8>,
+    #[prost(bytes, tag = "2")]
+    value: Vec<u8>,
+}
+
+/// Its `StatusResponse`.
+#[derive(prost::Message)]
+struct Standing {
+    #[prost(message, optional, tag = "1")]
+    header: Option<Header>,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+}
+
+#[derive(prost::Message)]
+struct Header {
+    #[prost(uint64, tag = "2")]
+    member: u64,
+}
+
+/// A member, which ends with this.
+struct Member(Child);
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+fn free_port() -> Result<u16> {
+    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+}
+
+async fn call<A, R>(etcd: &mut Grpc<Channel>, path: &'static str, asked: A) -> Result<R>
+where
+    A: prost::Message + 'static,
+    R: prost::Message + Default + 'static,
+{
+    etcd.ready().await?;
+    let path = PathAndQuery::from_static(path);
+    Ok(etcd.unary(tonic::Request::new(asked), path, ProstCodec::default()).await?.into_inner())
+}
+
+/// Three members, and the way to the one that leads.
+async fn start_etcd(root: &Path) -> Result<(Vec<Member>, Grpc<Channel>)> {
+    let url = || Result::Ok(format!("http://127.0.0.1:{}", free_port()?));
+    let urls = (0..3).map(|_| Ok((url()?, url()?))).collect::<Result<Vec<_>>>()?;
+    let all = urls.iter().enumerate().map(|(name, (peer, _))| format!("m{name}={peer}"));
+    let all = all.collect::<Vec<_>>().join(",");
+    let start = |(name, (peer, client)): (usize, &(String, String))| {
+        let mut etcd = Command::new("etcd");
+        etcd.args(["--name", &format!("m{name}"), "--initial-cluster", &all]);
+        etcd.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+        etcd.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
+        etcd.arg("--data-dir").arg(root.join(format!("etcd-{name}")));
+        etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Member)
+    };
+    let members = urls.iter().enumerate().map(start).collect::<std::io::Result<_>>()?;
+    let begun = Instant::now();
+    for (_, client) in urls.iter().cycle().take_while(|_| begun.elapsed() < READY_WITHIN) {
+        let mut etcd = Grpc::new(Endpoint::from_shared(client.clone())?.connect_lazy());
+        if let Ok(Standing { header: Some(header), leader }) =
+            call(&mut etcd, "/etcdserverpb.Maintenance/Status", ()).await
+            && header.member == leader
+        {
+            return Ok((members, etcd));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Err("etcd has no leader".into())
+}
+
+/// Three nodes that vote, and a client of the one that leads.
+async fn start_ours(root: &Path) -> Result<(Vec<Plane>, Client)> {
+    let first = root.join("1");
+    let mut planes = vec![Plane::start(&first, 0)?];
+    let client = fill(&first, &planes[0]).await?.swap_remove(0);
+    let token = std::fs::read_to_string(first.join("admin.token"))?;
+    for name in ["2", "3"] {
+        let (dir, port) = (root.join(name), free_port()?);
+        let channel = || client.channel.clone().into();
+        let id = joining::join(channel(), &first, &dir, format!("localhost:{port}")).await?;
+        planes.push(Plane::start(&dir, port)?);
+        joining::promote(channel(), &token, id).await?;
+    }
+    Ok((planes, client))
+}
+
+fn median<T: PartialOrd + Copy>(mut all: Vec<T>) -> T {
+    all.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
+    all[all.len() / 2]
+}
+
+/// The median time of a round's writes, in milliseconds.
+async fn round(number: u64, mut write: impl AsyncFnMut(u64) -> Result<()>) -> Result<f64> {
+    let mut times = Vec::new();
+    for person in number * WRITES..(number + 1) * WRITES {
+        let begun = Instant::now();
+        write(person % PRINCIPALS).await?;
+        times.push(begun.elapsed().as_secs_f64() * 1_000.0);
+    }
+    Ok(median(times))
+}
+
+pub(crate) async fn compare() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let (planes, mut ours) = start_ours(root.path()).await?;
+    let (_members, mut etcd) = start_etcd(root.path()).await?;
+    println!("| round | etcd, median ms | Writ | to etcd |\n|---|---|---|---|");
+    let mut ratios = Vec::new();
+    for number in 0..ROUNDS {
+        let put = async |person: u64| {
+            let (key, value) = (format!("user:p{person}").into(), b"developers,dba".to_vec());
+            call(&mut etcd, "/etcdserverpb.KV/Put", Put { key, value }).await
+        };
+        let theirs = round(number, put).await?;
+        let set = async |person| ours.order(groups(person, &["developers", "dba"])).await;
+        let own = round(number, set).await?;
+        println!("| {} | {theirs:.2} | {own:.2} | {:.2} |", number + 1, own / theirs);
+        ratios.push(own / theirs);
+    }
+    println!("\nThe median round: {:.2} times etcd's.", median(ratios));
+    planes.into_iter().try_for_each(Plane::stop)
+}

@@ -1,0 +1,120 @@
+//! What this node hears of the other nodes of the control plane: when each last spoke as a leader, its version, and its clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use writ_model::Timestamp;
+
+/// A clock that is further from the others, in milliseconds, is off: half of what tokens allow for.
+const CLOCK_OFF_MS: u64 = 30_000;
+
+/// Shared by all that hear them, and all that ask.
+#[derive(Debug, Clone, Default)]
+pub struct Contact(Arc<Mutex<Heard>>);
+
+#[derive(Debug, Default)]
+struct Heard {
+    appended: BTreeMap<u64, Instant>,
+    greetings: BTreeMap<u64, Greeting>,
+    is_clock_off: bool,
+}
+
+/// What a node said of itself when it was last asked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Greeting {
+    /// Up to which it knows events; 0: it has not said.
+    pub(crate) level: u32,
+    /// How far its clock is ahead of this node's at the least, in milliseconds; behind: negative.
+    pub(crate) clock_ahead_ms: i64,
+}
+
+impl Greeting {
+    /// Of a node that said `now`, which was between `asked` and `answered` here. However long that took, it makes no clock look off.
+    pub(crate) fn new(
+        level: u32,
+        now: Timestamp,
+        (asked, answered): (Timestamp, Timestamp),
+    ) -> Self {
+        let nearest = now.max(asked).min(answered);
+        let ahead = if now.0 == 0 { 0 } else { now.0.saturating_sub(nearest.0) };
+        Self { level, clock_ahead_ms: ahead / 1_000 }
+    }
+
+    /// Whether one of the two clocks is off.
+    pub(crate) fn clocks_differ(self) -> bool {
+        self.clock_ahead_ms.unsigned_abs() > CLOCK_OFF_MS
+    }
+}
+
+/// Whether a majority of `voters` agree on another time than this node; `others`: those of them that answered just now. Then they can also do
+/// without it as a leader.
+pub(crate) fn is_clock_off(others: &[Greeting], voters: usize) -> bool {
+    let differ = || others.iter().filter(|other| other.clocks_differ());
+    differ().any(|one| {
+        let is_near = |other: &&Greeting| {
+            other.clock_ahead_ms.abs_diff(one.clock_ahead_ms) <= CLOCK_OFF_MS / 2
+        };
+        differ().filter(is_near).count() > voters / 2
+    })
+}
+
+impl Contact {
+    /// Node `id` speaks as a leader.
+    pub(crate) fn appends(&self, id: u64) {
+        self.0.lock().appended.insert(id, Instant::now());
+    }
+
+    /// How long it has not.
+    pub(crate) fn silence(&self, id: u64) -> Duration {
+        self.0.lock().appended.get(&id).map_or(Duration::MAX, Instant::elapsed)
+    }
+
+    pub(crate) fn greets(&self, id: u64, greeting: Greeting) {
+        self.0.lock().greetings.insert(id, greeting);
+    }
+
+    pub(crate) fn greeting(&self, id: u64) -> Greeting {
+        self.0.lock().greetings.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Takes note of what [`is_clock_off`] found; whether that is news.
+    pub(crate) fn note_own_clock(&self, is_off: bool) -> bool {
+        std::mem::replace(&mut self.0.lock().is_clock_off, is_off) != is_off
+    }
+
+    /// A leader's clock ends approvals and dates the log.
+    pub(crate) fn may_lead(&self) -> bool {
+        !self.0.lock().is_clock_off
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+
+    fn is_off(others: &[i64], voters: usize) -> bool {
+        let greeting = |ahead: &i64| Greeting { level: 0, clock_ahead_ms: *ahead };
+        is_clock_off(&others.iter().map(greeting).collect::<Vec<_>>(), voters)
+    }
+
+    #[test]
+    fn a_clock_is_off_where_a_majority_agrees_on_another_time() {
+        assert!(is_off(&[HOUR_MS, HOUR_MS + 900], 3) && is_off(&[-HOUR_MS, -HOUR_MS], 3));
+        assert!(!is_off(&[HOUR_MS, 0], 3), "the other one's is");
+        assert!(!is_off(&[HOUR_MS], 3), "one against one");
+        assert!(!is_off(&[HOUR_MS, -HOUR_MS], 3), "somebody has to lead");
+        assert!(!is_off(&[HOUR_MS, HOUR_MS, 0, 0], 5) && is_off(&[HOUR_MS, HOUR_MS, HOUR_MS], 5));
+    }
+
+    #[test]
+    fn a_slow_answer_makes_no_clock_look_off() {
+        let at = |ms: i64| Timestamp(ms * 1_000);
+        let ahead = |now| Greeting::new(0, at(now), (at(HOUR_MS), at(3 * HOUR_MS))).clock_ahead_ms;
+        assert_eq!([ahead(HOUR_MS), ahead(3 * HOUR_MS), ahead(0)], [0; 3]);
+        assert_eq!([ahead(1), ahead(4 * HOUR_MS)], [1 - HOUR_MS, HOUR_MS]);
+    }
+}

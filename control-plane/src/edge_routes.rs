@@ -1,0 +1,62 @@
+//! The nodes' service: the generated one, but for the one call that ten thousand nodes keep open.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tonic::body::Body;
+use tonic::codec::BufferSettings;
+use tonic::codegen::{Service, http};
+use tonic::server::NamedService;
+use tonic::{Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+use writ_proto::v1;
+use writ_proto::v1::edge_service_server::EdgeServiceServer;
+
+use crate::edges::Edges;
+use crate::relay::{Answer, SUBSCRIBE};
+
+/// What a node's messages are read into at first, in bytes: most are heartbeats.
+const READ_BUFFER_BYTES: usize = 256;
+
+/// Finds who answers a node.
+#[derive(Clone)]
+pub(crate) struct EdgeRoutes {
+    edges: Arc<Edges>,
+    calls: EdgeServiceServer<Edges>,
+    /// The largest message that is read.
+    bytes_max: usize,
+}
+
+impl EdgeRoutes {
+    pub(crate) fn new(edges: &Arc<Edges>, bytes_max: usize) -> Self {
+        let calls = EdgeServiceServer::from_arc(Arc::clone(edges));
+        let calls = calls.max_decoding_message_size(bytes_max);
+        Self { edges: Arc::clone(edges), calls, bytes_max }
+    }
+}
+
+impl Service<http::Request<Body>> for EdgeRoutes {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Answer {
+        if request.uri().path() != SUBSCRIBE {
+            return self.calls.call(request);
+        }
+        let buffer = BufferSettings::new(READ_BUFFER_BYTES, READ_BUFFER_BYTES);
+        let decoder = ProstCodec::<v1::ControlToEdge, v1::EdgeToControl>::raw_decoder(buffer);
+        let read = |body| Streaming::new_request(decoder, body, None, Some(self.bytes_max));
+        let answer = self.edges.subscribed(Request::from_http(request.map(read)));
+        Box::pin(std::future::ready(Ok(answer.unwrap_or_else(Status::into_http))))
+    }
+}
+
+impl NamedService for EdgeRoutes {
+    const NAME: &'static str = EdgeServiceServer::<Edges>::NAME;
+}

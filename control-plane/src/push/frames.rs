@@ -1,0 +1,53 @@
+//! Messages to nodes as gRPC frames them, made once and shared. tonic would encode each anew for each node, and keep a buffer as large as the
+//! largest for as long as the node is connected: ten thousand copies of the configuration.
+
+use std::convert::Infallible;
+
+use bytes::{BufMut, Bytes};
+use futures::stream;
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use tokio::sync::mpsc;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
+use writ_proto::{parts, v1};
+
+/// What comes before a message, in bytes: whether it is compressed, and its length.
+pub(crate) const MESSAGE_HEADER_BYTES: usize = 5;
+
+/// The frames of one message: more than one where it is sent in parts.
+pub(crate) fn of(message: ToEdge) -> Vec<Bytes> {
+    let frame = |part: v1::ControlToEdge| {
+        let length = part.encoded_len();
+        let mut frame = Vec::with_capacity(MESSAGE_HEADER_BYTES + length);
+        frame.put_u8(0);
+        frame.put_uint(length as u64, MESSAGE_HEADER_BYTES - 1);
+        // A vector grows: there is no error.
+        let _ = part.encode(&mut frame);
+        Bytes::from(frame)
+    };
+    parts::split(v1::ControlToEdge { message: Some(message) }).into_iter().map(frame).collect()
+}
+
+/// The answer that has these frames, up to an error or their end.
+pub(crate) fn response(frames: mpsc::Receiver<Result<Bytes, Status>>) -> http::Response<Body> {
+    let frames = stream::unfold(Some(frames), |frames| async move {
+        let mut frames = frames?;
+        let status = match frames.recv().await {
+            Some(Ok(frame)) => return Some((Ok(Frame::data(frame)), Some(frames))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        let mut trailers = http::HeaderMap::new();
+        // Without a status the node takes it for a connection that broke.
+        let _ = status.add_header(&mut trailers);
+        Some((Ok::<_, Infallible>(Frame::trailers(trailers)), None))
+    });
+    let mut response = http::Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
+}

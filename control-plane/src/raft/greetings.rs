@@ -1,0 +1,68 @@
+//! Nodes ask each other for their versions and clocks. That also keeps the connections open that a new leader needs.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::type_config::async_runtime::WatchReceiver;
+
+use super::{KnownToAll, Network, Raft, hand_over};
+use crate::contact::{Contact, Greeting, is_clock_off};
+use crate::leading::Standing;
+use crate::versions::ALONE;
+
+/// How often the others are asked.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Asks the others for as long as the log runs.
+pub(super) async fn exchange(
+    raft: Raft,
+    network: Network,
+    contact: Contact,
+    known_to_all: KnownToAll,
+) {
+    let mut members = raft.server_metrics();
+    loop {
+        let standing = Standing::of(&raft, &contact);
+        let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own);
+        let ask =
+            others().map(async |(id, address)| Some((*id, network.greet(*id, address).await?)));
+        let mut answers: Vec<(u64, Greeting)> = join_all(ask).await.into_iter().flatten().collect();
+        answers.iter().for_each(|(id, greeting)| contact.greets(*id, *greeting));
+        // One that does not answer may be on its way back to the version before.
+        let level =
+            |id: &u64| answers.iter().find(|(its, _)| its == id).map_or(0, |(_, said)| said.level);
+        let known = others().map(|(id, _)| level(id)).min();
+        known_to_all.set(known.unwrap_or(ALONE));
+        answers.retain(|(id, _)| standing.voters.contains(id));
+        heed_clocks(&raft, &contact, &standing, &answers).await;
+        let wait = if known.is_none() { Duration::MAX } else { LOOK_EVERY };
+        if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
+            return;
+        }
+    }
+}
+
+/// A node whose clock is off keeps the log and votes, which takes no clock. It does not lead.
+async fn heed_clocks(
+    raft: &Raft,
+    contact: &Contact,
+    standing: &Standing,
+    voters: &[(u64, Greeting)],
+) {
+    let greetings: Vec<Greeting> = voters.iter().map(|(_, greeting)| *greeting).collect();
+    let is_off = is_clock_off(&greetings, standing.voters.len());
+    if contact.note_own_clock(is_off) {
+        raft.runtime_config().elect(!is_off);
+        if is_off {
+            tracing::error!(
+                "this machine's clock is not that of the other nodes; it does not lead until it is set right"
+            );
+        }
+    }
+    let next = voters.iter().find(|(_, greeting)| greeting.clocks_differ());
+    if let Some((next, _)) = next.filter(|_| is_off && standing.leads())
+        && let Err(error) = hand_over(raft.clone(), *next).await
+    {
+        tracing::warn!(%error, "no other node has taken over yet");
+    }
+}

@@ -1,0 +1,170 @@
+//! One node of the control plane with thousands of simulated edges beside its real ones: its memory, how long a change and a revocation take,
+//! and how long all take to come back after it was killed. Run by `loadtest/fleet`.
+
+mod admin;
+mod edge;
+
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::sync::Semaphore;
+use tokio_postgres::NoTls;
+
+use admin::Admin;
+use edge::{Counts, Edge};
+
+/// So many are added, enrolled or configured for the first time at one time.
+const AT_ONCE: usize = 32;
+/// So many real edges have a session of the service that is disabled.
+const SESSIONS: usize = 5;
+/// The pause between two statements of such a session.
+const STATEMENT_EVERY: Duration = Duration::from_millis(10);
+/// How long it has worked by then: more than one heartbeat of its edge.
+const WORKS_FOR: Duration = Duration::from_millis(2_200);
+/// What takes longer has failed.
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// Measures a control plane under a large fleet.
+#[derive(Debug, Parser)]
+struct Args {
+    /// How many edges are simulated.
+    #[arg(long, default_value_t = 9_980)]
+    simulated: usize,
+    /// How many people the company has.
+    #[arg(long, default_value_t = 10_000)]
+    people: usize,
+    /// How many services are disabled, one after the other.
+    #[arg(long, default_value_t = 40)]
+    rounds: usize,
+    /// Ports of the real edges, which take clients without TLS.
+    #[arg(long, value_delimiter = ',', required = true)]
+    ports: Vec<u16>,
+    /// The control plane's process.
+    #[arg(long)]
+    pid: u32,
+    /// A shell command that kills it, and starts it again.
+    #[arg(long)]
+    restart: String,
+}
+
+async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
+    let begun = Instant::now();
+    while !is_so().await {
+        ensure!(begun.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
+/// Until the simulated ones have counted so far, and the control plane knows of all. Asking it is work, so that comes last.
+async fn all_follow(admin: &mut Admin, count: &AtomicU64, goal: u64) -> Result<()> {
+    until("the simulated edges", async || count.load(Ordering::Relaxed) >= goal).await?;
+    until("all edges", async || admin.behind().await.is_ok_and(|behind| behind == 0)).await
+}
+
+fn resident_bytes(pid: u32) -> Result<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line =
+        status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no memory")?;
+    Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? * 1024.0)
+}
+
+fn print_row(what: &str, mut times: Vec<Duration>) {
+    times.sort_unstable();
+    let at = |percent: usize| times[(times.len() * percent).div_ceil(100) - 1].as_millis();
+    println!("| {what} | {} | {} ms | {} ms | {} ms |", times.len(), at(50), at(99), at(100));
+}
+
+/// Works at a real edge, and connects again whenever its session ends. When it was first refused after its last statement.
+async fn work(port: u16, service: String, token: String) -> Result<Instant> {
+    let mut config = tokio_postgres::Config::new();
+    config.host("127.0.0.1").port(port).dbname("shop").user(&service).password(token);
+    let mut ended = None;
+    loop {
+        let (client, connection) = match config.connect(NoTls).await {
+            Ok(session) => session,
+            Err(error) => {
+                return ended.with_context(|| format!("{service} is not let in: {error:?}"));
+            }
+        };
+        tokio::spawn(connection);
+        while client.simple_query("SELECT 1").await.is_ok() {
+            tokio::time::sleep(STATEMENT_EVERY).await;
+        }
+        ended = Some(Instant::now());
+    }
+}
+
+/// Disables one service after the other while it works.
+async fn revoke(args: &Args, admin: &mut Admin, counts: &Counts) -> Result<()> {
+    let (mut changes, mut revocations) = (Vec::new(), Vec::new());
+    let mut ports = args.ports.iter().cycle();
+    for round in 0..args.rounds {
+        let service = format!("service:s{round}");
+        let token = admin.token(service.clone()).await?;
+        let begin = |port: &u16| tokio::spawn(work(*port, service.clone(), token.clone()));
+        let sessions: Vec<_> = ports.by_ref().take(SESSIONS).map(begin).collect();
+        tokio::time::sleep(WORKS_FOR).await;
+        let goal = counts.acknowledged.load(Ordering::Relaxed) + args.simulated as u64;
+        let begun = Instant::now();
+        admin.disable(service).await?;
+        all_follow(admin, &counts.acknowledged, goal).await?;
+        changes.push(begun.elapsed());
+        for ended in try_join_all(sessions).await? {
+            revocations.push(ended?.checked_duration_since(begun).context("it ended before")?);
+        }
+        eprintln!("round {round}: all have it after {:.0?}", changes[round]);
+    }
+    println!(
+        "\n| from the command on | samples | median | 99 % | longest |\n|---|---|---|---|---|"
+    );
+    print_row("all edges have acknowledged the change", changes);
+    print_row("a session of who was disabled is over for good", revocations);
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let args = Args::parse();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    let (mut admin, counts) = (Admin::new()?, Arc::new(Counts::default()));
+    let (root, simulated) = (tempfile::tempdir_in("/dev/shm")?, args.simulated as u64);
+    let people = (0..args.people).map(|n| format!("user:p{n}"));
+    let all = people.chain((0..args.rounds).map(|n| format!("service:s{n}")));
+    let add = async |id| admin.clone().add_developer(id).await.map(drop);
+    stream::iter(all).map(add).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+    eprintln!("{} people; enrolling {simulated} edges", args.people);
+    let enrol = |number| Edge::enrol(admin.clone(), number, root.path(), Arc::clone(&counts));
+    let edges = stream::iter(0..args.simulated).map(enrol).buffer_unordered(AT_ONCE);
+    let edges: Vec<Edge> = edges.try_collect().await?;
+    let (before, begun) = (resident_bytes(args.pid)?, Instant::now());
+    let first = Arc::new(Semaphore::new(AT_ONCE));
+    edges.into_iter().for_each(|edge| drop(tokio::spawn(edge.follow(Arc::clone(&first)))));
+    all_follow(&mut admin, &counts.served, simulated).await?;
+    let real = args.ports.len();
+    println!("{simulated} simulated edges and {real} real ones; {} people.", args.people);
+    println!("All have their first configuration after {:.1?}.", begun.elapsed());
+    revoke(&args, &mut admin, &counts).await?;
+    let each = (resident_bytes(args.pid)? - before) / simulated as f64;
+    println!("\nMemory of the node for each connected edge: {:.1} KB.", each / 1_000.0);
+    let goal = counts.served.load(Ordering::Relaxed) + simulated;
+    let (snapshots, begun) = (counts.snapshots.load(Ordering::Relaxed), Instant::now());
+    let restart = move || Command::new("sh").args(["-c", &args.restart]).status();
+    ensure!(tokio::task::spawn_blocking(restart).await??.success(), "it was not started again");
+    all_follow(&mut admin, &counts.served, goal).await?;
+    let resent = counts.snapshots.load(Ordering::Relaxed) - snapshots;
+    println!(
+        "Killed and started again: all follow after {:.1?}; {resent} got everything anew.",
+        begun.elapsed()
+    );
+    Ok(())
+}
