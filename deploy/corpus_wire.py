@@ -9,8 +9,8 @@ import ssl
 import struct
 from urllib.parse import parse_qs, unquote, urlsplit
 
-# How long a case may take before it counts as a hang, in seconds.
-TIMEOUT_SECONDS = 20
+# How long a case may take before it counts as a hang, in seconds. On a slow machine PostgreSQL alone takes 9 to plan a hundred joins.
+TIMEOUT_SECONDS = 60
 PROTOCOL_3 = 196608
 SSL_REQUEST = 80877103
 CANCEL_REQUEST = 80877102
