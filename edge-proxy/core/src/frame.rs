@@ -27,6 +27,7 @@ pub enum Scan {
 
 /// Reads the header at the start of `input`.
 #[must_use]
+#[inline]
 pub fn scan(input: &[u8]) -> Scan {
     let Some((head, _)) = input.split_first_chunk::<HEADER_BYTES>() else {
         return Scan::Incomplete;
@@ -48,8 +49,18 @@ pub fn body(frame: &[u8]) -> &[u8] {
 }
 
 /// Takes what precedes the next zero byte off the front of `rest`.
+#[inline]
 pub fn take_cstr<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let end = rest.iter().position(|b| *b == 0)?;
+    take_before(rest.iter().position(|b| *b == 0)?, rest)
+}
+
+/// [`take_cstr`] for a statement's text, which is long enough for a search of many bytes at once to pay.
+fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    take_before(memchr::memchr(0, rest)?, rest)
+}
+
+#[inline]
+fn take_before<'a>(end: usize, rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let text = rest.get(..end)?;
     *rest = rest.get(end + 1..)?;
     Some(text)
@@ -101,7 +112,7 @@ pub fn row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
 #[must_use]
 pub fn query_text(body: &[u8]) -> Option<&[u8]> {
     let mut rest = body;
-    let text = take_cstr(&mut rest)?;
+    let text = take_text(&mut rest)?;
     rest.is_empty().then_some(text)
 }
 
@@ -121,7 +132,7 @@ pub struct Parse<'a> {
 pub fn parse(body: &[u8]) -> Option<Parse<'_>> {
     let mut rest = body;
     let name = take_name(&mut rest)?;
-    let text = take_cstr(&mut rest)?;
+    let text = take_text(&mut rest)?;
     let types = rest;
     let count = usize::from(u16::from_be_bytes(take_array(&mut rest)?));
     (rest.len() == count * 4).then_some(Parse { name, text, types })

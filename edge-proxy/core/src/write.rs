@@ -74,19 +74,19 @@ impl Message {
 
 /// Appends `text` and a zero byte; zero bytes inside are left out, as the protocol cannot carry them.
 fn cstr(text: &[u8], out: &mut BytesMut) {
-    if text.contains(&0) {
+    if !text.is_empty() && memchr::memchr(0, text).is_some() {
         out.extend(text.iter().filter(|b| **b != 0));
     } else {
         out.extend_from_slice(text);
     }
-    out.put_u8(0);
+    out.extend_from_slice(&[0]);
 }
 
 /// Appends a frame with `tag` whose body `write` writes.
 pub fn framed(tag: u8, out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
-    out.put_u8(tag);
-    let at = out.len();
-    out.put_u32(0);
+    let at = out.len() + 1;
+    // Unlike `put_u8` and its like, this is inlined.
+    out.extend_from_slice(&[tag, 0, 0, 0, 0]);
     write(out);
     let length = u32::try_from(out.len() - at).unwrap_or(u32::MAX);
     if let Some(place) = out.get_mut(at..at + 4) {

@@ -39,7 +39,7 @@ struct Known {
 #[derive(Debug, Default)]
 pub struct Backend {
     /// By name; `None` inside: whether there is one, and which, is not known.
-    statements: HashMap<Box<[u8]>, Option<Known>>,
+    statements: HashMap<Box<[u8]>, Option<Known>, ahash::RandomState>,
     /// SQL may have made or dropped any of them.
     changed_by_sql: bool,
 }
@@ -113,6 +113,7 @@ impl Lease {
 }
 
 /// The prepared statements that a text makes or drops by name.
+#[inline]
 fn names_of(facts: &StatementFacts) -> impl Iterator<Item = &String> {
     facts.prepares.iter().chain(facts.deallocates.iter().flatten())
 }

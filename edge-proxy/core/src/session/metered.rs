@@ -181,12 +181,9 @@ impl<G: Gate> Session<G> {
         if self.may_be_undone(facts) {
             return true;
         }
-        if limits.is_none() && self.usage.cursors.is_empty() {
-            return false;
-        }
         (limits.counts_rows() && returns_rows(facts))
             || (limits.rows_affected_max.is_some() && changes_rows(facts))
-            || self.cursors_of(facts, portal).next().is_some()
+            || (!self.usage.cursors.is_empty() && self.cursors_of(facts, portal).next().is_some())
     }
 
     /// Whether a statement runs alone, and within a transaction, so that nothing of it stays where its names turn out to stand for

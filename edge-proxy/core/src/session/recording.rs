@@ -91,6 +91,8 @@ pub(crate) struct Scratch {
     /// Begins with the session's id and a dash, whatever follows.
     pub(crate) id: String,
     prefix_bytes: usize,
+    /// The statement that `id` names: an outcome mostly follows its own intent.
+    named: Option<u64>,
     encoded: EncodedBinds,
 }
 
@@ -101,13 +103,15 @@ impl Scratch {
     /// For the records of one session.
     pub(crate) fn new(session: &SessionId) -> Self {
         let id = format!("{session}-");
-        Self { prefix_bytes: id.len(), id, encoded: EncodedBinds::default() }
+        Self { prefix_bytes: id.len(), id, named: None, encoded: EncodedBinds::default() }
     }
 
     /// The id of the session's statement `number`.
     pub(crate) fn name(&mut self, number: u64) {
-        self.id.truncate(self.prefix_bytes);
-        self.id.push_str(itoa::Buffer::new().format(number));
+        if self.named.replace(number) != Some(number) {
+            self.id.truncate(self.prefix_bytes);
+            self.id.push_str(itoa::Buffer::new().format(number));
+        }
     }
 }
 
