@@ -32,7 +32,8 @@ impl<W: Write> Write for Lines<W> {
             }
         }
         written.extend(end);
-        self.to.write_all(&written)?;
+        // A line that finds no room is lost. The subscriber would tell of an error in the same place, and panic in whichever task logged.
+        let _ = self.to.write_all(&written);
         Ok(event.len())
     }
 
@@ -106,6 +107,13 @@ mod tests {
         let written = String::from_utf8(written.0.lock().clone()).expect("text");
         assert_eq!(written.lines().count(), 2, "{written}");
         assert!(!written.contains(['\r', '\u{1b}']) && written.contains("no\\n2026"), "{written}");
+    }
+
+    #[test]
+    fn a_full_disk_is_no_error_for_who_logs() {
+        let mut full: &mut [u8] = &mut [];
+        assert!(full.write_all(b"stopping\n").is_err(), "control");
+        Lines { to: full, colours: false }.write_all(b"stopping\n").expect("passed over");
     }
 
     #[test]

@@ -530,8 +530,8 @@ impl Parts {
         let (store, stop) = (Arc::clone(&self.store), self.stop.clone());
         self.spawn(async move {
             if let Err(error) = raft::check(store, end).await {
+                let _stops = stop.drop_guard();
                 tracing::error!(%error, "the event log is not as it was written; stopping. Restore it from a backup");
-                stop.cancel();
             }
         });
     }
@@ -542,13 +542,13 @@ impl Parts {
         self.spawn(expire(leader));
         let (raft, stop) = (self.leader.raft().clone(), self.stop.clone());
         self.spawn(async move {
+            // C3: a log that cannot write must not look as if it could. However it ends, by a panic too, the node ends with it.
+            let _stops = stop.drop_guard();
             let mut metrics = raft.metrics();
             loop {
                 let failure = metrics.borrow_and_update().running_state.clone().err();
                 if let Some(error) = failure {
-                    // C3: a log that cannot write must not look as if it could.
-                    tracing::error!(%error, "the replicated log failed; stopping");
-                    stop.cancel();
+                    return tracing::error!(%error, "the replicated log failed; stopping");
                 }
                 if metrics.changed().await.is_err() {
                     return;
