@@ -109,7 +109,7 @@ async fn revoke(args: &Args, admin: &mut Admin, counts: &Counts) -> Result<()> {
     for round in 0..args.rounds {
         let service = format!("service:s{round}");
         let token = admin.token(service.clone()).await?;
-        let begin = |port: &u16| tokio::spawn(work(*port, service.clone(), token.clone()));
+        let begin = |port: &u16| tokio::spawn(work(*port, format!("s{round}"), token.clone()));
         let sessions: Vec<_> = ports.by_ref().take(SESSIONS).map(begin).collect();
         tokio::time::sleep(WORKS_FOR).await;
         let goal = counts.acknowledged.load(Ordering::Relaxed) + args.simulated as u64;
