@@ -7,8 +7,8 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::children::{Children, Visitor, descend};
 use crate::parse;
-use crate::scope::{Entry, Source};
-use crate::walk::{WRITTEN_COLUMN_COST, Walk};
+use crate::scope::{Entry, Source, WRITTEN_COLUMN_COST};
+use crate::walk::Walk;
 
 /// Those that say where a row is, and in which version. What they tell of masked values is in SECURITY.md. `xmax` is left out: it
 /// says which row a new foreign key refers to, by whatever value.

@@ -8,8 +8,8 @@ use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
 use crate::children::{Children, Visitor};
 use crate::names::Resolved;
-use crate::scope::{Entry, Level, NAMES_PER_COMPARISON, Source};
-use crate::walk::{WRITTEN_COLUMN_COST, Walk};
+use crate::scope::{Entry, Level, NAMES_PER_COMPARISON, Source, WRITTEN_COLUMN_COST};
+use crate::walk::Walk;
 use crate::{mask, outputs, parse, syntax};
 
 pub(crate) fn alias_of(alias: Option<&pb::Alias>) -> (&str, Vec<String>) {

@@ -9,6 +9,8 @@ use crate::overlay::Seen;
 
 /// So many names are looked through for one unit of a text's budget.
 pub(crate) const NAMES_PER_COMPARISON: usize = 64;
+/// How many comparisons it counts for to write a column into the text.
+pub(crate) const WRITTEN_COLUMN_COST: usize = 8;
 
 /// What a range entry stands for.
 #[derive(Debug, Clone)]

@@ -26,8 +26,6 @@ const VIEW_EXPANSIONS_MAX: usize = 256;
 
 /// Range entries that the names of one text may be compared with: bounds the work of hostile texts.
 pub(crate) const COMPARISONS_MAX: usize = 300_000;
-/// What it takes of those to write a column into the text.
-pub(crate) const WRITTEN_COLUMN_COST: usize = 8;
 
 /// By schema and name: the oid, and the columns.
 type Uses = BTreeMap<String, BTreeMap<String, (u32, BTreeSet<String>)>>;
