@@ -1,11 +1,10 @@
 //! Statements that the lake answers itself, before the library does. Each hook says once what it does, for both protocols.
 //!
-//! They do not implement the library's own trait one by one: for each of its methods the compiler proves anew that SQL's whole syntax tree may be
-//! sent to another thread, which takes it seconds.
+//! They do not implement the library's own trait one by one: for each future that is made in one of its methods, the compiler proves anew that SQL's
+//! whole syntax tree may be sent to another thread, which takes it seconds.
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use datafusion::common::{DFSchemaRef, ParamValues};
 use datafusion::logical_expr::{EmptyRelation, LogicalPlan};
 use datafusion::prelude::SessionContext;
@@ -40,51 +39,53 @@ pub(super) trait Hook: Send + Sync {
 pub(super) struct Hooks(pub(super) Vec<Arc<dyn Hook>>);
 
 impl Hooks {
-    async fn answer(
-        &self,
-        run: Run<'_>,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        for hook in &self.0 {
-            if let Some(answer) = hook.answer(run, client).await {
-                return Some(answer);
+    fn answer<'a>(&'a self, run: Run<'a>, client: &'a mut dyn HookClient) -> Answer<'a> {
+        Box::pin(async move {
+            for hook in &self.0 {
+                if let Some(answer) = hook.answer(run, client).await {
+                    return Some(answer);
+                }
             }
-        }
-        None
+            None
+        })
+    }
+
+    fn plan(&self, statement: &Statement) -> BoxFuture<'static, Option<PgWireResult<LogicalPlan>>> {
+        let empty =
+            |schema| LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema });
+        let schema = self.0.iter().find_map(|hook| hook.describe(statement));
+        Box::pin(std::future::ready(schema.map(|schema| schema.map(empty))))
     }
 }
 
-#[async_trait]
+// As `#[async_trait]` would write it, but that no future is made here.
 impl QueryHook for Hooks {
-    async fn handle_simple_query(
-        &self,
-        statement: &Statement,
-        context: &SessionContext,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        self.answer(Run { statement, context, bound: None }, client).await
+    fn handle_simple_query<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
+        &'a self,
+        statement: &'b Statement,
+        context: &'c SessionContext,
+        client: &'d mut dyn HookClient,
+    ) -> Answer<'f> {
+        self.answer(Run { statement, context, bound: None }, client)
     }
 
-    async fn handle_extended_parse_query(
-        &self,
-        statement: &Statement,
-        _context: &SessionContext,
-        _client: &(dyn ClientInfo + Send + Sync),
-    ) -> Option<PgWireResult<LogicalPlan>> {
-        let schema = self.0.iter().find_map(|hook| hook.describe(statement))?;
-        Some(schema.map(|schema| {
-            LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema })
-        }))
+    fn handle_extended_parse_query<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'f>(
+        &'a self,
+        statement: &'b Statement,
+        _context: &'c SessionContext,
+        _client: &'d (dyn ClientInfo + Send + Sync),
+    ) -> BoxFuture<'f, Option<PgWireResult<LogicalPlan>>> {
+        self.plan(statement)
     }
 
-    async fn handle_extended_query(
-        &self,
-        statement: &Statement,
-        plan: &LogicalPlan,
-        parameters: &ParamValues,
-        context: &SessionContext,
-        client: &mut dyn HookClient,
-    ) -> Option<PgWireResult<Response>> {
-        self.answer(Run { statement, context, bound: Some((plan, parameters)) }, client).await
+    fn handle_extended_query<'a: 'f, 'b: 'f, 'c: 'f, 'd: 'f, 'e: 'f, 'g: 'f, 'f>(
+        &'a self,
+        statement: &'b Statement,
+        plan: &'c LogicalPlan,
+        parameters: &'d ParamValues,
+        context: &'e SessionContext,
+        client: &'g mut dyn HookClient,
+    ) -> Answer<'f> {
+        self.answer(Run { statement, context, bound: Some((plan, parameters)) }, client)
     }
 }

@@ -33,6 +33,7 @@ use datafusion_postgres::pgwire::messages::startup::SecretKey;
 use datafusion_postgres::pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage};
 use datafusion_postgres::pgwire::tokio::process_socket_unix;
 use datafusion_postgres::{DfSessionService, QueryHook};
+use futures::future::BoxFuture;
 use futures::{Sink, SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::UnixStream;
@@ -300,9 +301,8 @@ where
     Ok(Tag::new(answer.command_tag()).with_rows(rows))
 }
 
-#[async_trait]
-impl SimpleQueryHandler for Limited {
-    async fn on_query<C>(&self, client: &mut C, query: Query) -> PgWireResult<()>
+impl Limited {
+    async fn take_query<C>(&self, client: &mut C, query: Query) -> PgWireResult<()>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         C::PortalStore: PortalStore,
@@ -328,7 +328,7 @@ impl SimpleQueryHandler for Limited {
         done
     }
 
-    async fn do_query<C>(&self, client: &mut C, query: &str) -> PgWireResult<Vec<Response>>
+    async fn answer_text<C>(&self, client: &mut C, query: &str) -> PgWireResult<Vec<Response>>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
         C::PortalStore: PortalStore,
@@ -346,21 +346,11 @@ impl SimpleQueryHandler for Limited {
         let _joins = SortedJoins::of(&self.context);
         self.run(client, query).await
     }
-}
 
-#[async_trait]
-impl ExtendedQueryHandler for Limited {
-    type Statement = <DfSessionService as ExtendedQueryHandler>::Statement;
-    type QueryParser = <DfSessionService as ExtendedQueryHandler>::QueryParser;
-
-    fn query_parser(&self) -> Arc<Self::QueryParser> {
-        self.inner.query_parser()
-    }
-
-    async fn on_parse<C>(&self, client: &mut C, mut message: Parse) -> PgWireResult<()>
+    async fn take_parse<C>(&self, client: &mut C, mut message: Parse) -> PgWireResult<()>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::PortalStore: PortalStore<Statement = Self::Statement>,
+        C::PortalStore: PortalStore<Statement = Parsed>,
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
@@ -371,10 +361,10 @@ impl ExtendedQueryHandler for Limited {
         self.inner.on_parse(client, message).await
     }
 
-    async fn on_execute<C>(&self, client: &mut C, message: Execute) -> PgWireResult<()>
+    async fn take_execute<C>(&self, client: &mut C, message: Execute) -> PgWireResult<()>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::PortalStore: PortalStore<Statement = Self::Statement>,
+        C::PortalStore: PortalStore<Statement = Parsed>,
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
@@ -395,14 +385,14 @@ impl ExtendedQueryHandler for Limited {
         done
     }
 
-    async fn do_describe_portal<C>(
+    async fn describe<C>(
         &self,
         client: &mut C,
-        portal: &Portal<Self::Statement>,
+        portal: &Portal<Parsed>,
     ) -> PgWireResult<DescribePortalResponse>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::PortalStore: PortalStore<Statement = Self::Statement>,
+        C::PortalStore: PortalStore<Statement = Parsed>,
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
@@ -416,15 +406,15 @@ impl ExtendedQueryHandler for Limited {
         }
     }
 
-    async fn do_query<C>(
+    async fn answer_portal<C>(
         &self,
         client: &mut C,
-        portal: &Portal<Self::Statement>,
+        portal: &Portal<Parsed>,
         max_rows: usize,
     ) -> PgWireResult<Response>
     where
         C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
-        C::PortalStore: PortalStore<Statement = Self::Statement>,
+        C::PortalStore: PortalStore<Statement = Parsed>,
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
@@ -445,4 +435,63 @@ impl ExtendedQueryHandler for Limited {
             response => Ok(response),
         }
     }
+}
+
+/// A method of the library's handlers that calls one of [`Limited`], with the signature that `#[async_trait]` gives it.
+///
+/// That attribute would make the future where bounds between lifetimes hold. There the compiler keeps no proofs (rust-lang/rust#157595), and shows
+/// anew for each value that SQL's whole syntax tree may be sent to another thread: minutes for this file. `boxed` has no such bounds.
+macro_rules! handler {
+    ($name:ident($(&$life:lifetime $lent:ident: $of:ty;)? $($given:ident: $kind:ty)?) -> $answer:ty = $method:ident, $store:path) => {
+        fn $name<'this, 'client, $($life,)? 'future, C>(
+            &'this self,
+            client: &'client mut C,
+            $($lent: &$life $of,)?
+            $($given: $kind)?
+        ) -> BoxFuture<'future, PgWireResult<$answer>>
+        where
+            C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync + 'future,
+            C::PortalStore: $store,
+            C::Error: Debug,
+            PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
+            'this: 'future,
+            'client: 'future,
+            $($life: 'future,)?
+        {
+            fn boxed<'a, C>(
+                this: &'a Limited,
+                client: &'a mut C,
+                $($lent: &'a $of,)?
+                $($given: $kind)?
+            ) -> BoxFuture<'a, PgWireResult<$answer>>
+            where
+                C: ClientInfo + ClientPortalStore + Sink<PgWireBackendMessage> + Unpin + Send + Sync,
+                C::PortalStore: $store,
+                C::Error: Debug,
+                PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
+            {
+                Box::pin(this.$method(client, $($lent,)? $($given)?))
+            }
+            boxed(self, client, $($lent,)? $($given)?)
+        }
+    };
+}
+
+impl SimpleQueryHandler for Limited {
+    handler!(on_query(query: Query) -> () = take_query, PortalStore);
+    handler!(do_query(&'lent text: str;) -> Vec<Response> = answer_text, PortalStore);
+}
+
+impl ExtendedQueryHandler for Limited {
+    type Statement = Parsed;
+    type QueryParser = <DfSessionService as ExtendedQueryHandler>::QueryParser;
+
+    fn query_parser(&self) -> Arc<Self::QueryParser> {
+        self.inner.query_parser()
+    }
+
+    handler!(on_parse(message: Parse) -> () = take_parse, PortalStore<Statement = Parsed>);
+    handler!(on_execute(message: Execute) -> () = take_execute, PortalStore<Statement = Parsed>);
+    handler!(do_describe_portal(&'lent portal: Portal<Parsed>;) -> DescribePortalResponse = describe, PortalStore<Statement = Parsed>);
+    handler!(do_query(&'lent portal: Portal<Parsed>; max_rows: usize) -> Response = answer_portal, PortalStore<Statement = Parsed>);
 }
