@@ -124,8 +124,7 @@ def auditors_path(pack, key):
     place.mkdir()
     (place / "q2").symlink_to(pack)
     (place / "checkpoint.pub").symlink_to(key)
-    for script in ("verify-evidence.py", "verify_evidence_tables.py"):
-        (place / script).symlink_to(HERE / script)
+    (place / "verify-evidence.py").write_bytes((HERE / "verify-evidence.py").read_bytes())
     (place / "writ").symlink_to(WRIT)
     script = f"set -eu; cd {place}; PATH={place}:$PATH; " + "; ".join(line for line in commands if not line.startswith("duckdb"))
     alone = ["unshare", "--user", "--map-root-user", "--net", "env", "-i", f"PATH={os.environ['PATH']}"]

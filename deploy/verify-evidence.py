@@ -3,27 +3,25 @@
 
     python3 verify-evidence.py DIR [--key checkpoint.pub] [--anchor 'writ-anchor ...'] [--seed 'your words' --size 25]
 
-It looks whether the files are those of the list, whether the records are those that the lake signed, whether each table has a row for each of
-its records and no other, and whether the tests give the results that the pack says. It ends with 0 where all is well, and names what is not (1).
+It looks whether the files are those of the list and the records those that the lake signed. It puts the records into SQLite, makes each table again
+by the pack's tables/*.sql, and runs the tests in queries/*.sql on them. It ends with 0 where all is as the pack says, and names what is not (1).
 """
 import argparse
 import base64
+import collections
+import datetime
 import functools
-import gc
 import gzip
 import hashlib
-import io
 import json
-import os
+import pathlib
 import re
 import sqlite3
-import sys
 
-from verify_evidence_tables import Expected, Reader, row_digest, us
-
-QUERIES = "28a4c0f732cc6d74fee2323cd095713763c122333e906857039bed9a4da332c8"  # SHA-256 of all tests, one after the other by name
+# The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z queries/* tables/* | sha256sum`.
+KNOWN_SQL = "562f52bd39f55fbba0a258dc15f4ca4c5d885556c2d87997e9e27ec05d5be26c"
 DAY_US, BEFORE_US = 86_400_000_000, 3_600_000_000  # the first checkpoint is an hour before the period
-OF_LEAVERS = {"leaver-disabled.sql", "leaver-silent.sql"}
+EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
 # What a pack leaves out of events: in which part, which fields, whether always, and what such a record is called.
 LEFT_OUT = {
     "password_set": (None, {"salt", "keys"}, True, "passwords that were set (whose, by whom, when)"),
@@ -31,64 +29,104 @@ LEFT_OUT = {
                      "changes to databases (which, by whom, when)"),
     "approval_requested": ("request", {"statement_text", "bind_summary", "ahead"}, False, "requests for approval (who, for whom, when, the digest)"),
 }
-ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, sqlite3.Error
-found = []
+KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
+ set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
+DECISIONS, EFFECTS = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld")
+ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error
+found, database = [], sqlite3.connect(":memory:")
+lines = functools.partial(gzip.open, mode="rt", encoding="utf-8", newline="\n")
 
 
 def wrong(file, what):
     found.append(f"{file}: {what}")
 
 
-def read(*path):
-    with open(os.path.join(*path), "rb") as file:
-        return file.read()
-
-
 def sha256(*parts):
     return hashlib.sha256(b"".join(parts)).digest()
 
 
+def moment(micros):
+    return (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
+
+
+def us(time):
+    return (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)
+
+
+def insert(table, *values):
+    database.execute(f"INSERT INTO {table} VALUES (?{', ?' * (len(values) - 1)})", values)
+
+
 # --- The signature: Ed25519 as in RFC 8032 ---
 P, ORDER = 2**255 - 19, 2**252 + 27742317777372353535851937790883648493
-D = -121665 * pow(121666, P - 2, P) % P
+D, BASE = -121665 * pow(121666, -1, P) % P, (4 * pow(5, -1, P) % P).to_bytes(32, "little")
 
 
 def point(data):
-    y = int.from_bytes(data, "little")
-    sign, y = y >> 255, y & ((1 << 255) - 1)
+    sign, y = divmod(int.from_bytes(data, "little"), 2**255)
     square = (y * y - 1) * pow(D * y * y + 1, P - 2, P) % P
     x = pow(square, (P + 3) // 8, P)
     if (x * x - square) % P:
         x = x * pow(2, (P - 1) // 4, P) % P
     if y >= P or (x * x - square) % P or (x == 0 and sign):
         raise ValueError("no point of the curve")
-    x = P - x if x & 1 != sign else x
-    return x, y, 1, x * y % P
+    return P - x if x & 1 != sign else x, y
 
 
 def add(p, q):
-    a, b = (p[1] - p[0]) * (q[1] - q[0]) % P, (p[1] + p[0]) * (q[1] + q[0]) % P
-    c, d = 2 * p[3] * q[3] * D % P, 2 * p[2] * q[2] % P
-    e, f, g, h = b - a, d - c, d + c, b + a
-    return e * f % P, g * h % P, f * g % P, e * h % P
+    (x1, y1), (x2, y2) = p, q
+    both = D * x1 * x2 * y1 * y2
+    return (x1 * y2 + x2 * y1) * pow(1 + both, -1, P) % P, (y1 * y2 + x1 * x2) * pow(1 - both, -1, P) % P
 
 
 def times(number, p):
-    result = (0, 1, 1, 0)
+    result = 0, 1
     while number:
         result, p, number = (add(result, p) if number & 1 else result), add(p, p), number >> 1
     return result
 
 
-BASE = point((4 * pow(5, P - 2, P) % P).to_bytes(32, "little"))
-
-
 def signed_by(key, message, signature):
-    s, challenge = int.from_bytes(signature[32:], "little"), hashlib.sha512(signature[:32] + key + message).digest()
-    left = times(s, BASE)
-    right = add(point(signature[:32]), times(int.from_bytes(challenge, "little") % ORDER, point(key)))
-    same = all((left[i] * right[2] - right[i] * left[2]) % P == 0 for i in (0, 1))
-    return len(signature) == 64 and s < ORDER and same
+    s, challenge = (int.from_bytes(data, "little") for data in (signature[32:], hashlib.sha512(signature[:32] + key + message).digest()))
+    return len(signature) == 64 and s < ORDER and times(s, point(BASE)) == add(point(signature[:32]), times(challenge % ORDER, point(key)))
+
+
+# --- Records and checkpoints ---
+class Reader:
+    """Their bytes: numbers with seven bits a byte, texts and lists with their length in front."""
+    def __init__(self, data):
+        self.data, self.at = data, 0
+
+    def read(self, shape):
+        """Values by the names of their kinds: `?text` may be there, `*text` is a list."""
+        return [FIELDS[kind](self) for kind in shape.split()]
+
+    def bytes(self, count):
+        self.at += count
+        if self.at > len(self.data):
+            raise ValueError("it ends too early")
+        return self.data[self.at - count:self.at]
+
+    def byte(self):
+        self.at += 1
+        return self.data[self.at - 1]
+
+    def number(self):
+        byte, self.at = self.data[self.at], self.at + 1
+        return byte if byte < 128 else byte - 128 + (self.number() << 7)
+
+
+FIELDS = {
+    "byte": Reader.byte, "number": Reader.number, "count": lambda r: min(r.number(), COUNT_MAX), "hash": lambda r: r.bytes(32),
+    "blob": lambda r: r.bytes(r.number()), "text": lambda r: r.bytes(r.number()).decode(), "texts": lambda r: ",".join(*r.read("*text")),
+    "time": lambda r: moment(int.from_bytes(r.bytes(8), "big", signed=True)),
+    "quote": lambda r: r.read({1: "text", 2: "none", 3: "none blob", 4: "none hash number"}[r.byte()])[0],  # a text, or what stands for one
+    "none": lambda r: None, "pair": lambda r: r.read("text text"), "head": lambda r: r.read("text number hash"),
+    "column": lambda r: r.read("text ?text byte"), "relation": lambda r: r.read("text text *column"), "role": lambda r: r.read("text byte ?time"),
+}
+FIELDS |= {f"*{kind}": lambda r, one=one: [one(r) for _ in range(r.number())] for kind, one in FIELDS.items()}
+FIELDS |= {f"?{kind}": lambda r, one=one: one(r) if r.byte() else None for kind, one in FIELDS.items()}
+repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))  # many statements have one session, and one decision
 
 
 def checkpoint(text):
@@ -97,8 +135,8 @@ def checkpoint(text):
     r = Reader(signed)
     if r.bytes(19) != b"writ checkpoint v1\n":
         raise ValueError("no checkpoint")
-    said = dict(zip(("lake", "number", "size", "root", "heads", "at"), r.read("text number number hash *head time")))
-    return {**said, "heads": {source: seq for source, seq, _ in said["heads"]}}, signed, key, signature
+    content = dict(zip(("lake", "number", "size", "root", "heads", "at"), r.read("text number number hash *head time")))
+    return {**content, "heads": {source: seq for source, seq, _ in content["heads"]}}, signed, key, signature
 
 
 class Tree:
@@ -119,11 +157,6 @@ class Tree:
         return functools.reduce(lambda right, left: sha256(b"\1", left, right), hashes) if hashes else sha256()
 
 
-def lines(directory, name, pairs=None):
-    with gzip.open(os.path.join(directory, name), "rt", encoding="utf-8", newline="\n") as file:
-        yield from map(json.JSONDecoder(object_pairs_hook=pairs).decode, file)
-
-
 def apart(data):
     """Which bytes of a record its hashes are over, what it says without texts and values, and these, where they lie beside it."""
     if data[0] != 4:
@@ -140,8 +173,8 @@ def unproven(data, with_text):
     _, kind, source, _, _ = r.read("byte byte text number time")
     writer = source.split(":")[0] if source.startswith(("control-plane:", "lake:")) else "edge"
     if (kind, writer, with_text) == (6, "edge", False):
-        p = Reader(r.read("text blob blob")[2])
-        is_left_out = p.byte() == 2 and not any(detail for _, detail in p.read("*byte *relation *relation *text *pair")[4])
+        profile = r.read("text blob blob")[2]
+        is_left_out = profile[0] == 2 and not any(detail for _, detail in repeated(profile, "byte *byte *relation *relation *text *pair")[5])
         return "statements (who, for whom, when, where, what was used, the decision, the approval)" if (
             is_left_out and r.read("byte byte ?text byte")[3] in (1, 3)) else None
     if (kind, writer, with_text) == (10, "lake", False):
@@ -154,22 +187,53 @@ def unproven(data, with_text):
     return None
 
 
-def read_records(directory, manifest, first, last, anchors):
-    """Puts the lake's tree together and compares its roots with those that are signed."""
-    begin, with_text = first["size"] if first else 0, manifest["setup"]["with_text"]
-    expected, tree, roots = Expected(manifest["setup"], begin, manifest["tables"]), Tree(), {}
-    if us(manifest["setup"]["settings"]["outcome_before"]) != us(expected.end) - DAY_US:
-        wrong("manifest.json", "its `outcome_before` is not a day before the period ends")
-    if first and us(first["at"]) + BEFORE_US > us(expected.start) or last["at"] < expected.end:
+def take_statement(r, index, at, source, seq, leaf, quoted):
+    name, session, profile, _, effect, approval = r.read("text blob blob byte byte ?text")
+    _, user, behalf, _, _, db, environment, _ = repeated(session, "text text texts text text text text text")
+    text, kinds, reads, writes, *_, decision, rules, _, epoch = repeated(profile, "quote *byte *relation *relation *text *pair byte texts text count")
+    both = index, at, name, user, environment, db, EFFECTS[effect - 1]
+    insert("statements", *both, source, seq, user.split(":")[0], behalf, text if quoted is None else quoted,
+           ",".join(KINDS[kind - 1] for kind in kinds), DECISIONS[decision - 1], rules, epoch, approval, leaf)
+    for operation, relations in (("read", reads), ("write", writes)):
+        for _, relation, columns in relations:
+            for column in columns or [("", None, False)]:
+                insert("access", *both, operation, relation, *column)
+
+
+def take(index, data, leaf, beside, sources, settings, shapes):
+    """Puts a record into the database. `sources`: what each wrote since the first checkpoint; None for a record from before it."""
+    r, quoted = Reader(data), Reader(beside[16:]).read("quote")[0] if beside else None
+    _, kind, source, seq, at = r.read("byte byte text number time")
+    in_period = sources is not None and settings["period_start"] <= at < settings["period_end"]
+    if sources is not None:
+        first_index, first_seq, last_seq, latest = sources.get(source, (index, seq, seq - 1, at))
+        if seq != last_seq + 1:
+            raise ValueError(f"record {index} is not the next that {source} wrote")
+        sources[source] = first_index, first_seq, seq, max(latest, at)
+    if kind == 6 and in_period:
+        take_statement(r, index, at, source, seq, leaf, quoted)
+    elif kind in shapes:
+        table, shape = shapes[kind]
+        *fields, last = r.read(shape)
+        insert(table, index, at, source, seq, in_period, *fields, quoted if table == "questions" and quoted is not None else last)
+        for role in r.read("*role")[0] if table == "role_lists" else ():
+            insert("roles", index, *role)
+
+
+def read_records(directory, setup, first, last, anchors):
+    """Puts the lake's tree together and compares its roots with those that are signed. Returns how many records of each kind are not proven."""
+    begin, with_text, settings = first["size"] if first else 0, setup["with_text"], setup["settings"]
+    tree, roots, sources, not_proven = Tree(), {}, {}, collections.Counter()
+    shapes = {kind: (table, shape) for kind, table, shape in database.execute("SELECT * FROM shapes")}
+    if first and us(first["at"]) + BEFORE_US > us(settings["period_start"]) or last["at"] < settings["period_end"]:
         wrong("records.jsonl.gz", "its checkpoints are not around the period: records of it may be hidden")
     wanted = {begin, last["size"], *(anchor["records"] for anchor in anchors)}
-    for line in lines(directory, "records.jsonl.gz"):
+    for line in map(json.loads, lines(directory / "records.jsonl.gz")):
         index = line["index"]
         if index != tree.size:
             raise ValueError(f"record {tree.size} should come, and record {index} does: what is between was removed, or something was put in")
         if "record" in line:
-            data = base64.b64decode(line["record"], validate=True)
-            hashed, data, beside = apart(data)
+            hashed, data, beside = apart(base64.b64decode(line["record"], validate=True))
             if with_text and hashed != data and not beside:
                 raise ValueError(f"record {index} lacks its text and values, which this pack says that it has")
             leaf = bytes.fromhex(line["hash"]) if "hash" in line else sha256(b"\0", hashed)
@@ -177,140 +241,160 @@ def read_records(directory, manifest, first, last, anchors):
                 called = None if hashed != data else unproven(data, with_text)
                 if not called:
                     raise ValueError(f"record {index} stands beside a hash that it does not have, and is none that this pack leaves a part out of")
-                expected.unproven[called] = expected.unproven.get(called, 0) + 1
-            expected.take(index, data, leaf, beside)
+                not_proven[called] += 1
+            take(index, data, leaf, beside, sources if index >= begin else None, settings, shapes)
         elif index >= begin:
             raise ValueError(f"the records from {index} on are not shown, although they are of the period's time")
         tree.push(*((1, leaf) if "record" in line else (line["count"], bytes.fromhex(line["hash"]))))
         if tree.size in wanted:
             roots[tree.size] = tree.root()
-    for said in filter(None, (first, last)):
-        if said["size"] and roots.get(said["size"]) != said["root"]:
-            wrong("records.jsonl.gz", f"they are not the {said['size']} records that the lake's checkpoint {said['number']} signs")
+    for content in filter(None, (first, last)):
+        if content["size"] and roots.get(content["size"]) != content["root"]:
+            wrong("records.jsonl.gz", f"they are not the {content['size']} records that the lake's checkpoint {content['number']} signs")
     if tree.size != last["size"]:
         wrong("records.jsonl.gz", f"there are {tree.size} records, and the lake signed {last['size']}")
     if first and first["lake"] != last["lake"]:
         wrong("manifest.json", "its checkpoints are of two lakes")
-    for source in {*last["heads"], *expected.streams}:
-        before, (_, end, here, *_) = first["heads"].get(source, 0) if first else 0, expected.streams.get(source, (0, 0, 0))
-        signed = last["heads"].get(source, before) - before
-        if signed != here or (here and end != last["heads"][source]):
+    for source in {*last["heads"], *sources}:
+        before, (_, first_seq, last_seq, _) = first["heads"].get(source, 0) if first else 0, sources.get(source, (0, 1, 0, ""))
+        signed, here = last["heads"].get(source, before) - before, last_seq - first_seq + 1
+        if signed != here or (here and last_seq != last["heads"][source]):
             wrong("records.jsonl.gz", f"{source} wrote {signed} records in this time, and {here} are here")
     for anchor in anchors:
         if anchor["lake"] != last["lake"] or (anchor["records"] and roots.get(anchor["records"]) != anchor["root"]):
             wrong("records.jsonl.gz", f"the lake did not grow out of your anchor of {anchor['records']} records, or the pack cannot tell")
-    expected.finish()
-    return expected
+    database.executemany("INSERT INTO sources VALUES (?, ?, ?, ?, ?)", ((source, *wrote) for source, wrote in sources.items()))
+    return not_proven
 
 
-def load(directory, manifest, expected):
-    """Compares each table with the records, and makes a database of all."""
-    database = sqlite3.connect(":memory:")
-    database.create_function("string_to_array", 2, lambda text, _: text)
-    database.create_function("array_has_any", 2, lambda a, b: a is not None and b is not None and bool(set(a.split(",")) & set(b.split(","))))
-    database.create_function("date_trunc", 2, lambda _, time: time[:13])
-    for table, columns in manifest["tables"].items():
-        names, file, due = tuple(name for name, _ in columns), f"populations/{table}.jsonl.gz", expected.rows.get(table, {})
-        database.execute(f"CREATE TABLE {table} ({', '.join(chr(34) + name + chr(34) for name in names)})")
-
-        def checked():
-            for number, row in enumerate(lines(directory, file, list), 1):
-                named, values = zip(*row) if row else ((), ())
-                count, *rest = due.pop(row_digest(values), (0,))
-                if count > 1:
-                    due[row_digest(values)] = count - 1, *rest
-                if count == 0 or named != names:
-                    wrong(file, f"row {number} is not what the records say: {json.dumps(dict(row))[:160]}")
-                else:
-                    yield values
-        database.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(names))})", checked())
-        if due:
-            _, index, begins = min(due.values(), key=lambda row: str(row[2]))
-            wrong(file, f"{len(due)} rows are missing, the first of {begins}, made of record or event {index}")
-    return database
+# --- Tables and tests ---
+def said(value, *path):
+    """What an event has at a path, for tables/*.sql. SQLite's own functions for JSON end a text at its first zero."""
+    if isinstance(value, list):
+        return bytes(value).hex() if all(type(item) is int for item in value) else ",".join(said(item, *path) for item in value)
+    if path and isinstance(value, dict):
+        return said(value.get(path[0]), *path[1:])
+    return "" if path or value is None else value
 
 
-def run_tests(directory, database, manifest):
-    results = json.loads(read(directory, "results.json"))
-    texts = {name: read(directory, "queries", name).decode() for name in sorted(os.listdir(f"{directory}/queries"))}
-    if hashlib.sha256("".join(texts.values()).encode()).hexdigest() != QUERIES:
-        wrong("queries", "these are not the tests that this script knows: it is of another version, or they were changed")
-    tables = {table: ", ".join(f"\"{name}\": '{kind}'" for name, kind in columns) for table, columns in manifest["tables"].items()}
-    if dict(re.findall(r"TABLE (\w+) .* columns = {(.*)}", texts.pop("load.sql"))) != tables:
-        wrong("manifest.json", "its tables are not those that the tests are for")
+def prepare(sql, tables, setup):
+    """The empty tables, what the manifest says, and the functions that the SQL needs: three for tables/, and three of DuckDB for queries/."""
+    parsed, settings = functools.lru_cache(16)(json.loads), setup["settings"]
+    for name, function in {
+        "said": lambda payload, *path: said(parsed(payload), *path), "us": us, "person": lambda name: name.strip().lower().removeprefix("user:"),
+        "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13],
+        "array_has_any": functools.lru_cache(4096)(lambda a, b: None not in (a, b) and bool(set(a.split(",")) & set(b.split(",")))),
+    }.items():
+        database.create_function(name, -1, function)
+    database.executescript(sql.pop("tables/0-records.sql"))
+    insert("settings", *(settings[name] for name, _ in tables["settings"]))
+    for leaver in setup["leavers"] or ():
+        insert("leavers", leaver["person"], leaver["left"], leaver.get("returned"))
+    start, end = us(settings["period_start"]), us(settings["period_end"])  # times are compared as texts, so each has one way to be written
+    if [settings[name] for name in ("period_start", "period_end", "outcome_before")] != [moment(start), moment(end), moment(end - DAY_US)]:
+        wrong("manifest.json", "its period is not written as times of records are, or its `outcome_before` is not a day before the period ends")
+
+
+def compare(directory, table, columns):
+    """Each line of a population is, byte for byte, a row that the records give, and each such row is there."""
+    flag = "json(CASE WHEN [{0}] THEN 'true' WHEN NOT [{0}] THEN 'false' END)"
+    fields = ", ".join(f"'{name}', " + (flag if kind == "BOOLEAN" else "[{0}]").format(name) for name, kind in columns)
+    file, rows = f"populations/{table}.jsonl.gz", f"SELECT json_object({fields}) || char(10) FROM {table}"
+    due = collections.Counter(sha256(row.encode()) for row, in database.execute(rows))  # by digest: a million fit into memory
+    for number, line in enumerate(lines(directory / file), 1):
+        digest = sha256(line.encode())
+        due[digest] -= 1
+        if due[digest] < 0:
+            wrong(file, f"row {number} is not what the records say: {line.strip()[:160]!a}")
+    if missing := +due:
+        first = next(row for row, in database.execute(rows) if sha256(row.encode()) in missing)
+        wrong(file, f"{missing.total()} rows are missing, the first: {first.strip()[:160]!a}")
+
+
+def run_tests(results, tests, setup):
     for test in results["tests"]:
-        cases, items = texts.pop(test["id"] + ".sql").split(";\n")[:2]
+        cases, items = tests.pop(f"queries/{test['id']}.sql").split(";\n")[:2]
         cases, items = database.execute(cases).fetchone()[0], {item for item, in database.execute(items)}
         if (cases, items) != (test["cases"], set(test["items"])):
             wrong("results.json", f"{test['id']}: the rows give {len(items)} of {cases}, it says {len(test['items'])} of {test['cases']}")
-    missing = set(texts) - (OF_LEAVERS if manifest["setup"]["leavers"] is None else set())
-    if missing:
-        wrong("results.json", f"the results of {', '.join(sorted(missing))} are missing")
-    return results
+    if missing := [name for name in tests if setup["leavers"] is not None or not name.startswith("queries/leaver-")]:
+        wrong("results.json", f"the results of {', '.join(missing)} are missing")
+    found.extend(f"results.json: the pack says itself: {doubt}" for doubt in results["doubts"])
 
 
-def check(directory, options):
-    text = read(directory, "manifest.json")
-    if read(directory, "manifest.sha256").decode() != f"{hashlib.sha256(text).hexdigest()}  manifest.json\n":
+def check_files(directory):
+    """Whether the files are those of the list. Returns the manifest, and the pack's SQL by name."""
+    text = (directory / "manifest.json").read_bytes()
+    if (directory / "manifest.sha256").read_bytes().decode() != f"{sha256(text).hex()}  manifest.json\n":
         wrong("manifest.json", "it was changed: manifest.sha256 is of another one")
     manifest = json.loads(text)
     listed = {file["name"]: file["sha256"] for file in manifest["files"]}
-    there = {os.path.relpath(os.path.join(root, name), directory) for root, _, names in os.walk(directory) for name in names}
-    for name in sorted(there - set(listed) - {"manifest.json", "manifest.sha256"}):
-        wrong(name, "it does not belong to the pack")
-    for name, digest in listed.items():
-        with open(os.path.join(directory, name), "rb") if name in there else io.BytesIO() as file:
-            if hashlib.file_digest(file, "sha256").hexdigest() != digest:
-                wrong(name, "its bytes were changed since the list of files was written" if name in there else "it is missing")
-    first = manifest["first_checkpoint"] and checkpoint(manifest["first_checkpoint"])
-    last = checkpoint(manifest["last_checkpoint"])
-    trusted = read(options.key).decode().strip() if options.key else manifest["key"]
-    for said, signed, key, signature in filter(None, (first, last)):
+    there = {path.relative_to(directory).as_posix() for path in directory.rglob("*") if not path.is_dir()}
+    for name in sorted(there ^ {*listed, "manifest.json", "manifest.sha256"}):
+        wrong(name, "it does not belong to the pack" if name in there else "it is missing")
+    for name in sorted(there & set(listed)):
+        with open(directory / name, "rb") as file:
+            if hashlib.file_digest(file, "sha256").hexdigest() != listed[name]:
+                wrong(name, "its bytes were changed since the list of files was written")
+    return manifest, {name: (directory / name).read_bytes().decode() for name in sorted(there) if name.startswith(("queries/", "tables/"))}
+
+
+def confirm(options, last, key, trusted, tests, not_proven):
+    whose = "is yours" if options.key else "is the one in the pack; with --key FILE it is one that you trust"
+    whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
+    print(f"All {last['size']} records are in their places by checkpoint {last['number']} of {last['lake']}, which names key {key}. The key {whose}.")
+    print(f"Every table has its rows, and {tests} tests give the results that the pack says.")
+    if not_proven:
+        which = "; ".join(f"{count} {called}" for called, count in not_proven.items())
+        print("NOT proven, but the word of whoever exported it, is what these say, and that they are of this kind:", which)
+    if options.seed is not None:
+        leaves = database.execute("SELECT lake_index, leaf FROM statements")
+        drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), index) for index, leaf in leaves)
+        print("Sample of the statements, by lake_index:", *(index for _, index in drawn[:options.size]))
+
+
+def check(directory, options):
+    manifest, sql = check_files(directory)
+    first, last = manifest["first_checkpoint"] and checkpoint(manifest["first_checkpoint"]), checkpoint(manifest["last_checkpoint"])
+    trusted = options.key.read_text().strip() if options.key else manifest["key"]
+    for content, signed, key, signature in filter(None, (first, last)):
         if trusted and not signed_by(bytes.fromhex(trusted), signed, signature):
-            wrong("manifest.json", f"checkpoint {said['number']} is not signed with this key; it says {key}")
+            wrong("manifest.json", f"checkpoint {content['number']} is not signed with this key; it says {key}")
     anchors = [dict(word.split("=", 1) for word in line.split()[1:]) for line in options.anchor]
     anchors = [{"lake": a["lake"], "records": int(a["records"]), "root": bytes.fromhex(a["root"])} for a in anchors]
+    if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() != KNOWN_SQL:
+        return wrong("queries/ or tables/", "this is not the SQL that this script knows, so none was run: it is of another version, or was changed")
+    # Names of tables and columns come from the SQL that is known, never from the manifest.
+    loaded = re.findall(r"TABLE (\w+) .* columns = {(.*)}", sql.pop("queries/load.sql"))
+    tables = {table: [list(column) for column in re.findall(r'"(\w+)": .(\w+)', columns)] for table, columns in loaded}
+    if tables != manifest["tables"]:
+        wrong("manifest.json", "its tables are not those that the tests are for")
+    prepare(sql, tables, manifest["setup"])
     try:
-        expected = read_records(directory, manifest, first and first[0], last[0], anchors)
+        not_proven = read_records(directory, manifest["setup"], first and first[0], last[0], anchors)
     except ERRORS as error:
         return wrong("records.jsonl.gz", f"it cannot be read on: {error}")
-    results = run_tests(directory, load(directory, manifest, expected), manifest)
-    found.extend(f"results.json: the pack says itself: {doubt}" for doubt in results["doubts"])
-    return last, expected, results, trusted
+    database.executescript("".join(sql.pop(name) for name in list(sql) if name.startswith("tables/")))
+    for table, columns in tables.items():
+        compare(directory, table, columns)
+    results = json.loads((directory / "results.json").read_bytes())
+    run_tests(results, sql, manifest["setup"])
+    if not found:
+        confirm(options, last[0], last[2], trusted, len(results["tests"]), not_proven)
 
 
-def main():
+if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("directory", metavar="DIR")
-    parser.add_argument("--key", help="the lake's public checkpoint key, from another place than the pack")
+    parser.add_argument("directory", metavar="DIR", type=pathlib.Path)
+    parser.add_argument("--key", type=pathlib.Path, help="the lake's public checkpoint key, from another place than the pack")
     parser.add_argument("--anchor", action="append", default=[], help="a line of `writ evidence anchor` that you kept")
     parser.add_argument("--seed", help="draw a sample of the statements by these words")
     parser.add_argument("--size", type=int, default=25)
     options = parser.parse_args()
-    gc.disable()  # it would look through millions of rows again and again, and find nothing
     try:
-        checked = check(options.directory, options)
+        check(options.directory, options)
     except ERRORS as error:
         wrong(options.directory, f"it cannot be read on: {error}")
-    for line in found:
-        print(line)
     if found:
-        print("This pack is NOT as it was made.")
-        return 1
-    (last, _, key, _), expected, results, _ = checked
-    whose = "is yours" if options.key else "is the one in the pack; with --key FILE it is one that you trust"
-    if not checked[3]:
-        whose = "is not in the pack: the signature was NOT checked. Give it with --key FILE"
-    print(f"All {last['size']} records are in their places by checkpoint {last['number']} of {last['lake']}, which names key {key}. The key {whose}.")
-    print(f"Every table has its rows, and {len(results['tests'])} tests give the results that the pack says.")
-    if expected.unproven:
-        which = "; ".join(f"{count} {called}" for called, count in expected.unproven.items())
-        print("NOT proven, but the word of whoever exported it, is what these say, and that they are of this kind:", which)
-    if options.seed is not None:
-        drawn = sorted(expected.leaves, key=lambda index: sha256(options.seed.encode(), b"\0", expected.leaves[index]))
-        print("Sample of the statements, by lake_index:", *drawn[:options.size])
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+        print(*found, "This pack is NOT as it was made.", sep="\n")
+        raise SystemExit(1)

@@ -7,6 +7,7 @@ use serde::Serialize;
 use writ_audit::Hash;
 
 use crate::checks::{self, CHECKS, Check, Found, Kind, OF_LEAVERS};
+use crate::derivations::DERIVATIONS;
 use crate::fedramp;
 use crate::fold::{Counts, DayValue, Folded};
 use crate::framework::Framework;
@@ -232,10 +233,12 @@ impl Evidence {
         let framework = self.setup.framework;
         let fixed = [report::HTML, report::PDF, report::WORKBOOK, RESULTS, LOAD];
         let queries = CHECKS.iter().map(|check| format!("queries/{}.sql", check.id));
+        let derivations = DERIVATIONS.iter().map(|(name, _)| (*name).to_owned());
         let tables = SHAPES.iter().map(|table| format!("populations/{}.jsonl.gz", table.name));
         let fedramp = fedramp::NAMES.into_iter().filter(|_| framework == Framework::Fedramp);
         let last = fedramp.chain(oscal::names(framework)).map(str::to_owned);
-        fixed.into_iter().map(str::to_owned).chain(queries).chain(tables).chain(last).collect()
+        let sql = queries.chain(derivations);
+        fixed.into_iter().map(str::to_owned).chain(sql).chain(tables).chain(last).collect()
     }
 
     /// Whether a file has words of this version of `writ`: another one writes it otherwise.
@@ -247,6 +250,9 @@ impl Evidence {
 
     /// Writes the content of one of them, not packed. `files`: those that are there already.
     pub fn write(&self, name: &str, files: &[Entry], out: &mut dyn Write) -> io::Result<()> {
+        if let Some((_, sql)) = DERIVATIONS.iter().find(|(its, _)| *its == name) {
+            return out.write_all(sql.as_bytes());
+        }
         let table = name.strip_prefix("populations/").and_then(|n| n.strip_suffix(".jsonl.gz"));
         let query = name.strip_prefix("queries/").and_then(|name| name.strip_suffix(".sql"));
         match (name, table, query) {

@@ -3,6 +3,7 @@
 
 pub mod anchor;
 pub mod checks;
+pub mod derivations;
 pub mod evidence;
 mod fedramp;
 mod fold;

@@ -10,8 +10,6 @@ use crate::framework::{Control, Controls};
 
 /// The script that checks a pack without `writ`.
 const SCRIPT: &[u8] = include_bytes!("../../../../deploy/verify-evidence.py");
-/// What that reads records with.
-const TABLES: &[u8] = include_bytes!("../../../../deploy/verify_evidence_tables.py");
 const COMMANDS: &str = "writ evidence verify DIR --key checkpoint.pub\npython3 verify-evidence.py DIR --key checkpoint.pub\nduckdb -init queries/load.sql";
 /// So many items of a result stand in the report; all are in `results.json`.
 const ITEMS_SHOWN_MAX: usize = 20;
@@ -222,12 +220,8 @@ fn checking(evidence: &Evidence) -> Section {
     let script = vec![
         say("Take ".to_owned()),
         code("verify-evidence.py"),
-        say(" and ".to_owned()),
-        code("verify_evidence_tables.py"),
-        say(" from the project, not from whoever gave you this; their SHA-256 are ".to_owned()),
+        say(" from the project, not from whoever gave you this; its SHA-256 is ".to_owned()),
         code(&hex::encode(Sha256::digest(SCRIPT))),
-        say(" and ".to_owned()),
-        code(&hex::encode(Sha256::digest(TABLES))),
         say(". Take the key from the organisation by another way than this pack, and compare it with the one you noted before.".to_owned()),
     ];
     let made = format!("Made {} by {}.", evidence.setup.made_at.short(), evidence.setup.made_by);

@@ -20,7 +20,8 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/verify-e
 pub(crate) fn script(pack: &Pack, options: &[&str]) -> (i32, String) {
     let directory = tempfile::tempdir().expect("a directory");
     pack.write_to(directory.path());
-    let run = Command::new("python3").arg(SCRIPT).arg(directory.path()).args(options).output();
+    let run =
+        Command::new("python3").args(["-I", SCRIPT]).arg(directory.path()).args(options).output();
     let run = run.expect("python3 runs");
     let text = String::from_utf8_lossy(&run.stdout).into_owned();
     let errors = String::from_utf8_lossy(&run.stderr).into_owned();
@@ -28,7 +29,7 @@ pub(crate) fn script(pack: &Pack, options: &[&str]) -> (i32, String) {
 }
 
 /// Both find it, and name the file and what they are told here. Returns what the script says.
-fn found(attack: &str, pack: &Pack, file: &str, word: &str) -> String {
+pub(crate) fn found(attack: &str, pack: &Pack, file: &str, word: &str) -> String {
     let findings: Vec<String> = pack.verify().findings.iter().map(ToString::to_string).collect();
     let is_named = |line: &str| line.starts_with(file) && line.contains(word);
     assert!(findings.iter().any(|line| is_named(line)), "{attack}: {findings:#?}");
@@ -211,6 +212,21 @@ fn a_history_that_was_written_again_does_not_grow_out_of_an_anchor() {
     let verdict = verify(&pack, &Trusted { keys: &keys, anchors: &[], version }).expect("read");
     assert_eq!(verdict.findings.len(), 2, "{:?}", verdict.findings);
     assert!(Moment::at(0) < Moment::at(1));
+}
+
+#[test]
+fn the_script_takes_no_signature_but_that_of_the_key() {
+    let (whole, _) = Pack::quarter(false);
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("checkpoint.pub");
+    // The lake's own is the first.
+    for (seed, code) in [(5, 0), (9, 1)] {
+        let key = SigningKey::from_seed(&[seed; 32]).expect("a seed");
+        std::fs::write(&file, key.public().to_string()).expect("written");
+        let (ended, text) = script(&whole, &["--key", &file.display().to_string()]);
+        let refused = text.matches("is not signed with this key").count();
+        assert_eq!((ended, refused), (code, if code == 0 { 0 } else { 2 }), "{text}");
+    }
 }
 
 #[test]

@@ -1,12 +1,17 @@
 //! Every test against rows whose answers are known.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use writ_evidence::checks::{self, CHECKS};
-use writ_evidence::tables::{SHAPES, Tables, load_sql};
+use writ_evidence::checks::{CHECKS, OF_LEAVERS};
+use writ_evidence::tables::{SHAPES, Tables};
+
+use crate::pack::Pack;
+
+const SCRIPT: &str = include_str!("../../../../deploy/verify-evidence.py");
 
 fn fixture() -> Value {
     serde_json::from_str(include_str!("fixture.json")).expect("the fixture")
@@ -71,16 +76,32 @@ fn databases_are_told_of_the_columns_that_there_are() {
 }
 
 #[test]
-fn the_script_knows_the_tests() {
-    let mut files: Vec<_> =
-        CHECKS.iter().map(|check| (format!("{}.sql", check.id), checks::file(check))).collect();
-    files.push(("load.sql".to_owned(), load_sql()));
-    files.sort();
-    let texts: String = files.into_iter().map(|(_, text)| text).collect();
-    let script = include_str!("../../../../deploy/verify-evidence.py");
-    let known = format!("QUERIES = \"{}\"", hex::encode(Sha256::digest(texts)));
-    assert!(script.contains(&known), "write this into deploy/verify-evidence.py: {known}");
-    for part in [script, include_str!("../../../../deploy/verify_evidence_tables.py")] {
-        assert!(part.lines().count() <= 400, "somebody is to read it");
+fn the_script_knows_the_sql_of_a_pack() {
+    let (pack, _) = Pack::quarter(false);
+    let is_sql = |name: &str| name.starts_with("queries/") || name.starts_with("tables/");
+    let mut listed = Sha256::new();
+    for (name, text) in pack.0.iter().filter(|(name, _)| is_sql(name)) {
+        listed.update(format!("{}  {name}\0", hex::encode(Sha256::digest(text))));
     }
+    let known = format!("KNOWN_SQL = \"{}\"", hex::encode(listed.finalize()));
+    assert!(SCRIPT.contains(&known), "write this into deploy/verify-evidence.py: {known}");
+    // The script lets these be missing where no list of leavers was given.
+    let of_leavers = CHECKS.iter().map(|check| check.id).filter(|id| id.starts_with("leaver-"));
+    assert_eq!(of_leavers.collect::<Vec<_>>(), OF_LEAVERS);
+}
+
+#[test]
+fn the_script_is_one_short_file_that_the_report_names() {
+    assert!(SCRIPT.lines().count() <= 400, "somebody is to read it");
+    assert_eq!(SCRIPT.lines().find(|line| line.len() > 150), None);
+    let (pack, _) = Pack::quarter(false);
+    assert!(pack.text("report.html").contains(&hex::encode(Sha256::digest(SCRIPT))));
+    let alone = tempfile::tempdir().expect("a directory");
+    std::fs::write(alone.path().join("verify-evidence.py"), SCRIPT).expect("written");
+    pack.write_to(&alone.path().join("pack"));
+    // Neither its own directory nor installed packages are on Python's path.
+    let arguments = ["-I", "-S", "verify-evidence.py", "pack"];
+    let run = Command::new("python3").args(arguments).current_dir(alone.path()).output();
+    let run = run.expect("python3 runs");
+    assert!(run.status.success(), "{run:?}");
 }

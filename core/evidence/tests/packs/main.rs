@@ -8,3 +8,4 @@ mod pack;
 mod retired;
 mod says;
 mod servers;
+mod sql;

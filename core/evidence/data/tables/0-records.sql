@@ -1,0 +1,53 @@
+-- The files of this directory say how the tables in populations/ follow from the records. They are for SQLite: verify-evidence.py runs them in
+-- the order of their names, if they are those that it knows. The tests are in queries/.
+--
+-- This one makes the tables that the script fills while it reads the records. Times are texts of one length, which sort as times do.
+-- The script gives the other files three functions:
+--   said(payload, 'a', 'b')  what an event's JSON has at a.b, or '' where it has nothing. Lists have commas between, and a digest is in hex
+--   us(time)                 microseconds since 1970
+--   person(name)             a name in lower case, without spaces around it and without `user:`
+
+-- From the manifest.
+CREATE TABLE settings (period_start, period_end, dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, outcome_before);
+CREATE TABLE leavers (person, left_at, returned_at);
+
+-- What each source wrote since the first checkpoint. The script has seen that its numbers go on one by one.
+CREATE TABLE sources (source, first_index, first_seq, last_seq, latest);
+
+-- A row for each record: its place, time, source and number there, whether it is of the period, and then its own fields as far as they are needed.
+CREATE TABLE starts          (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, version, environment, is_clean);
+CREATE TABLE gaps            (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, first_lost, last_lost);
+CREATE TABLE sessions_opened (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, session_id, actor_user, on_behalf_of, client_address,
+                              application, database, environment, database_role, authentication, tls);
+CREATE TABLE sessions_closed (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, session_id);
+CREATE TABLE refusals        (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, client_address, claimed_user, database, sqlstate);
+CREATE TABLE outcomes        (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, statement_id, sqlstate, rows);
+CREATE TABLE control_events  (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, event_seq, kind, actor, payload, hash);
+CREATE TABLE questions       (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, reader, on_behalf_of, client_address, application,
+                              statement_text);
+CREATE TABLE server_counts   (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, database, environment, server, counted, counted_since,
+                              process_since, opened, opened_max, is_last);
+CREATE TABLE role_lists      (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, database, environment, server, own_role);
+
+-- Which kind of record goes into which of these tables, and how its fields are written. The script has a function for statements (6).
+CREATE TABLE shapes (kind, name, fields);
+INSERT INTO shapes VALUES
+    (1, 'starts', 'text text byte'),
+    (2, 'gaps', 'number number'),
+    (3, 'sessions_opened', 'text text texts text text text text text text byte'),
+    (4, 'sessions_closed', 'text'),
+    (5, 'refusals', 'text text text text'),
+    (7, 'outcomes', 'text ?text count'),
+    (8, 'control_events', 'number text text text hash'),
+    (10, 'questions', 'text texts text text quote'),
+    (12, 'server_counts', 'text text text ?number ?time time number number byte'),
+    (13, 'role_lists', 'text text text text');
+
+-- Each role of a list of roles.
+CREATE TABLE roles (lake_index, role, superuser, valid_until);
+
+-- The statements of the period, with the hashes that samples are drawn by, and the columns that each used.
+CREATE TABLE statements (lake_index INTEGER PRIMARY KEY, time, statement_id, actor_user, environment, database, effect, source, seq, actor_kind,
+                         on_behalf_of, statement_text, statement_kinds, decision, rules, epoch, approval_id, leaf);
+CREATE TABLE access     (lake_index, time, statement_id, actor_user, environment, database, effect, operation, relation_name, column_name, tag,
+                         masked);

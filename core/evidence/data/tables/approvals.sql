@@ -1,0 +1,28 @@
+-- The approvals to which anything happened in the period.
+
+-- What happened to each, from its request on.
+CREATE TABLE approval_steps AS
+SELECT e.id, e.n, e.time, e.payload, substr(e.kind, length('approval_') + 1) AS step
+FROM (SELECT id, max(n) AS n FROM events WHERE kind = 'approval_requested' GROUP BY id) request
+JOIN events e ON e.id = request.id AND e.n >= request.n AND e.kind GLOB 'approval_*';
+
+CREATE INDEX approval_steps_by_id ON approval_steps (id);
+
+CREATE TABLE approvals AS
+SELECT
+    id AS approval_id,
+    time,
+    -- What was revoked stays revoked, and else what was used stays used. Of the other steps the last counts.
+    coalesce((SELECT step FROM approval_steps WHERE id = request.id AND step IN ('revoked', 'used', 'granted', 'denied', 'expired', 'cancelled')
+              ORDER BY step = 'revoked' DESC, step = 'used' DESC, n DESC LIMIT 1), 'pending') AS status,
+    said(payload, 'request', 'principal') AS actor_user,
+    said(payload, 'request', 'on_behalf_of') AS on_behalf_of,
+    nullif(said(payload, 'request', 'statement_text'), '') AS statement_text,
+    (SELECT nullif(group_concat(approver, ','), '') FROM (
+        SELECT DISTINCT said(payload, 'vote', 'approver') AS approver FROM approval_steps
+        WHERE id = request.id AND step = 'voted' AND said(payload, 'vote', 'approve') = TRUE ORDER BY approver
+    )) AS approved_by,
+    (SELECT min(time) FROM approval_steps WHERE id = request.id AND step = 'granted') AS granted_at,
+    (SELECT min(time) FROM approval_steps WHERE id = request.id AND step = 'used') AS used_at
+FROM approval_steps request, settings
+WHERE step = 'requested' AND (SELECT max(time) FROM approval_steps WHERE id = request.id) >= period_start;

@@ -1,0 +1,19 @@
+-- Who changed policies, environments, databases or classifications in the period.
+CREATE TABLE rule_changes AS
+SELECT time, event_seq, kind, actor,
+    CASE kind
+        WHEN 'policies_applied' THEN said(payload, 'files', 'name')
+        WHEN 'environment_set' THEN said(payload, 'environment', 'name')
+        WHEN 'database_set' THEN said(payload, 'database', 'name')
+        WHEN 'database_removed' THEN said(payload, 'name')
+        WHEN 'classification_detected' THEN said(payload, 'database') || ': ' || coalesce(json_array_length(payload, '$.columns'), 0) || ' columns'
+        WHEN 'classification_overridden' THEN
+            said(payload, 'database') || ' ' || said(payload, 'classification', 'column', 'schema')
+            || '.' || said(payload, 'classification', 'column', 'relation') || '.' || said(payload, 'classification', 'column', 'column')
+            || ' is ' || coalesce(nullif(said(payload, 'classification', 'tag'), ''), 'harmless')
+        WHEN 'classification_reset' THEN
+            said(payload, 'database') || ' ' || said(payload, 'column', 'schema')
+            || '.' || said(payload, 'column', 'relation') || '.' || said(payload, 'column', 'column')
+    END AS summary
+FROM events, settings
+WHERE time >= period_start AND summary IS NOT NULL;

@@ -1,0 +1,10 @@
+-- Who can log in at each database's server, by the last list before the period's end, and whether Writ itself does so anywhere on that server.
+CREATE TABLE server_roles AS
+WITH lists AS MATERIALIZED (
+    -- Of `host:port/database`, all up to the last slash.
+    SELECT *, iif(instr(server, '/'), rtrim(server, replace(server, '/', '')), server || '/') AS host
+    FROM role_lists
+    WHERE lake_index IN (SELECT max(lake_index) FROM role_lists, settings WHERE time < period_end GROUP BY server)
+)
+SELECT database, role, TRUE AS can_login, superuser, (host, role) IN (SELECT host, own_role FROM lists) AS used_by_writ, valid_until
+FROM lists JOIN roles USING (lake_index);

@@ -1,0 +1,16 @@
+-- The sessions that began in the period. Each ends with the first close of its id after it, unless another session has that id by then.
+CREATE INDEX opened_by_id ON sessions_opened (session_id);
+CREATE INDEX closed_by_id ON sessions_closed (session_id);
+
+CREATE TABLE sessions AS
+SELECT time, lake_index, session_id, actor_user, environment, database, authentication, tls, (
+    SELECT c.time
+    FROM sessions_closed c
+    WHERE c.session_id = s.session_id AND c.lake_index > s.lake_index
+      AND NOT EXISTS (SELECT * FROM sessions_opened other
+                      WHERE other.session_id = s.session_id AND other.in_period
+                        AND other.lake_index > s.lake_index AND other.lake_index < c.lake_index)
+    ORDER BY c.lake_index LIMIT 1
+) AS ended_at
+FROM sessions_opened s
+WHERE in_period;

@@ -1,0 +1,16 @@
+-- Each statement gets its outcome: the first with its id after it, unless another statement has that id by then.
+ALTER TABLE statements ADD COLUMN rows;
+ALTER TABLE statements ADD COLUMN sqlstate;
+ALTER TABLE statements ADD COLUMN ended_at;
+
+CREATE INDEX statements_by_id ON statements (statement_id);
+CREATE INDEX outcomes_by_id ON outcomes (statement_id);
+
+UPDATE statements AS s SET (rows, sqlstate, ended_at) = (
+    SELECT o.rows, o.sqlstate, o.time
+    FROM outcomes o
+    WHERE o.statement_id = s.statement_id AND o.lake_index > s.lake_index
+      AND NOT EXISTS (SELECT * FROM statements other
+                      WHERE other.statement_id = s.statement_id AND other.lake_index > s.lake_index AND other.lake_index < o.lake_index)
+    ORDER BY o.lake_index LIMIT 1
+);
