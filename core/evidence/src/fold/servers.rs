@@ -184,12 +184,14 @@ fn opened(
         let next = own.partition_point(|its| its.at < reading.at);
         let last = next.checked_sub(1).and_then(|at| own.get(at));
         least += last.map_or(0, |last| last.opened);
-        most += match (own.get(next), last) {
+        let its_most = match (own.get(next), last) {
             (Some(next), _) => next.opened_max,
             // It opens more, and will say how many after the last record that is here.
             (None, Some(last)) if !last.is_last && !gone.contains(&last.at) => UNKNOWN,
             (None, last) => last.map_or(0, |last| last.opened_max),
         };
+        // Eight that are unknown would be more than a number holds.
+        most = (most + its_most).min(UNKNOWN);
     }
     (least, most)
 }

@@ -86,6 +86,15 @@ fn one_session_beside_writ_is_one_more() {
 }
 
 #[test]
+fn a_last_reading_just_before_midnight_ends_its_day() {
+    for (at, first) in [("2026-04-01T23:58", "01 5 of 6"), ("2026-04-01T23:50", "01 ? of ?")] {
+        let mut rig = Rig::new();
+        rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10)).read(at, (EDGE, Some(106), 0, 15, 15));
+        assert_eq!(rig.days(), [first, "02 ? of ?", "03 ? of ?"]);
+    }
+}
+
+#[test]
 fn several_edges_read_at_times_of_their_own() {
     // Each opens connections while the other reads; one goes around Writ on the second day.
     let mut rig = Rig::new();
@@ -102,6 +111,18 @@ fn several_edges_read_at_times_of_their_own() {
         .read("2026-04-04", ("edge-2", Some(112), 0, 10, 10))
         .read("2026-04-04T00:01", (EDGE, Some(112), 0, 16, 16));
     assert_eq!(rig.days(), ["01 11 of 11", "02 0 of 1", "03 0 of 0"]);
+}
+
+#[test]
+fn many_edges_that_have_not_said_their_last_do_not_overflow_the_count() {
+    let mut rig = Rig::new();
+    let edges = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
+    for (day, counted) in [("2026-04-01", 100), ("2026-04-02", 101)] {
+        for (turn, edge) in edges.into_iter().enumerate() {
+            rig.read(&format!("{day}T00:00:{:02}", turn * 2), (edge, Some(counted), 0, 1, 1));
+        }
+    }
+    assert_eq!(rig.days(), ["01 0 of 1", "02 ? of ?", "03 ? of ?"]);
 }
 
 #[test]
