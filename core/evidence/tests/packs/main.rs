@@ -5,6 +5,7 @@ mod documents;
 mod known;
 mod lake;
 mod pack;
+mod random;
 mod retired;
 mod says;
 mod servers;

@@ -1,0 +1,284 @@
+//! Lakes of records drawn by chance, in orders that no fleet would write: the SQL that the script runs gives the rows that the exporter gives.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use writ_audit::{
+    Body, Gap, LoginRole, Outcome, ServerDatabase, ServerRoles, ServerSessions, SessionClosed,
+    SourceStarted, TextValue,
+};
+use writ_evidence::leavers::Leaver;
+use writ_evidence::{Evidence, Limits, Moment};
+use writ_model::Timestamp;
+
+use crate::attacks::script;
+use crate::lake::{EDGE, Lake, intent, later, server};
+use crate::pack::{Pack, setup};
+
+/// How many lakes are drawn, unless `WRIT_LAKES` says more.
+const LAKES: u64 = 12;
+const MINUTE_US: i64 = 60_000_000;
+const PEOPLE: &[&str] = &["user:dana", "user:gone", "user:new", "agent:bot", "agent:gone"];
+const EDGES: &[&str] = &[EDGE, "edge-1#2", "edge-2", "edge-3"];
+const SERVERS: &[&str] = &["db:5432/shop", "db:5432/other", "far:5432/shop"];
+/// What JSON and SQLite could write in more than one way.
+const TEXTS: &[&str] =
+    &["", "a", "7", "a\0b", "\"\\/\u{8}\u{c}\n\r\t\u{1f}\u{7f}", "Ä\u{2028}😀", "[1]"];
+
+/// SplitMix64.
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, end: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)) % end
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        all[usize::try_from(self.below(all.len() as u64)).expect("small")]
+    }
+
+    fn texts(&mut self) -> Vec<&'static str> {
+        (0..self.below(3)).map(|_| self.pick(TEXTS)).collect()
+    }
+}
+
+fn approval_event(dice: &mut Dice) -> (String, Value) {
+    let (id, key) = (format!("apr-{}", dice.below(12)), format!("held-{}", dice.below(6)));
+    let digest = vec![dice.below(256); 32];
+    let asked = json!({"idempotency_key": key, "principal": dice.pick(PEOPLE), "on_behalf_of": dice.texts(),
+        "session": dice.pick(TEXTS), "statement_text": dice.pick(TEXTS), "binding_digest": digest});
+    let ends = dice.pick(&["granted", "denied", "expired", "cancelled", "revoked"]);
+    let vote = json!({"approver": dice.pick(PEOPLE), "approve": !dice.one_in(3)});
+    let (step, payload) = match dice.below(10) {
+        0 | 1 => ("requested", json!({"id": id, "request": asked})),
+        2 => ("joined", json!({"id": id, "session": asked})),
+        3..=5 => ("voted", json!({"id": id, "vote": vote})),
+        6 if dice.one_in(3) => ("used", json!({ "id": id })),
+        6 => ("used", json!({"id": id, "key": key, "binding_digest": digest})),
+        _ => (ends, json!({ "id": id })),
+    };
+    (format!("approval_{step}"), payload)
+}
+
+fn other_event(dice: &mut Dice) -> (String, Value) {
+    let (id, text) = (dice.pick(PEOPLE), dice.pick(TEXTS));
+    let edge = dice.pick(&["edge-2", "edge-3", "edge-4", "edge-5"]);
+    let column = json!({"schema": text, "relation": "r", "column": dice.pick(TEXTS)});
+    let files: Vec<Value> = dice.texts().iter().map(|name| json!({ "name": name })).collect();
+    let (kind, payload) = match dice.below(18) {
+        0 if dice.one_in(3) => {
+            let new = json!({"id": id, "groups": dice.texts(), "on_behalf_of": text, "disabled": dice.one_in(2)});
+            ("principal_added", json!({ "principal": new }))
+        }
+        0..=3 => ("principal_disabled", json!({ "id": id })),
+        4..=6 => ("principal_enabled", json!({ "id": id })),
+        7 => ("principal_groups_set", json!({"id": id, "groups": dice.texts()})),
+        8 => ("access_reviewed", json!({"accounts": [{"id": id}, {"id": dice.pick(PEOPLE)}]})),
+        9 => (dice.pick(&["password_set", "password_removed"]), json!({"id": id, "number": 2})),
+        10 => ("node_enrolled", json!({"name": edge, "kind": dice.pick(&["edge", "lake"])})),
+        11 => ("node_removed", json!({ "name": edge })),
+        12 => ("command_refused", json!({"command": text, "reason": dice.pick(TEXTS)})),
+        13 => ("policies_applied", json!({ "files": files })),
+        14 => ("classification_detected", json!({"database": text, "columns": files})),
+        15 => {
+            let classification = json!({"column": column, "tag": dice.pick(TEXTS)});
+            (
+                "classification_overridden",
+                json!({"database": "d", "classification": classification}),
+            )
+        }
+        16 => ("classification_reset", json!({"database": "d", "column": column})),
+        _ => ("environment_set", json!({"environment": {"name": text}})),
+    };
+    // An event that was too large says nothing.
+    (kind.to_owned(), if dice.one_in(25) { json!({"left_out": {"bytes": 9}}) } else { payload })
+}
+
+fn event(dice: &mut Dice, lake: &mut Lake, (kind, payload): (String, Value)) {
+    lake.event(&kind, dice.pick(PEOPLE), payload);
+    let bytes = lake.records.last().and_then(|stored| stored.bytes.clone()).expect("a record");
+    let body = writ_audit::Record::decode(&bytes).expect("a record").body;
+    if dice.one_in(10) {
+        lake.record("control-plane:2", body);
+    }
+}
+
+fn place(dice: &mut Dice, name: &str) -> ServerDatabase {
+    let database = dice.pick(&["shop", "shop-2"]).parse().expect("a name");
+    ServerDatabase { database, server: name.to_owned(), ..server() }
+}
+
+/// What edges write beside their readings. Ids come again, and ends may be of nothing.
+fn traffic(dice: &mut Dice, lake: &mut Lake) {
+    let (id, user) = (format!("id-{}", dice.below(4)), dice.pick(PEOPLE));
+    let body = match dice.below(9) {
+        0 | 1 => return lake.opened(&id, user, dice.one_in(2)),
+        2 => Body::SessionClosed(SessionClosed {
+            session: id.parse().expect("an id"),
+            reason: String::new(),
+            statements: 0,
+            duration_us: 0,
+        }),
+        3 => {
+            let mut intent = intent(&id, user);
+            intent.profile.text = TextValue::Clear(dice.pick(TEXTS).to_owned());
+            intent.profile.writes = intent.profile.reads.clone();
+            intent.profile.writes[0].columns.truncate(dice.pick(&[0, 1]));
+            Body::Intent(intent)
+        }
+        4 => Body::Outcome(Outcome {
+            statement: id.parse().expect("an id"),
+            sqlstate: dice.one_in(2).then(|| "42501".to_owned()),
+            rows: dice.pick(&[0, 5_000, u64::MAX]),
+            bytes_out: 0,
+            duration_us: 0,
+            cancelled: false,
+            command_tag: String::new(),
+        }),
+        5 => Body::Gap(Gap { first: dice.below(3), last: dice.below(4), reason: String::new() }),
+        6 => Body::SourceStarted(SourceStarted {
+            version: "0.1.0".into(),
+            environment: "prod".into(),
+            clean: dice.one_in(2),
+        }),
+        7 => return lake.refused(dice.pick(TEXTS)),
+        _ => {
+            let (name, own) = (dice.pick(SERVERS), dice.pick(TEXTS).to_owned());
+            let (place, names) = (place(dice, name), dice.texts());
+            let role = |name: &str| LoginRole {
+                name: name.to_owned(),
+                superuser: dice.one_in(2),
+                valid_until: dice.one_in(2).then_some(Timestamp(i64::MAX)),
+            };
+            let roles = names.into_iter().map(role).collect();
+            Body::ServerRoles(ServerRoles { place, own, roles, left_out: 0 })
+        }
+    };
+    lake.record(dice.pick(EDGES), body);
+}
+
+/// A database's server, and since when each edge runs and what it opened there.
+struct Server {
+    name: &'static str,
+    counted: u64,
+    counted_since: Option<Timestamp>,
+    is_pooled: bool,
+    edges: Vec<(i64, u64)>,
+}
+
+impl Server {
+    /// Sessions are opened, and an edge reads. Now and then something goes wrong.
+    fn go_on(&mut self, dice: &mut Dice, lake: &mut Lake, now: Moment) {
+        let which = usize::try_from(dice.below(self.edges.len() as u64)).expect("small");
+        let (since, opened) = &mut self.edges[which];
+        let more = dice.pick(&[0, 0, 0, 1, 3]);
+        *opened += more;
+        self.counted += if self.is_pooled { more / 2 } else { more } + u64::from(dice.one_in(30));
+        match dice.below(500) {
+            0 => self.counted /= 2,
+            1 => self.counted_since = Some(Timestamp(now.micros())),
+            _ => {}
+        }
+        let (is_last, is_killed) = (dice.one_in(60), dice.one_in(300));
+        let reading = ServerSessions {
+            place: place(dice, self.name),
+            counted: (!dice.one_in(10)).then_some(self.counted),
+            counted_since: self.counted_since,
+            process_since: Timestamp(*since),
+            opened: *opened,
+            opened_max: *opened + dice.pick(&[0, 0, 2]),
+            is_last,
+        };
+        lake.record(&format!("edge-{}", which + 1), Body::ServerSessions(reading));
+        if is_last || is_killed {
+            (*since, *opened) = (now.micros(), 0);
+        }
+    }
+}
+
+fn leavers(dice: &mut Dice) -> Vec<Leaver> {
+    let leaver = |_| {
+        let left = later("2026-03-31", dice.pick(&[0, 30, 30, 70, 100, 400]));
+        let returned = dice.one_in(2).then(|| left.plus(dice.pick(&[900, 9_000]) * MINUTE_US));
+        let person = dice.pick(&["gone", " User:DANA\u{a0}", "new", "stranger"]).to_owned();
+        Leaver { person, left, returned }
+    };
+    (0..5).map(leaver).collect()
+}
+
+/// A pack of some days, with records from before and after them.
+fn drawn(seed: u64) -> (Pack, Evidence) {
+    let dice = &mut Dice(seed);
+    let mut lake = Lake::begin("2026-03-28");
+    lake.apart = dice.one_in(2);
+    let mut servers = [0, 1, 2].map(|number| Server {
+        name: SERVERS[number],
+        counted: 100,
+        counted_since: None,
+        is_pooled: dice.one_in(4),
+        edges: vec![(1, 0); dice.pick(&[1, 2, 3, 12])],
+    });
+    let (start, end) =
+        (later("2026-04-01", dice.pick(&[0, 9])), later("2026-04-06", dice.pick(&[0, 5])));
+    let (mut now, mut first) = (later("2026-03-29", 0), None);
+    while now < end.plus(600 * MINUTE_US) {
+        now = now.plus(dice.pick(&[1, 2, 4, 30, 90]) * MINUTE_US);
+        lake.go_on(&now.to_string());
+        if first.is_none() && now > later("2026-03-31", 0) {
+            first = Some(lake.seal());
+        }
+        let drawn = if dice.one_in(2) { approval_event(dice) } else { other_event(dice) };
+        event(dice, &mut lake, drawn);
+        traffic(dice, &mut lake);
+        // The last server is read for a part of the period alone.
+        let is_read = now > later("2026-04-02", 7) && now < later("2026-04-05", 3);
+        for server in &mut servers[..if is_read { 3 } else { 2 }] {
+            server.go_on(dice, &mut lake, now);
+        }
+    }
+    let (first, last) = (first.expect("a checkpoint"), lake.seal());
+    let mut setup = setup(dice.one_in(2));
+    let limits =
+        Limits { dormant_days: 1, leaver_hours: 4, review_days: 1, refused_burst: 2, bulk_rows: 9 };
+    setup.settings = limits.settings(start, end);
+    setup.leavers = (!dice.one_in(6)).then(|| leavers(dice));
+    Pack::export(&lake, (&first, &last), &setup, [].into())
+}
+
+/// Which of the cases that the SQL tells apart a lake has.
+fn cases(evidence: &Evidence) -> impl Iterator<Item = String> {
+    let tables = &evidence.tables;
+    let days = tables.server_sessions.iter().map(|day| {
+        let order = day.counted_by_server.map(|counted| Some(counted).cmp(&day.opened_by_edges));
+        format!("day {order:?} {:?} {}", day.counter_reset, day.unsure > 0)
+    });
+    let approvals = tables.approvals.iter().map(|row| format!("approval {}", row.status));
+    let accounts = tables.accounts.iter().map(|row| {
+        let (hours, sessions) = (row.hours_to_disable, row.sessions_after_leaving);
+        format!("account {} {:?} {}", row.state_at_end, hours.map(i64::signum), sessions > 0)
+    });
+    let streams = tables.streams.iter();
+    let streams =
+        streams.map(|row| format!("stream {} {:?}", row.records > 0, row.reaches_period_end));
+    days.chain(approvals).chain(accounts).chain(streams)
+}
+
+#[test]
+fn the_script_makes_the_rows_that_the_exporter_makes() {
+    let lakes = std::env::var("WRIT_LAKES").map_or(LAKES, |count| count.parse().expect("a number"));
+    let mut seen = BTreeSet::new();
+    for seed in 0..lakes {
+        let (pack, evidence) = drawn(seed);
+        let (code, text) = script(&pack, &[]);
+        assert_eq!(code, 0, "lake {seed}: {text}");
+        seen.extend(cases(&evidence));
+    }
+    assert!(seen.len() >= 25, "the lakes have too few of the rare cases: {seen:#?}");
+}
