@@ -1,6 +1,7 @@
 //! What the report says, once for all its forms: HTML, PDF and spreadsheet write the same texts and numbers. Its first lines say the period, the scope,
 //! whether it is complete, what was found and what is not shown.
 
+mod dates;
 mod facts;
 mod html;
 mod letters;

@@ -1,7 +1,10 @@
 //! The parts of the report below its first lines.
 
+use std::collections::BTreeMap;
+
 use sha2::{Digest, Sha256};
 
+use super::dates::dates;
 use super::letters::{count, grouped, short};
 use super::{Block, Cell, Line, Piece, Row, Section, Table, Tone, piece, plain};
 use crate::checks::Kind;
@@ -41,8 +44,11 @@ pub(super) fn sections(evidence: &Evidence, controls: &Controls) -> Vec<Section>
     results.into_iter().chain(others).chain([checking(evidence)]).collect()
 }
 
-/// The first of a list, and how many more there are.
-fn items<'i>(all: impl ExactSizeIterator<Item = &'i String>) -> Vec<Line> {
+/// The first of a list with the dates that they have, and how many more there are.
+fn items<'i>(
+    all: impl ExactSizeIterator<Item = &'i String>,
+    dates: &BTreeMap<String, String>,
+) -> Vec<Line> {
     let more = all.len().saturating_sub(ITEMS_SHOWN_MAX);
     let mut line: Line = Vec::new();
     for item in all.take(ITEMS_SHOWN_MAX) {
@@ -50,6 +56,7 @@ fn items<'i>(all: impl ExactSizeIterator<Item = &'i String>) -> Vec<Line> {
             line.push(piece(Tone::Soft, " · "));
         }
         line.push(piece(Tone::Code, short(item)));
+        line.extend(dates.get(item).map(|date| piece(Tone::Soft, format!(" ({date})"))));
     }
     if more > 0 {
         let more = format!(" and {} more in results.json", grouped(more as u64));
@@ -81,7 +88,10 @@ fn results_of(evidence: &Evidence, kind: Kind, title: &str, about: &str) -> Sect
         let cells = vec![
             Cell {
                 text: vec![piece(Tone::Plain, *question), piece(Tone::Soft, format!(" ({id})"))],
-                notes: items(found.items.iter()),
+                notes: items(
+                    found.items.iter(),
+                    &dates(&evidence.tables, outcome, ITEMS_SHOWN_MAX),
+                ),
             },
             Cell {
                 text: plain(grouped(found.cases)),
@@ -100,7 +110,8 @@ fn results_of(evidence: &Evidence, kind: Kind, title: &str, about: &str) -> Sect
     let mut blocks = vec![soft(about), Block::Table(table)];
     if kind == Kind::Review && !evidence.unknown_leavers.is_empty() {
         let mut people = plain("People on the list of leavers without an account in Writ: ");
-        people.extend(items(evidence.unknown_leavers.iter()).into_iter().flatten());
+        people
+            .extend(items(evidence.unknown_leavers.iter(), &BTreeMap::new()).into_iter().flatten());
         blocks.push(Block::Paragraph(people));
     }
     Section { title: title.to_owned(), blocks }

@@ -147,6 +147,19 @@ fn a_period_that_the_records_do_not_cover_is_not_complete() {
 }
 
 #[test]
+fn the_report_says_when_an_exception_happened() {
+    let report = Pack::quarter(false).0.text("report.html");
+    for (item, date) in [
+        (">c2<", "(2026-04-02 00:00:02)"),
+        (">apr-2<", "(asked 2026-04-02 00:01:11)"),
+        (">user:gone<", "(gone since 2026-06-10)"),
+    ] {
+        let mut after = report.split(item).skip(1).filter_map(|rest| rest.split(')').next());
+        assert!(after.any(|rest| format!("{rest})").ends_with(date)), "{item} {date}");
+    }
+}
+
+#[test]
 fn a_sample_is_a_working_paper_with_its_proof() {
     let (pack, _) = Pack::quarter(false);
     let evidence = pack.verify().evidence.expect("it is read");
