@@ -1,7 +1,10 @@
 //! The parts of the report below its first lines.
 
+use std::collections::BTreeMap;
+
 use sha2::{Digest, Sha256};
 
+use super::dates::dates;
 use super::letters::{count, grouped, short};
 use super::{Block, Cell, Line, Piece, Row, Section, Table, Tone, piece, plain};
 use crate::checks::Kind;
@@ -10,8 +13,6 @@ use crate::framework::{Control, Controls};
 
 /// The script that checks a pack without `writ`.
 const SCRIPT: &[u8] = include_bytes!("../../../../deploy/verify-evidence.py");
-/// What that reads records with.
-const TABLES: &[u8] = include_bytes!("../../../../deploy/verify_evidence_tables.py");
 const COMMANDS: &str = "writ evidence verify DIR --key checkpoint.pub\npython3 verify-evidence.py DIR --key checkpoint.pub\nduckdb -init queries/load.sql";
 /// So many items of a result stand in the report; all are in `results.json`.
 const ITEMS_SHOWN_MAX: usize = 20;
@@ -43,8 +44,11 @@ pub(super) fn sections(evidence: &Evidence, controls: &Controls) -> Vec<Section>
     results.into_iter().chain(others).chain([checking(evidence)]).collect()
 }
 
-/// The first of a list, and how many more there are.
-fn items<'i>(all: impl ExactSizeIterator<Item = &'i String>) -> Vec<Line> {
+/// The first of a list with the dates that they have, and how many more there are.
+fn items<'i>(
+    all: impl ExactSizeIterator<Item = &'i String>,
+    dates: &BTreeMap<String, String>,
+) -> Vec<Line> {
     let more = all.len().saturating_sub(ITEMS_SHOWN_MAX);
     let mut line: Line = Vec::new();
     for item in all.take(ITEMS_SHOWN_MAX) {
@@ -52,6 +56,7 @@ fn items<'i>(all: impl ExactSizeIterator<Item = &'i String>) -> Vec<Line> {
             line.push(piece(Tone::Soft, " · "));
         }
         line.push(piece(Tone::Code, short(item)));
+        line.extend(dates.get(item).map(|date| piece(Tone::Soft, format!(" ({date})"))));
     }
     if more > 0 {
         let more = format!(" and {} more in results.json", grouped(more as u64));
@@ -83,7 +88,10 @@ fn results_of(evidence: &Evidence, kind: Kind, title: &str, about: &str) -> Sect
         let cells = vec![
             Cell {
                 text: vec![piece(Tone::Plain, *question), piece(Tone::Soft, format!(" ({id})"))],
-                notes: items(found.items.iter()),
+                notes: items(
+                    found.items.iter(),
+                    &dates(&evidence.tables, outcome, ITEMS_SHOWN_MAX),
+                ),
             },
             Cell {
                 text: plain(grouped(found.cases)),
@@ -102,7 +110,8 @@ fn results_of(evidence: &Evidence, kind: Kind, title: &str, about: &str) -> Sect
     let mut blocks = vec![soft(about), Block::Table(table)];
     if kind == Kind::Review && !evidence.unknown_leavers.is_empty() {
         let mut people = plain("People on the list of leavers without an account in Writ: ");
-        people.extend(items(evidence.unknown_leavers.iter()).into_iter().flatten());
+        people
+            .extend(items(evidence.unknown_leavers.iter(), &BTreeMap::new()).into_iter().flatten());
         blocks.push(Block::Paragraph(people));
     }
     Section { title: title.to_owned(), blocks }
@@ -222,12 +231,8 @@ fn checking(evidence: &Evidence) -> Section {
     let script = vec![
         say("Take ".to_owned()),
         code("verify-evidence.py"),
-        say(" and ".to_owned()),
-        code("verify_evidence_tables.py"),
-        say(" from the project, not from whoever gave you this; their SHA-256 are ".to_owned()),
+        say(" from the project, not from whoever gave you this; its SHA-256 is ".to_owned()),
         code(&hex::encode(Sha256::digest(SCRIPT))),
-        say(" and ".to_owned()),
-        code(&hex::encode(Sha256::digest(TABLES))),
         say(". Take the key from the organisation by another way than this pack, and compare it with the one you noted before.".to_owned()),
     ];
     let made = format!("Made {} by {}.", evidence.setup.made_at.short(), evidence.setup.made_by);

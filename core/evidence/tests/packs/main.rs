@@ -5,6 +5,8 @@ mod documents;
 mod known;
 mod lake;
 mod pack;
+mod random;
 mod retired;
 mod says;
 mod servers;
+mod sql;
