@@ -42,8 +42,9 @@ async fn renew(table: &Path, log: Log) -> Result<(), StoreError> {
 
 /// The last snapshot but one stays, and all commits after it: a reader may be in the middle of them.
 fn remove_before(table: &Path, version: u64) -> io::Result<()> {
-    delta_checkpoints::remove_before(table, version)?;
-    snapshots::remove_before(table, version)
+    // The verifier begins with the oldest snapshot: an interruption must leave none without the commits after it.
+    snapshots::remove_before(table, version)?;
+    delta_checkpoints::remove_before(table, version)
 }
 
 async fn blocking<T: Send + 'static>(

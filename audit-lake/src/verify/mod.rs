@@ -161,13 +161,14 @@ pub fn verify_with(
     }
     let table = lake.join(table::DIRECTORY);
     // Checkpoints first: a running lake may commit meanwhile, but it never seals what is not committed.
-    let mut seals = while_running(|| seals::read(lake, keys, kept))?;
+    let mut seals = while_running(|| seals::read(lake, keys))?;
     let said = crate::derived::said(lake, keys);
     let heads = while_running(|| heads::read(lake))?;
     let mut log = while_running(|| {
         let log = log::read(&table, |log| check_copies(&table, log));
         log.map_err(|(path, source)| VerifyError::File { path, source })
     })?;
+    seals.complete((lake, log.checkpoint), keys, kept)?;
     let mut report = Report {
         lake: std::mem::take(&mut log.lake),
         leftovers: std::mem::take(&mut log.leftovers),

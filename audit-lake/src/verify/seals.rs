@@ -20,34 +20,55 @@ pub(super) struct Seals {
     trusted: BTreeMap<u64, Checkpoint>,
     /// Their numbers, by how many records they seal.
     by_size: BTreeMap<u64, Vec<u64>>,
+    /// The highest number in the names of the files that were read.
+    listed: u64,
     pub(super) findings: Vec<Finding>,
 }
 
-/// Reads the checkpoints of `lake`, and those that were `kept` elsewhere.
-pub(super) fn read(
-    lake: &Path,
-    keys: &[PublicKey],
-    kept: &[SignedCheckpoint],
-) -> Result<Seals, VerifyError> {
-    let directory = lake.join(checkpoints::DIRECTORY);
+/// Reads the checkpoints of `lake`. They are of use after [`Seals::complete`].
+pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<Seals, VerifyError> {
     let mut seals = Seals::default();
-    for name in names(&directory)? {
-        if name.ends_with(".tmp") {
-            continue;
-        }
-        seals.take_file(&directory.join(&name), name, keys)?;
-    }
-    for signed in kept {
-        seals.take_kept(signed, keys);
-    }
-    seals.check_links();
-    for checkpoint in seals.trusted.values() {
-        seals.by_size.entry(checkpoint.tree_size).or_default().push(checkpoint.number);
-    }
+    seals.take_files(lake, keys, |_| true)?;
     Ok(seals)
 }
 
 impl Seals {
+    /// Adds those that a running lake has made meanwhile, up to the one that its log knows, and those that were `kept` elsewhere.
+    pub(super) fn complete(
+        &mut self,
+        (lake, known): (&Path, u64),
+        keys: &[PublicKey],
+        kept: &[SignedCheckpoint],
+    ) -> Result<(), VerifyError> {
+        let new = self.listed.saturating_add(1)..=known;
+        let is_new = |name: &str| bundles::numbers(name).is_some_and(|its| new.contains(its.end()));
+        self.take_files(lake, keys, is_new)?;
+        for signed in kept {
+            self.take_kept(signed, keys);
+        }
+        self.check_links();
+        for checkpoint in self.trusted.values() {
+            self.by_size.entry(checkpoint.tree_size).or_default().push(checkpoint.number);
+        }
+        Ok(())
+    }
+
+    fn take_files(
+        &mut self,
+        lake: &Path,
+        keys: &[PublicKey],
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), VerifyError> {
+        let directory = lake.join(checkpoints::DIRECTORY);
+        for name in names(&directory)? {
+            if !name.ends_with(".tmp") && is_wanted(&name) {
+                self.listed = self.listed.max(bundles::numbers(&name).map_or(0, |its| *its.end()));
+                self.take_file(&directory.join(&name), name, keys)?;
+            }
+        }
+        Ok(())
+    }
+
     fn take_file(
         &mut self,
         path: &Path,
