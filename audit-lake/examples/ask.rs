@@ -1,8 +1,7 @@
 //! Asks a lake all ready questions and says how long each takes, how many rows it has, and how much memory the process had meanwhile.
 //! What is in no derived table yet is derived first.
 //!
-//! `cargo run --release -p writ-audit-lake --example generate -- DIR --statements 50000000`, then
-//! `cargo run --release -p writ-audit-lake --example ask -- DIR [--times N]`
+//! `ask DIR [--times N]`, run by `loadtest/lake` after `generate`. For a peer it leaves in `DIR` what was asked (`asked.json`), and the small tables.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -18,6 +17,13 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 const SAID: [(&str, &str); 2] = [("table", "t7"), ("person", "user:u7")];
 /// The records' own time begins here, and all of them are asked for.
 const SINCE: &str = "2026-01-01";
+
+/// Tables that have no files of their own.
+const SMALL: [&str; 4] = ["approvals", "connections_refused", "control_events", "gaps"];
+
+/// The allocator of `writ`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -61,7 +67,7 @@ async fn main() -> Result<(), Error> {
         begin.elapsed()
     );
     println!("{:>2}  {:<18} {:>10} {:>8} {:>12}", "", "question", "time", "rows", "memory");
-    let mut logarithms = 0.0;
+    let (mut logarithms, mut asked) = (0.0, Vec::new());
     for (place, question) in QUESTIONS.iter().enumerate() {
         let said = |parameter: &Parameter| {
             let known = SAID.iter().find(|(name, _)| *name == parameter.name);
@@ -77,11 +83,20 @@ async fn main() -> Result<(), Error> {
             rows = lake.engine().query(&sql).await?.iter().map(RecordBatch::num_rows).sum();
             best = best.min(begin.elapsed());
         }
+        let (name, seconds) = (question.name, best.as_secs_f64());
+        asked.push(
+            serde_json::json!({ "name": name, "sql": sql, "seconds": seconds, "rows": rows }),
+        );
         logarithms += best.as_secs_f64().ln();
         println!("{:>2}  {:<18} {best:>10.1?} {rows:>8} {:>12}", place + 1, question.name, peak());
     }
     let mean = Duration::from_secs_f64((logarithms / QUESTIONS.len() as f64).exp());
     println!("geometric mean {mean:.1?}");
+    std::fs::write(directory.join("asked.json"), serde_json::to_vec(&asked)?)?;
+    for table in SMALL {
+        let file = directory.join(format!("{table}.parquet"));
+        lake.engine().query(&format!("COPY {table} TO '{}'", file.display())).await?;
+    }
     lake.close().await?;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Fills a lake with made-up records, through the same way in as real ones, and says what that took: how fast they come in, how
 //! many files there are, how long the lake takes to open again. The records are the same each time.
 //!
-//! `cargo run --release -p writ-audit-lake --example generate -- DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--commit-ms N]`
+//! `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--commit-ms N]`, run by `loadtest/lake`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +17,10 @@ use writ_audit_lake::{Cadence, Ingest, IngestPort};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The allocator of `writ`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// From one statement to the next, in microseconds of the records' own time: five a second.
 const STEP_US: u64 = 200_000;
@@ -307,6 +311,14 @@ fn peak() -> String {
     line.map_or_else(|| "?".to_owned(), |line| line.replace("VmHWM:", "").trim().to_owned())
 }
 
+/// The processor time of the process or thread that `of` names below `/proc`, in seconds.
+fn busy(of: &str) -> Result<f64, Error> {
+    let stat = std::fs::read_to_string(format!("/proc/{of}/stat"))?;
+    // After the name: its own time and the kernel's are the twelfth and thirteenth, in hundredths.
+    let fields = stat.rsplit_once(") ").ok_or("no times")?.1.split(' ').skip(11).take(2);
+    Ok(fields.map(str::parse::<f64>).sum::<Result<f64, _>>()? / 100.0)
+}
+
 fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
@@ -322,12 +334,16 @@ async fn main() -> Result<(), Error> {
     let lake = Lake::open(&config, Arc::new(now)).await?;
     let begin = Instant::now();
     fill(&lake.ingest(), &wanted).await?;
-    let took = begin.elapsed();
+    // This thread has made the records, which is the edges' work.
+    let (took, own) = (begin.elapsed(), busy("self")? - busy("thread-self")?);
+    let status = lake.status();
     lake.close().await?;
-    let statements = wanted.statements as f64;
+    let records = status.records as f64;
     println!(
-        "{statements} statements in {took:.1?}: {:.0} a second",
-        statements / took.as_secs_f64()
+        "{records} records in {took:.1?}: {:.0} a second, {:.0} for each second of the lake's processor time, with merges and {:.0} % of them derived",
+        records / took.as_secs_f64(),
+        records / own,
+        100.0 - 100.0 * status.underived_records as f64 / records
     );
     let begin = Instant::now();
     let lake = Lake::open(&config, Arc::new(now)).await?;

@@ -32,6 +32,10 @@ use alone::Alone;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
+/// That of `writ`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const CLIENTS: u64 = 64;
 const PRINCIPALS: u64 = 10_000;
 const COLUMNS: u64 = 200_000;
