@@ -17,6 +17,7 @@ use writ_proto::node::{
 use writ_proto::{metrics_port, v1};
 
 use crate::auth::TokenAuthenticator;
+use crate::bucket::Bucket;
 use crate::error::{LakeError, StoreError};
 use crate::ingest::Cadence;
 use crate::lake::{LakeStatus, Shared};
@@ -46,6 +47,8 @@ pub struct Config {
     pub name: String,
     /// Holds the tables, the keys and the certificate.
     pub data_dir: PathBuf,
+    /// The bucket that the lake lies in; `None`: it lies in the data directory alone.
+    pub bucket: Option<Arc<Bucket>>,
     /// Where records come in (gRPC, mTLS).
     pub ingest_listen: SocketAddr,
     /// Where auditors connect (PostgreSQL protocol, TLS).
@@ -167,7 +170,8 @@ fn storage_config(config: &Config) -> StorageConfig {
     let directory = config.data_dir.join(TABLES_DIRECTORY);
     let key_file = config.data_dir.join(CHECKPOINT_KEY_FILE);
     let (cadence, retention) = (config.cadence, config.retention.clone());
-    StorageConfig { cadence, retention, ..StorageConfig::new(directory, key_file) }
+    let bucket = config.bucket.clone();
+    StorageConfig { bucket, cadence, retention, ..StorageConfig::new(directory, key_file) }
 }
 
 fn follow_ports(ports: &Ports) -> FollowPorts {
@@ -278,6 +282,14 @@ impl Running {
     /// Returns when the lake has stopped serving.
     pub async fn wait(&self) {
         self.tasks.wait().await;
+    }
+
+    /// Returns when another lake has taken this one's place in the bucket, with what to tell the operator.
+    pub async fn superseded(&self) -> StoreError {
+        match &self.lake {
+            Some(lake) => lake.superseded().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Stops in order: takes nothing more, acknowledges what it has, commits and seals it.

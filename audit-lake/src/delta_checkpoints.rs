@@ -15,7 +15,7 @@ use crate::table::sync;
 /// What comes after the version in a checkpoint's name.
 const ENDING: &str = ".checkpoint.parquet";
 /// Says which checkpoint is the newest.
-const NEWEST: &str = "_last_checkpoint";
+pub(crate) const NEWEST: &str = "_last_checkpoint";
 
 fn path(table: &Path, version: u64) -> PathBuf {
     table.join(log::DIRECTORY).join(format!("{version:020}{ENDING}"))

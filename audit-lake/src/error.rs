@@ -124,6 +124,30 @@ pub enum StoreError {
          away: only the lake may write its table"
     )]
     Foreign(String),
+    /// The bucket does not answer, or says no.
+    #[error(
+        "{object}: {reason}; check the bucket, and AWS_REGION, AWS_ENDPOINT and the credentials in the environment"
+    )]
+    Bucket {
+        /// What was asked for.
+        object: String,
+        /// What came of it.
+        reason: String,
+    },
+    /// The bucket is not one for this lake.
+    #[error("the bucket `{address}`: {reason}")]
+    BucketSetup {
+        /// Which.
+        address: String,
+        /// What is wrong, and what to do.
+        reason: String,
+    },
+    /// Another process has written the commit or the checkpoint that was due.
+    #[error(
+        "another lake has written to {0}, so this one writes no more; nothing that was acknowledged is lost. Run one lake on a bucket: the \
+         one that is started goes on from what is there"
+    )]
+    Superseded(String),
     /// A checkpoint file is not usable.
     #[error("checkpoint {path}: {reason}; run `writ audit verify`")]
     Checkpoint {

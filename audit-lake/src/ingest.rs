@@ -9,14 +9,11 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use writ_audit::{
-    ChainError, ChainState, Checkpoint, CheckpointHash, Framed, Record, SigningKey, merkle,
-};
+use writ_audit::{ChainError, ChainState, Framed, Record, merkle};
 use writ_model::{EnvironmentName, Timestamp};
 use writ_proto::node::Clock;
 
 use crate::accepted;
-use crate::checkpoints;
 use crate::columns;
 use crate::error::{IngestError, StoreError};
 use crate::known::Known;
@@ -25,6 +22,7 @@ use crate::merging::Merging;
 use crate::peer::LAKE_PREFIX;
 use crate::retention::{Old, Retiring};
 use crate::row::Row;
+use crate::sealing::Sealing;
 use crate::table::{Change, Position, Table};
 use crate::upkeep;
 
@@ -184,8 +182,7 @@ struct Checked {
 pub(crate) struct Writer {
     table: Table,
     shared: Arc<Shared>,
-    key: Arc<SigningKey>,
-    lake_id: String,
+    sealing: Sealing,
     clock: Clock,
     cadence: Cadence,
     known: Known,
@@ -210,8 +207,7 @@ pub(crate) struct WriterParts {
     pub(crate) position: Position,
     pub(crate) shared: Arc<Shared>,
     pub(crate) known: Known,
-    pub(crate) key: Arc<SigningKey>,
-    pub(crate) lake_id: String,
+    pub(crate) sealing: Sealing,
     pub(crate) clock: Clock,
     pub(crate) cadence: Cadence,
     /// When the last records were committed.
@@ -221,7 +217,7 @@ pub(crate) struct WriterParts {
 
 /// Makes the way in and the writer; the caller runs [`Writer::run`] in a task of its own.
 pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Append>) {
-    let WriterParts { table, position, shared, known, key, lake_id, clock, cadence, .. } = parts;
+    let WriterParts { table, position, shared, known, sealing, clock, cadence, .. } = parts;
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
     let room = Arc::new(Semaphore::new(QUEUE_KIB_MAX as usize));
     let ingest = Ingest { appends, room, shared: Arc::clone(&shared) };
@@ -229,8 +225,7 @@ pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Appe
     let writer = Writer {
         table,
         shared,
-        key,
-        lake_id,
+        sealing,
         clock,
         cadence,
         known,
@@ -250,7 +245,7 @@ pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Appe
 }
 
 /// Runs work that waits for the disk without holding up the other tasks of this thread.
-fn blocking<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
@@ -442,7 +437,7 @@ impl Writer {
         let now = self.retiring.calendar().received((self.clock)());
         if now.0.abs_diff(self.received.0) > CLOCK_SET_US {
             // A checkpoint says when its last records came: it must go for all that it seals.
-            self.checkpoint()?;
+            self.checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;
         }
         self.received = now;
         rows.iter_mut().for_each(|row| row.received_at = Some(self.received.0));
@@ -520,9 +515,9 @@ impl Writer {
                 begin: self.table.begin(),
                 before,
                 rule,
-                lake: self.lake_id.clone(),
+                lake: self.sealing.lake.clone(),
                 at,
-                key: Arc::clone(&self.key),
+                key: Arc::clone(&self.sealing.key),
             });
         }
     }
@@ -555,28 +550,8 @@ impl Writer {
         }
     }
 
-    /// Seals what is committed. The commit comes first: a checkpoint never promises what is not there.
     fn checkpoint(&mut self) -> Result<(), StoreError> {
         self.checkpoint_at = None;
-        let last = self.shared.checkpoint();
-        let last = last.as_ref();
-        let size = self.committed.frontier.size();
-        if last.map_or(0, |last| last.tree_size) == size {
-            return Ok(());
-        }
-        let previous: Option<CheckpointHash> = last.map(Checkpoint::hash);
-        let checkpoint = Checkpoint {
-            lake: self.lake_id.clone(),
-            number: last.map_or(1, |last| last.number + 1),
-            tree_size: size,
-            root: self.committed.frontier.root(),
-            heads: self.committed.source_heads(),
-            at: self.received,
-            previous,
-        };
-        let signed = checkpoint.sign(&self.key);
-        checkpoints::write(&self.shared.directory, &signed)?;
-        self.shared.checkpointed(signed.content);
-        Ok(())
+        self.sealing.seal(&self.shared, &self.committed, self.received)
     }
 }

@@ -99,7 +99,7 @@ pub(crate) fn version_of(name: &str) -> Option<u64> {
 }
 
 /// A file that an interrupted write left: no reader looks at such names.
-fn is_leftover(name: &str) -> bool {
+pub(crate) fn is_leftover(name: &str) -> bool {
     name.contains('#') || name.ends_with(".tmp")
 }
 

@@ -6,26 +6,31 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use writ_audit::{Checkpoint, PublicKey, SigningKey};
+use writ_model::Timestamp;
 use writ_proto::node::Clock;
 
+use crate::bucket::{Bucket, Mirror};
 use crate::bundles;
 use crate::calendar::{Calendar, Uptime};
 use crate::checkpoints;
 use crate::derived;
 use crate::error::{LakeError, StoreError};
-use crate::ingest::{Cadence, Ingest, WriterParts, writer};
+use crate::ingest::{Cadence, Ingest, WriterParts, blocking, writer};
 use crate::keys;
 use crate::known::Known;
 use crate::lake::{LakeStatus, Shared};
 use crate::retention::{Retention, Retiring};
+use crate::sealing::Sealing;
 use crate::sql::SqlEngine;
-use crate::table::{Position, Table};
+use crate::table::{Opened, Position, Table};
 
 /// Where the lake keeps its files, and how often it commits and seals.
 #[derive(Debug, Clone)]
 pub struct StorageConfig {
     /// The lake's directory: `records/` (the Delta table) and `checkpoints/`.
     pub directory: PathBuf,
+    /// The bucket that the lake lies in; then the directory is a copy of it. `None`: the directory is all there is.
+    pub bucket: Option<Arc<Bucket>>,
     /// The file of the key that signs checkpoints; made where there is none.
     pub key_file: PathBuf,
     /// How often to commit and seal.
@@ -41,28 +46,35 @@ impl StorageConfig {
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
         let (cadence, retention) = (Cadence::default(), Retention::default());
-        Self { directory, key_file, cadence, retention, uptime: Uptime::of_the_machine() }
+        let uptime = Uptime::of_the_machine();
+        Self { directory, bucket: None, key_file, cadence, retention, uptime }
     }
 }
 
-/// What derives tables from the records, until it is dropped.
+/// What derives tables from the records and tidies the bucket, until it is dropped.
 #[derive(Debug)]
-struct Deriving {
-    task: JoinHandle<()>,
+struct Beside {
+    tasks: Vec<JoinHandle<()>>,
     stop: DropGuard,
 }
 
-impl Deriving {
-    fn begin(shared: Arc<Shared>, key: Arc<SigningKey>, clock: Clock) -> Self {
+impl Beside {
+    fn begin(
+        shared: &Arc<Shared>,
+        key: Arc<SigningKey>,
+        clock: Clock,
+        mirror: Option<Arc<Mirror>>,
+    ) -> Self {
         let stop = CancellationToken::new();
-        let task = tokio::spawn(derived::keep_up(shared, key, clock, stop.clone()));
-        Self { task, stop: stop.drop_guard() }
+        let deriving = tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, stop.clone()));
+        let tidying = mirror.map(|it| tokio::spawn(it.keep_up(Arc::clone(shared), stop.clone())));
+        Self { tasks: tidying.into_iter().chain([deriving]).collect(), stop: stop.drop_guard() }
     }
 
     /// Waits until it writes nothing any more.
     async fn end(self) {
         drop(self.stop);
-        let _ended = self.task.await;
+        let _ended = futures::future::join_all(self.tasks).await;
     }
 }
 
@@ -74,7 +86,8 @@ pub struct Lake {
     engine: SqlEngine,
     public_key: PublicKey,
     writer: JoinHandle<Result<(), StoreError>>,
-    deriving: Deriving,
+    beside: Beside,
+    mirror: Option<Arc<Mirror>>,
     /// Held until the writer has stopped: one process writes a lake.
     _lock: std::fs::File,
 }
@@ -85,13 +98,9 @@ impl Lake {
         let directory = prepare(&config.directory)?;
         let lock = lock(&directory)?;
         let key = Arc::new(keys::load_or_create(&config.key_file)?);
-        let mut opened = Table::open(&directory).await?;
-        let checkpoint = load_checkpoint(&directory, &opened.position)?;
-        opened.table.remove_leftovers(&opened.files)?;
-        if let Some(upgrade) = opened.upgrade {
-            let checkpoint = checkpoint.as_ref().map_or(0, |last| last.number);
-            opened.table.commit(upgrade, checkpoint, clock())?;
-        }
+        let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), key.public()));
+        let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
+        let (opened, checkpoint) = open_table(&directory, mirror.clone(), clock()).await?;
         let position = opened.position;
         let (public_key, retired) = (key.public(), opened.table.retired().cloned());
         let shared = Shared::new(
@@ -118,20 +127,19 @@ impl Lake {
         let calendar = Calendar::open(private, uptime.now(), now, sealed);
         let derive_clock = Arc::clone(&clock);
         let (ingest, writer, queue) = writer(WriterParts {
-            lake_id: opened.table.id().to_owned(),
+            sealing: Sealing::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),
             table: opened.table,
             position,
             shared: Arc::clone(&shared),
             known,
-            key: Arc::clone(&key),
             clock,
             cadence: config.cadence,
             received: received.unwrap_or(now),
             retiring: Retiring::new(config.retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
-        let deriving = Deriving::begin(Arc::clone(&shared), key, derive_clock);
-        Ok(Self { ingest, shared, engine, public_key, writer, deriving, _lock: lock })
+        let beside = Beside::begin(&shared, key, derive_clock, mirror.clone());
+        Ok(Self { ingest, shared, engine, public_key, writer, beside, mirror, _lock: lock })
     }
 
     /// The way in.
@@ -163,23 +171,47 @@ impl Lake {
         self.shared.status()
     }
 
+    /// Returns when another lake has taken this one's place in the bucket, with what to tell the operator.
+    pub async fn superseded(&self) -> StoreError {
+        match &self.mirror {
+            Some(mirror) => mirror.superseded().await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Stops in order: commits and seals what was taken in. Other holders of the way in must be gone.
     pub async fn close(self) -> Result<(), LakeError> {
-        let Self { ingest, writer, deriving, _lock, .. } = self;
+        let Self { ingest, shared, writer, beside, mirror, _lock, .. } = self;
         drop(ingest);
-        let (written, ()) = tokio::join!(writer, deriving.end());
-        match written {
-            Ok(result) => Ok(result?),
-            Err(error) => Err(StoreError::State(format!("the writer ended: {error}")).into()),
-        }
+        let (written, ()) = tokio::join!(writer, beside.end());
+        written.map_err(|error| StoreError::State(format!("the writer ended: {error}")))??;
+        Ok(mirror.map_or(Ok(()), |mirror| blocking(|| mirror.follow(&shared)))?)
     }
 
     /// Stops at once, as a kill would: nothing more is committed or sealed.
     pub async fn abort(self) {
         self.writer.abort();
         let _aborted = self.writer.await;
-        self.deriving.end().await;
+        self.beside.end().await;
     }
+}
+
+/// The table as the last process left it, made ready for the next commit, and its last checkpoint.
+async fn open_table(
+    directory: &Path,
+    mirror: Option<Arc<Mirror>>,
+    now: Timestamp,
+) -> Result<(Opened, Option<Checkpoint>), StoreError> {
+    let mut opened = Table::open(directory).await?;
+    let checkpoint = load_checkpoint(directory, &opened.position)?;
+    opened.table.remove_leftovers(&opened.files)?;
+    blocking(|| {
+        mirror.map_or(Ok(()), |mirror| opened.table.mirror(mirror))?;
+        let Some(upgrade) = opened.upgrade.take() else { return Ok(()) };
+        let checkpoint = checkpoint.as_ref().map_or(0, |last| last.number);
+        opened.table.commit(upgrade, checkpoint, now).map(drop)
+    })?;
+    Ok((opened, checkpoint))
 }
 
 fn prepare(directory: &Path) -> Result<PathBuf, StoreError> {

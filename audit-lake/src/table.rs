@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use writ_audit::{ChainHash, ChainState, Frontier, Retirement, SignedRetirement, SourceHead};
 use writ_model::{DurationMs, Timestamp};
 
+use crate::bucket::Mirror;
 use crate::compaction::MERGE_FILES;
 use crate::error::StoreError;
 use crate::log::{self, Listed, Log, Served};
@@ -150,6 +152,8 @@ pub struct Table {
     doubt: Option<(Change, String)>,
     /// Files that a merge replaced, and when: removed where nobody can be reading them any more.
     merged: Vec<(Instant, String)>,
+    /// Where commits go first.
+    mirror: Option<Arc<Mirror>>,
 }
 
 /// What a table holds when it is opened.
@@ -197,6 +201,7 @@ impl Table {
             directory,
             snapshot: snapshot.last().copied().unwrap_or(0),
             doubt: None,
+            mirror: None,
             merged: std::mem::take(&mut log.merged)
                 .into_iter()
                 .map(|path| (Instant::now(), path))
@@ -208,6 +213,13 @@ impl Table {
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
         let position = table.log.position.clone();
         Ok(Opened { table, files, position, upgrade })
+    }
+
+    /// From now on the table is in a bucket, and here is a copy. Waits until both have all of it.
+    pub(crate) fn mirror(&mut self, mirror: Arc<Mirror>) -> Result<(), StoreError> {
+        mirror.complete(&self.log)?;
+        self.mirror = Some(mirror);
+        Ok(())
     }
 
     /// The table's id: also the lake's.
@@ -278,7 +290,7 @@ impl Table {
     ) -> Result<Change, StoreError> {
         let actions = self.actions(&change, checkpoint, at.0.div_euclid(1_000));
         let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
-        if let Err(error) = self.write_commit(text.as_bytes()) {
+        if let Err(error) = self.write_commit(&change, &text) {
             self.doubt = Some((change, text));
             return Err(error);
         }
@@ -354,24 +366,25 @@ impl Table {
         let Some((change, text)) = self.doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
         let path = directory.join(log::commit_name(self.next_version()));
-        let there = match std::fs::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+        let settled = match std::fs::read(&path) {
+            Ok(bytes) if bytes != text.as_bytes() => {
+                Err(StoreError::Foreign(log::commit_name(self.next_version())))
+            }
+            // Nobody is told of a commit that a power loss could undo.
+            Ok(_) => sync(&path).and_then(|()| sync(&directory)),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(file_error(&path)(error))
+            }
+            // A request that got no answer may still arrive, so it is made to have happened.
+            Err(_) if self.mirror.is_some() => self.write_commit(&change, &text),
+            Err(_) => {
                 if let Some(added) = change.added() {
                     // Its file was never seen: it is removed, or stays as what an interrupted write leaves.
                     let _gone = std::fs::remove_file(self.directory.join(&added.file.path));
                 }
                 return Ok(None);
             }
-            there => there.map_err(file_error(&path)),
         };
-        let settled = there.and_then(|bytes| {
-            if bytes != text.as_bytes() {
-                return Err(StoreError::Foreign(log::commit_name(self.next_version())));
-            }
-            // Nobody is told of a commit that a power loss could undo.
-            sync(&path)?;
-            sync(&directory)
-        });
         match settled {
             Ok(()) => {
                 self.committed(&text);
@@ -397,13 +410,16 @@ impl Table {
     }
 
     /// Writes the next commit's file: whole or not at all, durable before this returns, never over another (L3).
-    fn write_commit(&self, text: &[u8]) -> Result<(), StoreError> {
+    fn write_commit(&self, change: &Change, text: &str) -> Result<(), StoreError> {
+        if let Some(mirror) = &self.mirror {
+            mirror.commit(self.next_version(), text, change.added().map(|added| &added.file))?;
+        }
         let directory = self.directory.join(log::DIRECTORY);
         let name = log::commit_name(self.next_version());
         let (from, to) = (directory.join(format!("{name}.tmp")), directory.join(name));
         let write = || -> std::io::Result<()> {
             let mut file = std::fs::File::create(&from)?;
-            file.write_all(text)?;
+            file.write_all(text.as_bytes())?;
             file.sync_all()
         };
         write().map_err(file_error(&from))?;

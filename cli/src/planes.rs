@@ -134,6 +134,9 @@ pub(crate) struct LakeFile {
     pub(crate) name: String,
     /// Tables, checkpoints and keys.
     pub(crate) data_dir: PathBuf,
+    /// `s3://NAME/PREFIX` that the lake lies in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) bucket: Option<String>,
     /// Where edges ship to.
     pub(crate) ingest_listen: SocketAddr,
     /// Where auditors connect.
@@ -256,6 +259,7 @@ impl Options for LakeFile {
     const NAMES: &'static [&'static str] = &[
         "name",
         "data_dir",
+        "bucket",
         "ingest_listen",
         "sql_listen",
         "metrics_listen",
@@ -336,12 +340,12 @@ pub(crate) async fn start(plane: crate::args::Plane, config: &Path) -> Result<Ru
 
 async fn until_ended(mut running: Running) -> Result<Answer> {
     notify::ready();
-    tokio::select! {
-        asked = asked_to_end() => asked?,
-        () = running.retired() => {}
-    }
+    let ended = tokio::select! {
+        asked = asked_to_end() => Ok(asked?),
+        retired = running.retired() => retired,
+    };
     running.shutdown().await;
-    Ok(Answer::Done)
+    ended.map(|()| Answer::Done)
 }
 
 /// Returns when Ctrl-C or SIGTERM comes.

@@ -52,6 +52,7 @@ fn config(data_dir: PathBuf) -> Config {
         join_token: None,
         cadence: QUICK,
         retention: Retention::default(),
+        bucket: None,
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) enum Audit {
     },
     /// Prove, without asking any server, that the record is complete and unaltered
     Verify {
-        /// The lake's directory, or a copy of it
+        /// The lake's directory, a copy of it, or its bucket as s3://NAME/PREFIX
         #[arg(env = "WRIT_LAKE_DIR")]
         dir: PathBuf,
         /// The public checkpoint key to trust [default: the one in DIR/keys]

@@ -27,18 +27,20 @@ pub(crate) fn run(
     let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::no(e.to_string()));
     let kept = kept.iter().map(read).collect::<Result<Vec<_>>>()?;
     let own_key = key.is_none();
-
+    let said = std::cell::Cell::new(std::time::Instant::now());
+    let say = |what: &str, done: u64, all: u64| {
+        if said.get().elapsed() >= SAID_EVERY {
+            said.set(std::time::Instant::now());
+            note(&format!("{what} {done} of {all}"));
+        }
+    };
+    let copy = copy_of_bucket(dir, &|done, all| say("copied file", done, all))?;
+    let dir = copy.as_ref().map_or(dir, tempfile::TempDir::path);
     let beside = keys::public_path(&dir.join(CHECKPOINT_KEY_FILE));
     let key = keys::load_public(key.unwrap_or(&beside)).map_err(|e| Failure::no(e.to_string()))?;
     let tables = dir.join(TABLES_DIRECTORY);
     let tables = if tables.is_dir() { tables } else { dir.to_owned() };
-    let said = std::cell::Cell::new(std::time::Instant::now());
-    let progress = |done: u64, all: u64| {
-        if said.get().elapsed() >= SAID_EVERY {
-            said.set(std::time::Instant::now());
-            note(&format!("verified up to record {done} of {all}"));
-        }
-    };
+    let progress = |done, all| say("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
     let extent = verify::Extent { kept: &kept, since: days.map(ago), progress: &progress };
     let report =
@@ -67,6 +69,20 @@ pub(crate) fn run(
     }
     sentence(settings.format, &text, &json);
     Ok(if report.is_intact() { Answer::Done } else { Answer::No })
+}
+
+/// Where `dir` is the address of a bucket: what that has, in a directory that goes with the result.
+#[cfg(feature = "lake")]
+fn copy_of_bucket(dir: &Path, progress: &dyn Fn(u64, u64)) -> Result<Option<tempfile::TempDir>> {
+    use std::os::unix::fs::PermissionsExt;
+    use writ_audit_lake::bucket::{Bucket, fetch};
+    let Some(address) = dir.to_str().filter(|dir| dir.contains("://")) else { return Ok(None) };
+    let bucket = Bucket::at(address).map_err(|error| Failure::usage(error.to_string()))?;
+    let private = std::fs::Permissions::from_mode(0o700);
+    let copy = tempfile::Builder::new().prefix("writ-verify-").permissions(private).tempdir();
+    let copy = copy.map_err(|e| Failure::no(format!("no room for a copy: {e}; set TMPDIR")))?;
+    fetch(&bucket, copy.path(), progress).map_err(|error| Failure::no(error.to_string()))?;
+    Ok(Some(copy))
 }
 
 /// Verifies the lake in `dir` against `key`, and against checkpoints that were `kept` elsewhere.

@@ -203,6 +203,7 @@ fn lake_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> LakeF
         metrics_listen: None,
         retention_days: None,
         legal_hold: None,
+        bucket: None,
         host_names: host_names(),
         control_plane: control_plane_url(choices),
         ca_file: ca_file(dir),

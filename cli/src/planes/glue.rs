@@ -21,11 +21,16 @@ pub(crate) enum Running {
 }
 
 impl Running {
-    /// Returns when another process has taken this one's place and it has nothing left to do.
-    pub(crate) async fn retired(&mut self) {
+    /// Returns when another process has taken this one's place and it has nothing left to do. An error: nobody asked for that.
+    pub(crate) async fn retired(&mut self) -> Result<()> {
         match self {
             #[cfg(feature = "edge")]
-            Self::Edge(running) => running.retired().await,
+            Self::Edge(running) => {
+                running.retired().await;
+                Ok(())
+            }
+            #[cfg(feature = "lake")]
+            Self::Lake(running) => Err(Failure::no(running.superseded().await.to_string())),
             #[allow(unreachable_patterns)]
             _ => std::future::pending().await,
         }
@@ -180,8 +185,10 @@ pub(super) async fn start_edge(_file: EdgeFile) -> Result<Running> {
 pub(super) async fn start_lake(file: LakeFile) -> Result<Running> {
     use writ_audit_lake::app::{Config, Ports, start};
     use writ_audit_lake::retention::Retention;
-    use writ_audit_lake::{Cadence, SqlHost, SqlProgram};
+    use writ_audit_lake::{Cadence, SqlHost, SqlProgram, bucket::Bucket};
+    let bucket = file.bucket.as_deref().map(Bucket::at).transpose();
     let config = Config {
+        bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
         name: file.name,
         data_dir: file.data_dir,
         ingest_listen: file.ingest_listen,

@@ -1,0 +1,130 @@
+//! Which files of a lake are in its bucket: all but the derived tables, under the names that they have below the lake's directory.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::Path;
+
+use crate::error::StoreError;
+use crate::table::{file_error, sync};
+use crate::{bundles, data_files, delta_checkpoints, kept_file, log};
+pub(super) use crate::{
+    checkpoints::DIRECTORY as CHECKPOINTS, read_back::HEADS, snapshots::DIRECTORY as SNAPSHOTS,
+    table::DIRECTORY as RECORDS,
+};
+
+/// The table's log.
+pub(super) const LOG: &str = "records/_delta_log";
+/// The directories of all that is not records.
+pub(super) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
+/// The public key of the lake whose bucket it is.
+pub(super) const KEY: &str = "checkpoint.pub";
+/// Where a file is until it has come whole.
+const ARRIVING: &str = "arriving.tmp";
+
+/// The name of a file inside `directory`, if it is there.
+pub(super) fn inside<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
+    name.strip_prefix(directory)?.strip_prefix('/').filter(|rest| !rest.contains('/'))
+}
+
+/// The version of a commit.
+pub(super) fn commit(name: &str) -> Option<u64> {
+    log::version_of(inside(LOG, name)?)
+}
+
+/// The first record of a file of records, and how many it has.
+pub(super) fn records(name: &str) -> Option<(u64, u64)> {
+    data_files::parse_name(inside(RECORDS, name)?)
+}
+
+/// Whether a file of this name may have other bytes later.
+pub(super) fn changes(name: &str) -> bool {
+    inside(HEADS, name).is_some() || inside(LOG, name) == Some(delta_checkpoints::NEWEST)
+}
+
+/// The files of the lake in `lake`, without records and without what is being written.
+pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
+    let mut all = BTreeSet::new();
+    for directory in DIRECTORIES {
+        let path = lake.join(directory);
+        let mut names = match log::names(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            names => names.map_err(file_error(&path))?,
+        };
+        names.retain(|name| match directory {
+            HEADS => !name.ends_with(kept_file::UNFINISHED),
+            LOG => log::version_of(name).is_some() || delta_checkpoints::is_one(name),
+            _ => !log::is_leftover(name),
+        });
+        all.extend(names.iter().map(|name| format!("{directory}/{name}")));
+    }
+    Ok(all)
+}
+
+/// What stands for older files.
+pub(super) struct Newer {
+    /// The oldest snapshot.
+    snapshot: u64,
+    /// The numbers of the checkpoints in each file of them.
+    bundles: Vec<std::ops::RangeInclusive<u64>>,
+}
+
+impl Newer {
+    /// That of these files.
+    pub(super) fn of(names: &BTreeSet<String>) -> Self {
+        let within = |directory| names.iter().filter_map(move |name| inside(directory, name));
+        Self {
+            snapshot: within(SNAPSHOTS).filter_map(log::version_of).min().unwrap_or(0),
+            bundles: within(CHECKPOINTS).filter_map(bundles::numbers).collect(),
+        }
+    }
+
+    /// Whether it says all that the file of this name says.
+    pub(super) fn stands_for(&self, name: &str) -> bool {
+        if let Some(old) = inside(CHECKPOINTS, name).and_then(bundles::numbers) {
+            let mut bundles = self.bundles.iter();
+            return bundles.any(|new| new.contains(old.start()) && new.contains(old.end()));
+        }
+        let old = inside(LOG, name).or_else(|| inside(SNAPSHOTS, name));
+        old.and_then(|old| log::version_of(old).or_else(|| delta_checkpoints::version_of(old)))
+            .is_some_and(|old| old < self.snapshot)
+    }
+}
+
+/// Puts what came from the bucket into the lake in `lake`, whole or not at all.
+pub(super) fn keep(lake: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    let (beside, path) = (lake.join(ARRIVING), lake.join(name));
+    let directory = path.parent().unwrap_or(lake);
+    let write = || -> io::Result<()> {
+        std::fs::create_dir_all(directory)?;
+        let mut file = std::fs::File::create(&beside)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        std::fs::rename(&beside, &path)
+    };
+    write().map_err(file_error(&path))?;
+    sync(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkpoints;
+
+    #[test]
+    fn only_what_something_newer_stands_for_is_old() {
+        let commit = |version| format!("{LOG}/{}", log::commit_name(version));
+        let snapshot = |version| format!("{SNAPSHOTS}/{}", log::commit_name(version));
+        let checkpoint = |number| format!("{CHECKPOINTS}/{}", checkpoints::file_name(number));
+        let bundle = format!("{CHECKPOINTS}/{:020}-{:020}.jsonl", 1, 200);
+        let newer = Newer::of(&[snapshot(500), snapshot(750), bundle, checkpoint(202)].into());
+        let none = Newer::of(&BTreeSet::new());
+        for old in [commit(0), commit(499), snapshot(250), checkpoint(1), checkpoint(200)] {
+            assert!(newer.stands_for(&old), "{old}");
+            assert!(!none.stands_for(&old), "{old}: a lost disk takes nothing out of the bucket");
+        }
+        for needed in [commit(500), snapshot(500), checkpoint(201), format!("{LOG}/a"), KEY.into()]
+        {
+            assert!(!newer.stands_for(&needed), "{needed}");
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Keeps a lake's directory and its bucket the same. Commits and checkpoints go into the bucket first, each only where there is none of its
+//! number: of two lakes on one bucket, one learns that it is too late, and there is one history (L1, L3). What only saves time follows later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use object_store::PutMode;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+use writ_audit::{PublicKey, SignedCheckpoint};
+
+use super::Bucket;
+use super::layout::{self, CHECKPOINTS, KEY, LOG, Newer, RECORDS, SNAPSHOTS};
+use crate::checkpoints;
+use crate::error::StoreError;
+use crate::lake::Shared;
+use crate::log::{self, Listed, Log};
+use crate::table::{DataFile, file_error};
+
+/// How often the bucket is brought up to date with what is not written there at once.
+const FOLLOWS_EVERY: Duration = Duration::from_secs(20);
+/// After so many files a start says how far it is.
+const SAID_EVERY_FILES: usize = 100;
+
+/// A lake's hold on its bucket.
+#[derive(Debug)]
+pub(crate) struct Mirror {
+    bucket: Arc<Bucket>,
+    lake: PathBuf,
+    /// What the bucket is known to have.
+    there: Mutex<BTreeSet<String>>,
+    /// What it has of the files that change. Locked while it is brought up to date.
+    changing: Mutex<BTreeMap<String, Bytes>>,
+    /// Whether a commit of this process was taken. From then on no lake that began before can commit what it has written.
+    has_committed: AtomicBool,
+    /// The last commit that this process has, or has tried to write.
+    version: AtomicU64,
+    superseded: CancellationToken,
+}
+
+impl Mirror {
+    /// Takes the bucket for the lake that signs with `key`, and brings into `lake` all that it lacks, but records.
+    pub(crate) fn join(
+        bucket: Arc<Bucket>,
+        lake: PathBuf,
+        key: PublicKey,
+    ) -> Result<Self, StoreError> {
+        claim(&bucket, key)?;
+        let here = layout::here(&lake)?;
+        let mut there = BTreeSet::new();
+        // Checkpoints before the log, and that before records: whoever writes meanwhile, nothing is named that is not there.
+        for directory in layout::DIRECTORIES.into_iter().chain([RECORDS]) {
+            there.extend(bucket.list(directory)?);
+        }
+        let mirror = Self {
+            bucket,
+            lake,
+            there: Mutex::new(there.clone()),
+            changing: Mutex::default(),
+            has_committed: AtomicBool::new(false),
+            version: AtomicU64::new(0),
+            superseded: CancellationToken::new(),
+        };
+        mirror.check_history(&here, &there)?;
+        let lacks = there.difference(&here).filter(|name| layout::inside(RECORDS, name).is_none());
+        mirror.download(lacks.map(|name| (name.as_str(), None)).collect())?;
+        Ok(mirror)
+    }
+
+    /// One of the two must have gone on from the other. A commit names the hash of the one before it.
+    fn check_history(
+        &self,
+        here: &BTreeSet<String>,
+        there: &BTreeSet<String>,
+    ) -> Result<(), StoreError> {
+        let is_commit = |name: &&String| layout::commit(name).is_some();
+        if !here.iter().any(|name| is_commit(&name)) || !there.iter().any(|name| is_commit(&name)) {
+            return Ok(());
+        }
+        let reason = match here.intersection(there).filter(is_commit).last() {
+            Some(name) if self.bucket.get(name)? == self.read(name)? => return Ok(()),
+            Some(name) => format!("its {name} is not the one in {}", self.lake.display()),
+            None => format!("it has no commit in common with {}", self.lake.display()),
+        };
+        Err(self.bucket.refused(format!(
+            "{reason}; to go on with what the bucket has, move that directory away; to go on with the directory, name an empty bucket"
+        )))
+    }
+
+    /// Gives each of the two the records of the table that it lacks, and the bucket all else.
+    pub(crate) fn complete(&self, log: &Log) -> Result<(), StoreError> {
+        self.version.store(log.version, Ordering::SeqCst);
+        let files: Vec<&Listed> = log.files.values().collect();
+        let there = self.there.lock().clone();
+        let names: Vec<String> = files.iter().map(|listed| name_of(&listed.file)).collect();
+        let mut lacks = Vec::new();
+        for (name, listed) in names.iter().zip(&files) {
+            match (self.lake.join(name).exists(), there.contains(name)) {
+                (true, true) => {}
+                (true, false) => self.put_records(&listed.file)?,
+                (false, _) => lacks.push((name.as_str(), Some(listed.sha256.as_str()))),
+            }
+        }
+        // As on a disk, records stay that no commit names: they may be all that there is of them.
+        let committed = log.position.frontier.size();
+        let is_newer = |name: &&String| {
+            layout::records(name).is_some_and(|(first, n)| first.saturating_add(n) > committed)
+                && !self.lake.join(name).exists()
+        };
+        lacks.extend(there.iter().filter(is_newer).map(|name| (name.as_str(), None)));
+        self.download(lacks)?;
+        self.upload(&mut self.changing.lock()).map(drop)
+    }
+
+    /// Files by their names, with the SHA-256 of those that the table needs.
+    fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
+        let all = files.len();
+        for (done, (name, sha256)) in files.into_iter().enumerate() {
+            if done.is_multiple_of(SAID_EVERY_FILES) {
+                tracing::info!(done, all, bucket = ?self.bucket, "copying the lake's files");
+            }
+            // Only what the bucket has listed: a commit could name any path.
+            let is_listed = self.there.lock().contains(name);
+            let bytes = if is_listed { self.bucket.get(name)? } else { None };
+            if sha256.is_some() && bytes.as_deref().map(log::sha256).as_deref() != sha256 {
+                return Err(self.bucket.refused(format!(
+                    "{name} is missing or not as it was committed; `writ audit verify {:?}` says more",
+                    self.bucket
+                )));
+            }
+            bytes.map_or(Ok(()), |bytes| layout::keep(&self.lake, name, &bytes))?;
+        }
+        Ok(())
+    }
+
+    /// `None`: it is gone.
+    fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        let path = self.lake.join(name);
+        match std::fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            bytes => bytes.map(|bytes| Some(bytes.into())).map_err(file_error(&path)),
+        }
+    }
+
+    fn put_records(&self, file: &DataFile) -> Result<(), StoreError> {
+        let name = name_of(file);
+        if self.there.lock().contains(&name) {
+            return Ok(());
+        }
+        let path = self.lake.join(&name);
+        self.create(name, &std::fs::read(&path).map_err(file_error(&path))?.into())
+    }
+
+    fn create(&self, name: String, bytes: &Bytes) -> Result<(), StoreError> {
+        if self.superseded.is_cancelled() || !self.bucket.create(&name, bytes)? {
+            self.superseded.cancel();
+            return Err(self.why_superseded());
+        }
+        self.there.lock().insert(name);
+        Ok(())
+    }
+
+    /// Commits, with the file that it adds. After an error it may have happened, or happen later: only the same may be tried again.
+    pub(crate) fn commit(
+        &self,
+        version: u64,
+        text: &str,
+        added: Option<&DataFile>,
+    ) -> Result<(), StoreError> {
+        added.map_or(Ok(()), |file| self.put_records(file))?;
+        self.version.store(version, Ordering::SeqCst);
+        self.create(commit_name(version), &text.to_owned().into())?;
+        self.has_committed.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The same for a checkpoint.
+    pub(crate) fn seal(&self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
+        let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(signed.content.number));
+        self.create(name, &checkpoints::render(signed).into())
+    }
+
+    /// Gives the bucket what it lacks, but records; returns what both have then.
+    fn upload(
+        &self,
+        changing: &mut BTreeMap<String, Bytes>,
+    ) -> Result<BTreeSet<String>, StoreError> {
+        let here = layout::here(&self.lake)?;
+        let (changes, mut both): (BTreeSet<_>, _) =
+            here.into_iter().partition(|name| layout::changes(name));
+        // They tell of the others, so they are read before these are listed, and written after them.
+        let read = changes.into_iter().map(|name| Ok((self.read(&name)?, name)));
+        let changes = read.collect::<Result<Vec<_>, StoreError>>()?;
+        both.extend(layout::here(&self.lake)?.into_iter().filter(|name| !layout::changes(name)));
+        let lacks: Vec<String> = both.difference(&self.there.lock()).cloned().collect();
+        for name in lacks {
+            match self.read(&name)? {
+                Some(bytes) => self.create(name, &bytes)?,
+                None => drop(both.remove(&name)),
+            }
+        }
+        for (bytes, name) in changes {
+            let Some(bytes) = bytes.filter(|bytes| changing.get(&name) != Some(bytes)) else {
+                continue;
+            };
+            self.bucket.put(&name, bytes.clone(), PutMode::Overwrite)?;
+            changing.insert(name, bytes);
+        }
+        Ok(both)
+    }
+
+    /// A lake that has nothing to write would not learn that another one goes on.
+    fn check_is_newest(&self) -> Result<(), StoreError> {
+        let version = self.version.load(Ordering::SeqCst);
+        let is_next_there = self.bucket.get(&commit_name(version + 1))?.is_some();
+        if is_next_there && self.version.load(Ordering::SeqCst) == version {
+            self.superseded.cancel();
+        }
+        match self.superseded.is_cancelled() {
+            true => Err(self.why_superseded()),
+            false => Ok(()),
+        }
+    }
+
+    /// Brings the bucket up to date. What is gone here goes there only where something else stands for it: a lost disk takes nothing along.
+    pub(crate) fn follow(&self, shared: &Shared) -> Result<(), StoreError> {
+        let mut changing = self.changing.lock();
+        self.check_is_newest()?;
+        let newer = Newer::of(&self.upload(&mut changing)?);
+        if !self.has_committed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let mut gone: Vec<String> = self.there.lock().iter().cloned().collect();
+        gone.retain(|name| self.lake.join(name).try_exists().is_ok_and(|is_here| !is_here));
+        let committed = shared.position().frontier.size();
+        let visible: BTreeSet<String> = shared.files().iter().map(name_of).collect();
+        gone.retain(|name| match layout::records(name) {
+            Some((first, n)) => first.saturating_add(n) <= committed && !visible.contains(name),
+            None => newer.stands_for(name),
+        });
+        // A snapshot must not outlive the commits after it: the verifier would miss them.
+        gone.sort_by_key(|name| layout::inside(SNAPSHOTS, name).is_none());
+        for name in gone {
+            self.bucket.delete(&name)?;
+            self.there.lock().remove(&name);
+        }
+        Ok(())
+    }
+
+    /// Does so again and again, until `stop`.
+    pub(crate) async fn keep_up(self: Arc<Self>, shared: Arc<Shared>, stop: CancellationToken) {
+        while stop.run_until_cancelled(tokio::time::sleep(FOLLOWS_EVERY)).await.is_some() {
+            let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
+            if let Ok(Err(error)) =
+                tokio::task::spawn_blocking(move || mirror.follow(&shared)).await
+            {
+                tracing::warn!(%error, "the bucket has all records, but is not tidied; that is tried again");
+            }
+        }
+    }
+
+    /// Returns when another lake has written what this one was about to. It writes nothing any more.
+    pub(crate) async fn superseded(&self) -> StoreError {
+        self.superseded.cancelled().await;
+        self.why_superseded()
+    }
+
+    fn why_superseded(&self) -> StoreError {
+        StoreError::Superseded(self.bucket.address.clone())
+    }
+}
+
+fn commit_name(version: u64) -> String {
+    format!("{LOG}/{}", log::commit_name(version))
+}
+
+fn name_of(file: &DataFile) -> String {
+    format!("{RECORDS}/{}", file.path)
+}
+
+/// A bucket is one lake's, and has to refuse what is written twice: all else rests on that.
+fn claim(bucket: &Bucket, key: PublicKey) -> Result<(), StoreError> {
+    let own = Bytes::from(format!("{key}\n"));
+    // Looked at first: a store that does not refuse would lose the other lake's.
+    if bucket.get(KEY)?.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
+        return Err(bucket.refused(
+            "it is that of a lake with another checkpoint key; to go on with that lake, put its keys/checkpoint.key into this data directory; \
+             for a new one, name another prefix",
+        ));
+    }
+    match bucket.put(KEY, own, PutMode::Create)? {
+        true => Err(bucket.refused(
+            "it takes a write with `If-None-Match: *` although the object is there, so two lakes could write over each other; use a store \
+             that has conditional writes",
+        )),
+        false => Ok(()),
+    }
+}

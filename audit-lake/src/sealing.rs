@@ -1,0 +1,62 @@
+//! Making checkpoints: each is signed once, and is durable before anybody hears of it (L2).
+
+use std::sync::Arc;
+
+use writ_audit::{Checkpoint, SignedCheckpoint, SigningKey};
+use writ_model::Timestamp;
+
+use crate::bucket::Mirror;
+use crate::checkpoints;
+use crate::error::StoreError;
+use crate::lake::Shared;
+use crate::table::Position;
+
+/// Signs for one lake.
+pub(crate) struct Sealing {
+    pub(crate) lake: String,
+    pub(crate) key: Arc<SigningKey>,
+    mirror: Option<Arc<Mirror>>,
+    /// One whose writing failed. It may be there all the same, so no other one gets its number.
+    doubt: Option<SignedCheckpoint>,
+}
+
+impl Sealing {
+    pub(crate) fn new(lake: String, key: Arc<SigningKey>, mirror: Option<Arc<Mirror>>) -> Self {
+        Self { lake, key, mirror, doubt: None }
+    }
+
+    /// Seals what is `committed`, the last of it `at` this time. The commit comes first: a checkpoint never promises what is not there.
+    pub(crate) fn seal(
+        &mut self,
+        shared: &Shared,
+        committed: &Position,
+        at: Timestamp,
+    ) -> Result<(), StoreError> {
+        self.write(shared)?;
+        let (last, size) = (shared.checkpoint(), committed.frontier.size());
+        let last = last.as_ref();
+        if last.map_or(0, |last| last.tree_size) == size {
+            return Ok(());
+        }
+        let checkpoint = Checkpoint {
+            lake: self.lake.clone(),
+            number: last.map_or(1, |last| last.number + 1),
+            tree_size: size,
+            root: committed.frontier.root(),
+            heads: committed.source_heads(),
+            at,
+            previous: last.map(Checkpoint::hash),
+        };
+        self.doubt = Some(checkpoint.sign(&self.key));
+        self.write(shared)
+    }
+
+    fn write(&mut self, shared: &Shared) -> Result<(), StoreError> {
+        let Some(signed) = &self.doubt else { return Ok(()) };
+        self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.seal(signed))?;
+        checkpoints::write(&shared.directory, signed)?;
+        shared.checkpointed(signed.content.clone());
+        self.doubt = None;
+        Ok(())
+    }
+}

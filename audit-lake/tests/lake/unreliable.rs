@@ -1,0 +1,103 @@
+//! A fake: a bucket in memory that fails when it is told to. `deploy/bucket-test` has a real one.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::stream::BoxStream;
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::*;
+use parking_lot::Mutex;
+
+/// What becomes of a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// It does not arrive.
+    Refused,
+    /// It arrives, and its answer does not.
+    AnswerLost,
+    /// It arrives twice, and the second answer is the one that is heard.
+    Twice,
+    /// Its sender gives up, and it arrives just before the next one that is taken.
+    Late,
+    /// It is taken, whatever is there.
+    Unconditional,
+}
+
+#[derive(Debug, Default)]
+pub struct Unreliable {
+    pub objects: Arc<InMemory>,
+    /// For the writes whose names have this in them.
+    fault: Mutex<Option<(&'static str, Fault)>>,
+    late: Mutex<Vec<(Path, PutPayload)>>,
+    /// How many writes had the fault.
+    pub faults: Mutex<usize>,
+}
+
+impl Unreliable {
+    pub fn fail(&self, fault: Option<(&'static str, Fault)>) {
+        *self.fault.lock() = fault;
+    }
+}
+
+impl fmt::Display for Unreliable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("unreliable")
+    }
+}
+
+#[async_trait]
+impl ObjectStore for Unreliable {
+    async fn put_opts(&self, to: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
+        let fault = self.fault.lock().filter(|(part, _)| to.as_ref().contains(part));
+        let put = |how: PutOptions| self.objects.put_opts(to, bytes.clone(), how);
+        let Some((_, fault)) = fault else {
+            let late = std::mem::take(&mut *self.late.lock());
+            for (to, bytes) in late {
+                let _unheard = self.objects.put_opts(&to, bytes, PutMode::Create.into()).await;
+            }
+            return put(how).await;
+        };
+        *self.faults.lock() += 1;
+        match fault {
+            Fault::Refused => {}
+            Fault::AnswerLost => drop(put(how).await),
+            Fault::Twice => return put(how.clone()).await.and(put(how).await),
+            Fault::Late => self.late.lock().push((to.clone(), bytes.clone())),
+            Fault::Unconditional => return put(PutOptions::default()).await,
+        }
+        Err(Error::Generic { store: "unreliable", source: "503 Slow Down".into() })
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        to: &Path,
+        how: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        self.objects.put_multipart_opts(to, how).await
+    }
+
+    async fn get_opts(&self, from: &Path, how: GetOptions) -> Result<GetResult> {
+        self.objects.get_opts(from, how).await
+    }
+
+    fn delete_stream(
+        &self,
+        names: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        self.objects.delete_stream(names)
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.objects.list(prefix)
+    }
+
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
+        self.objects.list_with_delimiter(prefix).await
+    }
+
+    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {
+        self.objects.copy_opts(from, to, how).await
+    }
+}
