@@ -19,7 +19,7 @@ import re
 import sqlite3
 
 # The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z queries/* tables/* | sha256sum`.
-KNOWN_SQL = "562f52bd39f55fbba0a258dc15f4ca4c5d885556c2d87997e9e27ec05d5be26c"
+KNOWN_SQL = "b6a3650c25a8265bc229efb42563b38731b4afcc7f165abbcef0479f933cf17b"
 DAY_US, BEFORE_US = 86_400_000_000, 3_600_000_000  # the first checkpoint is an hour before the period
 EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
 # What a pack leaves out of events: in which part, which fields, whether always, and what such a record is called.
@@ -153,8 +153,7 @@ class Tree:
         self.subtrees.append((count, digest))
 
     def root(self):
-        hashes = [digest for _, digest in reversed(self.subtrees)]
-        return functools.reduce(lambda right, left: sha256(b"\1", left, right), hashes) if hashes else sha256()
+        return functools.reduce(lambda right, left: sha256(b"\1", left, right), [digest for _, digest in reversed(self.subtrees)] or [sha256()])
 
 
 def apart(data):
@@ -169,8 +168,7 @@ def apart(data):
 
 def unproven(data, with_text):
     """What the rest of a record is that stands beside the hash of the whole; None: a pack leaves nothing out of such a record, or not this."""
-    r = Reader(data)
-    _, kind, source, _, _ = r.read("byte byte text number time")
+    _, kind, source, _, _ = (r := Reader(data)).read("byte byte text number time")
     writer = source.split(":")[0] if source.startswith(("control-plane:", "lake:")) else "edge"
     if (kind, writer, with_text) == (6, "edge", False):
         profile = r.read("text blob blob")[2]
@@ -229,8 +227,7 @@ def read_records(directory, setup, first, last, anchors):
         wrong("records.jsonl.gz", "its checkpoints are not around the period: records of it may be hidden")
     wanted = {begin, last["size"], *(anchor["records"] for anchor in anchors)}
     for line in map(json.loads, lines(directory / "records.jsonl.gz")):
-        index = line["index"]
-        if index != tree.size:
+        if (index := line["index"]) != tree.size:
             raise ValueError(f"record {tree.size} should come, and record {index} does: what is between was removed, or something was put in")
         if "record" in line:
             hashed, data, beside = apart(base64.b64decode(line["record"], validate=True))
@@ -238,8 +235,7 @@ def read_records(directory, setup, first, last, anchors):
                 raise ValueError(f"record {index} lacks its text and values, which this pack says that it has")
             leaf = bytes.fromhex(line["hash"]) if "hash" in line else sha256(b"\0", hashed)
             if "hash" in line:
-                called = None if hashed != data else unproven(data, with_text)
-                if not called:
+                if hashed != data or not (called := unproven(data, with_text)):
                     raise ValueError(f"record {index} stands beside a hash that it does not have, and is none that this pack leaves a part out of")
                 not_proven[called] += 1
             take(index, data, leaf, beside, sources if index >= begin else None, settings, shapes)
@@ -302,8 +298,7 @@ def compare(directory, table, columns):
     file, rows = f"populations/{table}.jsonl.gz", f"SELECT json_object({fields}) || char(10) FROM {table}"
     due = collections.Counter(sha256(row.encode()) for row, in database.execute(rows))  # by digest: a million fit into memory
     for number, line in enumerate(lines(directory / file), 1):
-        digest = sha256(line.encode())
-        due[digest] -= 1
+        due[digest := sha256(line.encode())] -= 1
         if due[digest] < 0:
             wrong(file, f"row {number} is not what the records say: {line.strip()[:160]!a}")
     if missing := +due:
@@ -319,6 +314,8 @@ def run_tests(results, tests, setup):
             wrong("results.json", f"{test['id']}: the rows give {len(items)} of {cases}, it says {len(test['items'])} of {test['cases']}")
     if missing := [name for name in tests if setup["leavers"] is not None or not name.startswith("queries/leaver-")]:
         wrong("results.json", f"the results of {', '.join(missing)} are missing")
+    if database.execute("SELECT count(*) FROM events_missing").fetchone()[0] and "control plane's events" not in str(results["incomplete"]):
+        wrong("results.json", "events of the control plane are missing, and it does not say so")
     found.extend(f"results.json: the pack says itself: {doubt}" for doubt in results["doubts"])
 
 
@@ -343,9 +340,10 @@ def confirm(options, last, key, trusted, tests, not_proven):
     whose = "is yours" if options.key else "is the one in the pack; with --key FILE it is one that you trust"
     whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
     print(f"All {last['size']} records are in their places by checkpoint {last['number']} of {last['lake']}, which names key {key}. The key {whose}.")
-    print(f"Every table has its rows, and {tests} tests give the results that the pack says.")
+    print(f"Every table has its rows, and {len(tests)} tests give the results that the pack says. Its words and the report were NOT checked:")
+    print("hold them against what the tests found:", ", ".join(f"{test['id']} {len(test['items'])}" for test in tests if test["items"]) or "nothing")
     if not_proven:
-        which = "; ".join(f"{count} {called}" for called, count in not_proven.items())
+        which = "; ".join(f"{called}: {count}" for called, count in not_proven.items())
         print("NOT proven, but the word of whoever exported it, is what these say, and that they are of this kind:", which)
     if options.seed is not None:
         leaves = database.execute("SELECT lake_index, leaf FROM statements")
@@ -380,7 +378,7 @@ def check(directory, options):
     results = json.loads((directory / "results.json").read_bytes())
     run_tests(results, sql, manifest["setup"])
     if not found:
-        confirm(options, last[0], last[2], trusted, len(results["tests"]), not_proven)
+        confirm(options, last[0], last[2], trusted, results["tests"], not_proven)
 
 
 if __name__ == "__main__":
@@ -391,6 +389,8 @@ if __name__ == "__main__":
     parser.add_argument("--seed", help="draw a sample of the statements by these words")
     parser.add_argument("--size", type=int, default=25)
     options = parser.parse_args()
+    if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}\s*", options.key.read_bytes())):
+        parser.error(f"{options.key} is no checkpoint.pub: that is one line of 64 hexadecimal digits")
     try:
         check(options.directory, options)
     except ERRORS as error:

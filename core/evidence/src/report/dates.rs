@@ -28,7 +28,7 @@ pub(super) fn dates(tables: &Tables, outcome: &Outcome, most: usize) -> BTreeMap
         }
         "accounts" if OF_LEAVERS.contains(&outcome.id) => {
             let left = tables.accounts.iter().filter_map(|r| Some((&r.principal, r.left_at?)));
-            left.for_each(|(principal, at)| date(principal, "gone since ", at));
+            left.for_each(|(principal, at)| date(principal, "counts as gone from ", at));
         }
         _ => {}
     }

@@ -73,7 +73,10 @@ pub(super) fn lead(evidence: &Evidence) -> Line {
     let mut line = if counted == through {
         vec![piece(Tone::Good, counts), piece(Tone::Plain, ".")]
     } else {
-        let days = format!(". The others came on {}.", items("nobody-went-around"));
+        let days = format!(
+            ". The others went around it (database, day): {}.",
+            items("nobody-went-around")
+        );
         vec![piece(Tone::Bad, counts), piece(Tone::Plain, days)]
     };
     if unsure > 0 {

@@ -482,3 +482,23 @@ fn a_result_that_was_left_out_is_found() {
         found(id, &pack, "results.json", "");
     }
 }
+
+#[test]
+fn an_event_from_before_the_period_is_not_hidden_without_a_word() {
+    let (mut lake, first, last) = Lake::quarter();
+    // Who was added second stands in the pack as a hash, as statements of that time do.
+    let is_event =
+        |bytes: &Vec<u8>| Record::decode(bytes).is_ok_and(|r| r.body.kind() == "control_event");
+    let mut events = lake.records.iter_mut().filter(|r| r.bytes.as_ref().is_some_and(is_event));
+    events.nth(1).expect("an event").bytes = None;
+    let (mut pack, _) = Pack::export(&lake, (&first, &last), &setup(false), BTreeSet::new());
+    assert_eq!(script(&pack, &[]).0, 0, "the control: it says so");
+    let mut results: Value = serde_json::from_str(&pack.text("results.json")).expect("JSON");
+    assert!(results["incomplete"][0].as_str().is_some_and(|said| said.contains("events 2 to 2")));
+    results["incomplete"] = json!([]);
+    pack.put("results.json", &results.to_string());
+    pack.list_anew();
+    assert!(
+        found("a hidden event", &pack, "results.json", "").contains("events of the control plane")
+    );
+}

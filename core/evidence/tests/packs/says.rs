@@ -152,7 +152,7 @@ fn the_report_says_when_an_exception_happened() {
     for (item, date) in [
         (">c2<", "(2026-04-02 00:00:02)"),
         (">apr-2<", "(asked 2026-04-02 00:01:11)"),
-        (">user:gone<", "(gone since 2026-06-10)"),
+        (">user:gone<", "(counts as gone from 2026-06-10)"),
     ] {
         let mut after = report.split(item).skip(1).filter_map(|rest| rest.split(')').next());
         assert!(after.any(|rest| format!("{rest})").ends_with(date)), "{item} {date}");
