@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex as Lock;
@@ -104,10 +104,12 @@ pub(crate) struct Recorder {
     source: String,
     clock: Clock,
     rule: RetentionRule,
-    /// Where its chain is; `None`: it has to be asked for, and what it begins with is said again.
+    /// Where its chain is; `None`: it has to be asked for.
     head: Mutex<Option<ChainState>>,
-    /// Whether the last process stopped in order.
-    clean: bool,
+    /// Where the last process left it, as far as this machine knows.
+    left: End,
+    /// Where it was when this one began.
+    began: OnceLock<u64>,
     ends: Arc<Ends>,
     /// Since when each asks, and how many bytes that were.
     shares: Lock<HashMap<PrincipalId, (Instant, usize)>>,
@@ -121,9 +123,19 @@ impl Recorder {
         clock: Clock,
         rule: RetentionRule,
     ) -> Arc<Self> {
-        let (source, clean) = (format!("{LAKE_PREFIX}{lake}"), ends.last.lock().clean);
+        let (source, left) = (format!("{LAKE_PREFIX}{lake}"), ends.last.lock().clone());
         let (head, shares, ends) = (Mutex::default(), Lock::default(), Arc::clone(ends));
-        Arc::new(Self { ingest, source, clock, rule, head, clean, ends, shares })
+        Arc::new(Self {
+            ingest,
+            source,
+            clock,
+            rule,
+            head,
+            left,
+            began: OnceLock::new(),
+            ends,
+            shares,
+        })
     }
 
     /// Writes down that the lake runs, and for how long it keeps records. What comes in afterwards stands behind it; the rest is to be
@@ -179,18 +191,7 @@ impl Recorder {
             Some(known) => known,
             None => {
                 let state = self.ingest.resume(&self.source).await?;
-                let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
-                let clean = self.clean;
-                bodies.push(Body::SourceStarted(SourceStarted { version, environment, clean }));
-                let mut end = self.ends.last.lock();
-                if let Some(gap) = end.lost_in(state) {
-                    tracing::error!(%gap, "the lake's tables lack what it had recorded itself");
-                    bodies.push(Body::Gap(gap));
-                    // It goes on from there.
-                    *end = End::of(state);
-                }
-                drop(end);
-                bodies.push(Body::Retention(self.rule.clone()));
+                bodies = self.opening(state);
                 state
             }
         };
@@ -202,6 +203,26 @@ impl Recorder {
         let pending = self.ingest.submit_soon(&self.source, framed).await?;
         *head = Some(state);
         Ok((pending, state))
+    }
+
+    /// What comes first where its chain is at `state`: nothing, once the lake has heard that this process runs.
+    fn opening(&self, state: ChainState) -> Vec<Body> {
+        if state.seq > *self.began.get_or_init(|| state.seq) {
+            return Vec::new();
+        }
+        let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
+        // What went on on another machine is not known to have ended in order.
+        let clean = self.left.clean && (self.left.seq > 0 || state.seq == 0);
+        let mut bodies = vec![Body::SourceStarted(SourceStarted { version, environment, clean })];
+        let mut end = self.ends.last.lock();
+        if let Some(gap) = end.lost_in(state) {
+            tracing::error!(%gap, "the lake's tables lack what it had recorded itself");
+            bodies.push(Body::Gap(gap));
+            // It goes on from there.
+            *end = End::of(state);
+        }
+        bodies.push(Body::Retention(self.rule.clone()));
+        bodies
     }
 
     fn frame(&self, state: &mut ChainState, at: Timestamp, body: Body) -> Framed {
