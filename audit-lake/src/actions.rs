@@ -174,8 +174,8 @@ pub(crate) fn check_sequences(position: &Position, actions: &[Value]) -> Result<
 /// The file that an add action makes visible, with columns of this version.
 pub(crate) fn data_file(add: &Value, schema: u32) -> Result<Listed, String> {
     let path = add.get("path").and_then(Value::as_str).ok_or("its file has no path")?;
-    let name = parse_name(path).filter(|_| !path.contains(['/', '\\', '%']));
-    let (first, count) = name.ok_or_else(|| format!("`{path}` is not a file of a lake"))?;
+    let (first, count) =
+        parse_name(path).ok_or_else(|| format!("`{path}` is not a file of a lake"))?;
     if add.get("deletionVector").is_some_and(|vector| !vector.is_null()) {
         return Err("a deletion vector hides records of its file".to_owned());
     }

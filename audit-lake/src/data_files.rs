@@ -149,8 +149,9 @@ fn file_name(first: u64, count: u64) -> String {
     format!("records-{first:020}-{count}-{}.parquet", ulid::Ulid::new())
 }
 
-/// The first index and the count in a file's name.
+/// The first index and the count in a file's name. `None`: no lake gives it; so it is with all that could lead out of the table's directory.
 pub(crate) fn parse_name(path: &str) -> Option<(u64, u64)> {
+    let path = Some(path).filter(|path| !path.contains(['/', '\\', '%']))?;
     let mut parts = path.strip_prefix("records-")?.strip_suffix(".parquet")?.split('-');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }

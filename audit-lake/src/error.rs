@@ -125,9 +125,7 @@ pub enum StoreError {
     )]
     Foreign(String),
     /// The bucket does not answer, or says no.
-    #[error(
-        "{object}: {reason}; check the bucket, and AWS_REGION, AWS_ENDPOINT and the credentials in the environment"
-    )]
+    #[error("{object}: {reason}")]
     Bucket {
         /// What was asked for.
         object: String,
@@ -170,6 +168,17 @@ pub enum StoreError {
     /// A path that is no URL.
     #[error("`{0}` is not a directory or URL that the lake can use")]
     Location(String),
+}
+
+impl From<StoreError> for IngestError {
+    /// Auditors hear it too: where the bucket is, and what it says, is for the lake's log.
+    fn from(error: StoreError) -> Self {
+        Self::Commit(match error {
+            StoreError::Bucket { .. } => "its bucket takes nothing at the moment".to_owned(),
+            StoreError::Superseded(_) => "another lake has written to its bucket".to_owned(),
+            error => error.to_string(),
+        })
+    }
 }
 
 impl From<StoreError> for datafusion::error::DataFusionError {

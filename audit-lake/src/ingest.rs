@@ -320,7 +320,7 @@ impl Writer {
     ) -> Result<AckedSeq, IngestError> {
         if self.table.is_in_doubt() {
             let settled = blocking(|| self.settle());
-            settled.map_err(|error| IngestError::Commit(error.to_string()))?;
+            settled.inspect_err(|error| tracing::error!(%error, "commit failed again"))?;
         }
         accepted::check_streams(&self.staged.heads, source)?;
         self.check_known(source, &framed)?;
@@ -427,7 +427,7 @@ impl Writer {
             self.staged = self.committed.clone();
             self.known.back_to(&self.committed.heads);
         }
-        self.answer(&result.map_err(|error| IngestError::Commit(error.to_string())));
+        self.answer(&result.map_err(IngestError::from));
         self.tidy_up();
     }
 

@@ -29,7 +29,7 @@ pub(crate) const DIRECTORY: &str = "_delta_log";
 const ACTIONS: [&str; 4] = ["add", "remove", "commitInfo", "txn"];
 
 /// So many missing commits are named one by one.
-const MISSING_NAMED_MAX: usize = 100;
+pub(crate) const MISSING_NAMED_MAX: usize = 100;
 
 /// A file that commits name, and the SHA-256 that they name for it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use crate::data_files::parse_name;
 use crate::error::StoreError;
 use crate::log::{self, Listed, Log};
 use crate::table::{DataFile, Position, file_error, sync};
@@ -75,6 +76,11 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<Log, String> {
     }
 }
 
+/// The lake removes files by these names.
+fn name(said: &Value) -> Option<String> {
+    said.as_str().filter(|name| parse_name(name).is_some()).map(str::to_owned)
+}
+
 fn parse(said: &Value) -> Option<Log> {
     let mut log = Log::default();
     log.is_table(said.get("table")?).ok()?;
@@ -92,15 +98,15 @@ fn parse(said: &Value) -> Option<Log> {
         let file = DataFile {
             first: number(0)?,
             count: number(1)?,
-            path: text(2)?,
+            path: name(file.get(2)?)?,
             size_bytes: number(3)?,
             record_bytes: number(4),
             schema: u32::try_from(number(5)?).ok()?,
         };
         log.files.insert(file.first, Listed { file, sha256: text(6)? });
     }
-    for name in said.get("merged")?.as_array()? {
-        log.merged.push(name.as_str()?.to_owned());
+    for merged in said.get("merged")?.as_array()? {
+        log.merged.push(name(merged)?);
     }
     let (size, position) = (log.position.frontier.size(), log.position.clone());
     log.steps.insert(size, position);

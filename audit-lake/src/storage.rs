@@ -9,14 +9,13 @@ use writ_audit::{Checkpoint, PublicKey, SigningKey};
 use writ_model::Timestamp;
 use writ_proto::node::Clock;
 
-use crate::bucket::{Bucket, Mirror};
+use crate::bucket::{Bucket, Mirror, claim};
 use crate::bundles;
 use crate::calendar::{Calendar, Uptime};
 use crate::checkpoints;
 use crate::derived;
 use crate::error::{LakeError, StoreError};
 use crate::ingest::{Cadence, Ingest, WriterParts, blocking, writer};
-use crate::keys;
 use crate::known::Known;
 use crate::lake::{LakeStatus, Shared};
 use crate::retention::{Retention, Retiring};
@@ -97,8 +96,9 @@ impl Lake {
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
         let directory = prepare(&config.directory)?;
         let lock = lock(&directory)?;
-        let key = Arc::new(keys::load_or_create(&config.key_file)?);
-        let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), key.public()));
+        let key =
+            Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
+        let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), Arc::clone(&key)));
         let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
         let (opened, checkpoint) = open_table(&directory, mirror.clone(), clock()).await?;
         let position = opened.position;
@@ -204,9 +204,9 @@ async fn open_table(
 ) -> Result<(Opened, Option<Checkpoint>), StoreError> {
     let mut opened = Table::open(directory).await?;
     let checkpoint = load_checkpoint(directory, &opened.position)?;
-    opened.table.remove_leftovers(&opened.files)?;
     blocking(|| {
         mirror.map_or(Ok(()), |mirror| opened.table.mirror(mirror))?;
+        opened.table.remove_leftovers(&opened.files)?;
         let Some(upgrade) = opened.upgrade.take() else { return Ok(()) };
         let checkpoint = checkpoint.as_ref().map_or(0, |last| last.number);
         opened.table.commit(upgrade, checkpoint, now).map(drop)

@@ -1,27 +1,41 @@
 //! A copy of what a bucket has, for the verifier. It needs the right to read alone, and takes everything as it is.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+
+use writ_audit::PublicKey;
 
 use super::Bucket;
 use super::layout::{self, CHECKPOINTS, HEADS, KEY, LOG, RECORDS, SNAPSHOTS};
 use crate::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use crate::error::StoreError;
 use crate::table::file_error;
-use crate::verify::Progress;
+use crate::verify::{Finding, Progress};
 use crate::{checkpoints, keys, log};
 
 /// How often the log is read where a running lake has removed parts of it meanwhile.
 const READS_MAX: usize = 3;
 
-/// Makes the empty `directory` look like the data directory of the lake in `bucket`. `progress` hears of files of records.
-pub fn fetch(bucket: &Bucket, directory: &Path, progress: Progress<'_>) -> Result<(), StoreError> {
+/// Makes the empty `directory` look like the data directory of the lake in `bucket`. `progress` hears of files of records. Returns what
+/// the copy cannot show: objects that the bucket's lake has not signed.
+pub fn fetch(
+    bucket: &Bucket,
+    directory: &Path,
+    progress: Progress<'_>,
+) -> Result<Vec<Finding>, StoreError> {
     let key = bucket.get(KEY)?.ok_or_else(|| bucket.refused("there is no lake in it"))?;
     let public = keys::public_path(Path::new(CHECKPOINT_KEY_FILE));
-    layout::keep(directory, &public.to_string_lossy(), &key)?;
+    layout::keep(directory, &public.to_string_lossy(), &key.bytes)?;
     let lake = directory.join(TABLES_DIRECTORY);
-    let copy = |name: &str| match bucket.get(name)? {
-        Some(bytes) => layout::keep(&lake, name, &bytes).map(|()| true),
-        None => Ok(false),
+    let key: Option<PublicKey> = String::from_utf8_lossy(&key.bytes).parse().ok();
+    let mut unsigned = BTreeSet::new();
+    let mut copy = |name: &str| {
+        let Some(object) = bucket.get(name)? else { return Ok(false) };
+        // Records are proven by their commits.
+        if layout::records(name).is_none() && !key.is_some_and(|key| object.is_by(name, key)) {
+            unsigned.insert(name.to_owned());
+        }
+        layout::keep(&lake, name, &object.bytes).map(|()| true)
     };
     for read in 1..=READS_MAX {
         if read > 1 {
@@ -60,5 +74,5 @@ pub fn fetch(bucket: &Bucket, directory: &Path, progress: Progress<'_>) -> Resul
         progress(done as u64, names.len() as u64);
         copy(name)?;
     }
-    Ok(())
+    Ok(unsigned.into_iter().map(|name| Finding::Unsigned { name }).collect())
 }

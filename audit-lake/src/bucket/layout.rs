@@ -36,6 +36,11 @@ pub(super) fn records(name: &str) -> Option<(u64, u64)> {
     data_files::parse_name(inside(RECORDS, name)?)
 }
 
+/// Whether a file of this name tells a lake what it has.
+pub(super) fn is_history(name: &str) -> bool {
+    commit(name).is_some() || inside(CHECKPOINTS, name).or(inside(SNAPSHOTS, name)).is_some()
+}
+
 /// Whether a file of this name may have other bytes later.
 pub(super) fn changes(name: &str) -> bool {
     inside(HEADS, name).is_some() || inside(LOG, name) == Some(delta_checkpoints::NEWEST)

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use object_store::PutMode;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-use writ_audit::{PublicKey, SignedCheckpoint};
+use writ_audit::{SignedCheckpoint, SigningKey};
 
-use super::Bucket;
-use super::layout::{self, CHECKPOINTS, KEY, LOG, Newer, RECORDS, SNAPSHOTS};
+use super::layout::{self, CHECKPOINTS, LOG, Newer, RECORDS, SNAPSHOTS};
+use super::{Bucket, Object};
 use crate::checkpoints;
 use crate::error::StoreError;
 use crate::lake::Shared;
@@ -31,6 +31,7 @@ const SAID_EVERY_FILES: usize = 100;
 pub(crate) struct Mirror {
     bucket: Arc<Bucket>,
     lake: PathBuf,
+    key: Arc<SigningKey>,
     /// What the bucket is known to have.
     there: Mutex<BTreeSet<String>>,
     /// What it has of the files that change. Locked while it is brought up to date.
@@ -39,17 +40,18 @@ pub(crate) struct Mirror {
     has_committed: AtomicBool,
     /// The last commit that this process has, or has tried to write.
     version: AtomicU64,
+    /// The file that this commit adds. While it is in doubt, the table may need it although nobody sees it here.
+    added: Mutex<Option<String>>,
     superseded: CancellationToken,
 }
 
 impl Mirror {
-    /// Takes the bucket for the lake that signs with `key`, and brings into `lake` all that it lacks, but records.
+    /// Brings into `lake` all that it lacks, but records. The bucket was [claimed](super::claim) with `key`.
     pub(crate) fn join(
         bucket: Arc<Bucket>,
         lake: PathBuf,
-        key: PublicKey,
+        key: Arc<SigningKey>,
     ) -> Result<Self, StoreError> {
-        claim(&bucket, key)?;
         let here = layout::here(&lake)?;
         let mut there = BTreeSet::new();
         // Checkpoints before the log, and that before records: whoever writes meanwhile, nothing is named that is not there.
@@ -59,10 +61,12 @@ impl Mirror {
         let mirror = Self {
             bucket,
             lake,
+            key,
             there: Mutex::new(there.clone()),
             changing: Mutex::default(),
             has_committed: AtomicBool::new(false),
             version: AtomicU64::new(0),
+            added: Mutex::default(),
             superseded: CancellationToken::new(),
         };
         mirror.check_history(&here, &there)?;
@@ -82,7 +86,9 @@ impl Mirror {
             return Ok(());
         }
         let reason = match here.intersection(there).filter(is_commit).last() {
-            Some(name) if self.bucket.get(name)? == self.read(name)? => return Ok(()),
+            Some(name) if self.bucket.get(name)?.map(|it| it.bytes) == self.read(name)? => {
+                return Ok(());
+            }
             Some(name) => format!("its {name} is not the one in {}", self.lake.display()),
             None => format!("it has no commit in common with {}", self.lake.display()),
         };
@@ -113,7 +119,9 @@ impl Mirror {
         };
         lacks.extend(there.iter().filter(is_newer).map(|name| (name.as_str(), None)));
         self.download(lacks)?;
-        self.upload(&mut self.changing.lock()).map(drop)
+        self.upload(&mut self.changing.lock())?;
+        tracing::info!(bucket = ?self.bucket, records = committed, "the bucket has all of the lake");
+        Ok(())
     }
 
     /// Files by their names, with the SHA-256 of those that the table needs.
@@ -125,14 +133,29 @@ impl Mirror {
             }
             // Only what the bucket has listed: a commit could name any path.
             let is_listed = self.there.lock().contains(name);
-            let bytes = if is_listed { self.bucket.get(name)? } else { None };
-            if sha256.is_some() && bytes.as_deref().map(log::sha256).as_deref() != sha256 {
-                return Err(self.bucket.refused(format!(
-                    "{name} is missing or not as it was committed; `writ audit verify {:?}` says more",
-                    self.bucket
-                )));
+            let object = if is_listed { self.bucket.get(name)? } else { None };
+            let is_own = |object: &Object| match sha256 {
+                Some(committed) => log::sha256(&object.bytes) == committed,
+                None => object.is_by(name, self.key.public()),
+            };
+            match object {
+                Some(own) if is_own(&own) => layout::keep(&self.lake, name, &own.bytes)?,
+                // It has gone since, as old files do.
+                None if sha256.is_none() => {}
+                Some(_) if sha256.is_none() && !layout::is_history(name) => {
+                    tracing::warn!(
+                        name,
+                        "the bucket has a file of another program; it is not read"
+                    );
+                }
+                _ => {
+                    return Err(self.bucket.refused(format!(
+                        "{name} is missing, or not as the lake wrote and signed it. Find out who else writes there; `writ audit verify {:?}` \
+                         says more. The lake starts once that object is as it was, or gone where the lake never wrote it",
+                        self.bucket
+                    )));
+                }
             }
-            bytes.map_or(Ok(()), |bytes| layout::keep(&self.lake, name, &bytes))?;
         }
         Ok(())
     }
@@ -152,14 +175,12 @@ impl Mirror {
             return Ok(());
         }
         let path = self.lake.join(&name);
-        self.create(name, &std::fs::read(&path).map_err(file_error(&path))?.into())
+        self.create(name, std::fs::read(&path).map_err(file_error(&path))?.into())
     }
 
-    fn create(&self, name: String, bytes: &Bytes) -> Result<(), StoreError> {
-        if self.superseded.is_cancelled() || !self.bucket.create(&name, bytes)? {
-            self.superseded.cancel();
-            return Err(self.why_superseded());
-        }
+    fn create(&self, name: String, bytes: Bytes) -> Result<(), StoreError> {
+        let object = Object::signed(&name, bytes, &self.key);
+        self.end_if(self.superseded.is_cancelled() || !self.bucket.create(&name, &object)?)?;
         self.there.lock().insert(name);
         Ok(())
     }
@@ -171,17 +192,20 @@ impl Mirror {
         text: &str,
         added: Option<&DataFile>,
     ) -> Result<(), StoreError> {
+        *self.added.lock() = added.map(name_of);
         added.map_or(Ok(()), |file| self.put_records(file))?;
         self.version.store(version, Ordering::SeqCst);
-        self.create(commit_name(version), &text.to_owned().into())?;
+        self.create(commit_name(version), text.to_owned().into())?;
+        self.check_not_passed(version)?;
         self.has_committed.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     /// The same for a checkpoint.
     pub(crate) fn seal(&self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
+        self.check_is_newest()?;
         let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(signed.content.number));
-        self.create(name, &checkpoints::render(signed).into())
+        self.create(name, checkpoints::render(signed).into())
     }
 
     /// Gives the bucket what it lacks, but records; returns what both have then.
@@ -199,7 +223,7 @@ impl Mirror {
         let lacks: Vec<String> = both.difference(&self.there.lock()).cloned().collect();
         for name in lacks {
             match self.read(&name)? {
-                Some(bytes) => self.create(name, &bytes)?,
+                Some(bytes) => self.create(name, bytes)?,
                 None => drop(both.remove(&name)),
             }
         }
@@ -207,17 +231,39 @@ impl Mirror {
             let Some(bytes) = bytes.filter(|bytes| changing.get(&name) != Some(bytes)) else {
                 continue;
             };
-            self.bucket.put(&name, bytes.clone(), PutMode::Overwrite)?;
+            self.bucket.put(
+                &name,
+                &Object::signed(&name, bytes.clone(), &self.key),
+                PutMode::Overwrite,
+            )?;
             changing.insert(name, bytes);
         }
         Ok(both)
     }
 
-    /// A lake that has nothing to write would not learn that another one goes on.
+    /// A lake that writes no commit would not learn that another one goes on.
     fn check_is_newest(&self) -> Result<(), StoreError> {
         let version = self.version.load(Ordering::SeqCst);
-        let is_next_there = self.bucket.get(&commit_name(version + 1))?.is_some();
-        if is_next_there && self.version.load(Ordering::SeqCst) == version {
+        let is_passed = self.bucket.get(&commit_name(version + 1))?.is_some()
+            || self.has_snapshot(version + 1)?;
+        self.end_if(is_passed && self.version.load(Ordering::SeqCst) == version)
+    }
+
+    /// That a commit's name was free says nothing where another lake has gone so far that it has removed its own of that name. It does so
+    /// only after it has put a later snapshot there, and ours are of earlier commits.
+    fn check_not_passed(&self, version: u64) -> Result<(), StoreError> {
+        self.end_if(self.has_snapshot(version)?)
+    }
+
+    /// Whether the bucket has one of this commit, or of a later one.
+    fn has_snapshot(&self, least: u64) -> Result<bool, StoreError> {
+        let names = self.bucket.list(SNAPSHOTS)?;
+        let versions = names.iter().filter_map(|name| layout::inside(SNAPSHOTS, name));
+        Ok(versions.filter_map(log::version_of).any(|version| version >= least))
+    }
+
+    fn end_if(&self, is_superseded: bool) -> Result<(), StoreError> {
+        if is_superseded {
             self.superseded.cancel();
         }
         match self.superseded.is_cancelled() {
@@ -237,7 +283,8 @@ impl Mirror {
         let mut gone: Vec<String> = self.there.lock().iter().cloned().collect();
         gone.retain(|name| self.lake.join(name).try_exists().is_ok_and(|is_here| !is_here));
         let committed = shared.position().frontier.size();
-        let visible: BTreeSet<String> = shared.files().iter().map(name_of).collect();
+        let mut visible: BTreeSet<String> = self.added.lock().iter().cloned().collect();
+        visible.extend(shared.files().iter().map(name_of));
         gone.retain(|name| match layout::records(name) {
             Some((first, n)) => first.saturating_add(n) <= committed && !visible.contains(name),
             None => newer.stands_for(name),
@@ -280,23 +327,4 @@ fn commit_name(version: u64) -> String {
 
 fn name_of(file: &DataFile) -> String {
     format!("{RECORDS}/{}", file.path)
-}
-
-/// A bucket is one lake's, and has to refuse what is written twice: all else rests on that.
-fn claim(bucket: &Bucket, key: PublicKey) -> Result<(), StoreError> {
-    let own = Bytes::from(format!("{key}\n"));
-    // Looked at first: a store that does not refuse would lose the other lake's.
-    if bucket.get(KEY)?.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
-        return Err(bucket.refused(
-            "it is that of a lake with another checkpoint key; to go on with that lake, put its keys/checkpoint.key into this data directory; \
-             for a new one, name another prefix",
-        ));
-    }
-    match bucket.put(KEY, own, PutMode::Create)? {
-        true => Err(bucket.refused(
-            "it takes a write with `If-None-Match: *` although the object is there, so two lakes could write over each other; use a store \
-             that has conditional writes",
-        )),
-        false => Ok(()),
-    }
 }

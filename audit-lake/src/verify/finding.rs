@@ -33,6 +33,14 @@ pub enum Finding {
         /// Its name.
         name: String,
     },
+    /// An object in the lake's bucket lacks its signature.
+    #[error(
+        "{name} in the bucket is not signed by the key in its checkpoint.pub: somebody else wrote one of the two, or it was copied without its metadata"
+    )]
+    Unsigned {
+        /// Its name below the prefix.
+        name: String,
+    },
     /// A snapshot of the table is not what the lake wrote.
     #[error("snapshots/{version:020}.json was altered: {reason}")]
     SnapshotDamaged {

@@ -164,10 +164,15 @@ pub fn verify_with(
     let mut seals = while_running(|| seals::read(lake, keys))?;
     let said = crate::derived::said(lake, keys);
     let heads = while_running(|| heads::read(lake))?;
+    let snapshots = snapshots::versions(&table).unwrap_or_default();
     let mut log = while_running(|| {
         let log = log::read(&table, |log| check_copies(&table, log));
         log.map_err(|(path, source)| VerifyError::File { path, source })
     })?;
+    for version in snapshots.into_iter().filter(|version| *version > log.version) {
+        let reason = "the log has no such commit, and a lake would begin with it".to_owned();
+        log.findings.push(Finding::SnapshotDamaged { version, reason });
+    }
     seals.complete((lake, log.checkpoint), keys, kept)?;
     let mut report = Report {
         lake: std::mem::take(&mut log.lake),

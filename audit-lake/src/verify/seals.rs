@@ -8,6 +8,7 @@ use writ_audit::{Checkpoint, PublicKey, SignedCheckpoint};
 use writ_model::Timestamp;
 
 use super::{Finding, VerifyError, names};
+use crate::log::MISSING_NAMED_MAX;
 use crate::table::Position;
 use crate::{bundles, checkpoints};
 
@@ -151,7 +152,7 @@ impl Seals {
 
     /// Names the numbers from `from` up to before `to`, except those that another finding names already.
     fn missing(&mut self, from: u64, to: u64) {
-        for number in from..to {
+        for number in (from..to).take(MISSING_NAMED_MAX) {
             let named = self.findings.iter().any(|finding| match finding {
                 Finding::CheckpointForged { number: n, .. }
                 | Finding::CheckpointMissing { number: n } => *n == number,
@@ -175,7 +176,7 @@ impl Seals {
     pub(super) fn check_known(&mut self, known: u64, lake: &str, findings: &mut Vec<Finding>) {
         std::mem::swap(&mut self.findings, findings);
         let last = self.trusted.keys().last().copied().unwrap_or(0);
-        self.missing(last + 1, known + 1);
+        self.missing(last.saturating_add(1), known.saturating_add(1));
         let foreign = self.trusted.values().filter(|checkpoint| checkpoint.lake != lake);
         for number in foreign.map(|checkpoint| checkpoint.number).collect::<Vec<_>>() {
             self.misplaced(number, "it is of another lake");

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
+use object_store::{ObjectStore, ObjectStoreExt, PutOptions};
 use writ_audit_lake::bucket::{Bucket, fetch};
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::verify::{Report, verify};
+use writ_audit_lake::verify::{Finding, Report, verify};
 use writ_audit_lake::{Cadence, LakeError, StoreError};
 
-use crate::files::{Files, QUICK, append, clock, count, filled};
+use crate::files::{Files, QUICK, append, clock, count, filled, parquet_files};
 use crate::source::Source;
 use crate::unreliable::{Fault, Unreliable};
 
@@ -42,8 +42,10 @@ impl Place {
     /// What the verifier says of the bucket alone.
     fn verified(&self, files: &Files) -> Report {
         let copy = Files::new();
-        fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
-        verify(&copy.lake(), &[files.public()]).expect("verified")
+        let unsigned = fetch(&self.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
+        let mut report = verify(&copy.lake(), &[files.public()]).expect("verified");
+        report.findings.extend(unsigned);
+        report
     }
 
     fn has_sealed(&self, files: &Files, records: u64) {
@@ -144,6 +146,20 @@ async fn of_two_lakes_on_one_bucket_the_slower_one_ends() {
 }
 
 #[tokio::test]
+async fn a_lake_that_slept_until_its_next_commit_was_removed_acknowledges_nothing() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    let stale = place.try_open(&files, SEALS_LAST).await.expect("opened");
+    assert_eq!(append(&stale, "edge-1", edge.statements(1)).await, Ok(2), "the control");
+    // What another lake leaves after 500 commits: this, and no commit 2.
+    let snapshot = Path::from("snapshots/00000000000000000500.json");
+    place.0.put(&snapshot, "".into()).await.expect("written");
+    let late = append(&stale, "edge-1", edge.statements(1)).await;
+    assert!(late.expect_err("too late").to_string().contains("another lake has written"));
+    stale.close().await.expect_err("superseded");
+    assert!(place.names("checkpoints").await.is_empty(), "it seals nothing either");
+}
+
+#[tokio::test]
 async fn a_lake_on_a_disk_moves_into_an_empty_bucket_and_into_no_other() {
     let place = Place::default();
     let files = filled(vec![("edge-1", Source::new("edge-1").statements(2))]).await;
@@ -155,6 +171,13 @@ async fn a_lake_on_a_disk_moves_into_an_empty_bucket_and_into_no_other() {
     forked.open().await.close().await.expect("closed");
     assert!(place.refusal(&forked).await.contains("move that directory away"));
     place.has_sealed(&files, 4);
+
+    // Slips: the line is left out, or on a new machine the prefix is mistyped.
+    let without = Lake::open(&files.config(QUICK), clock()).await.expect_err("it lies there");
+    assert!(without.to_string().contains("no `bucket` is configured"), "{without}");
+    let mistyped = Place::default();
+    assert!(mistyped.refusal(&another_machine(&files)).await.contains("name and prefix"));
+    assert!(mistyped.names("").await.is_empty());
 
     let careless = Place::default();
     careless.0.fail(Some(("", Fault::Unconditional)));
@@ -170,7 +193,9 @@ async fn what_is_changed_in_the_bucket_is_found() {
     for part in ["records-", "_delta_log/00000000000000000002", "checkpoints/00000000000000000001"]
     {
         let name = place.names(part).await.remove(0);
-        let bytes = place.0.get(&name).await.expect("there").bytes().await.expect("read");
+        let object = place.0.get(&name).await.expect("there");
+        let as_it_was = PutOptions::from(object.attributes.clone());
+        let bytes = object.bytes().await.expect("read");
         place.0.put(&name, bytes.slice(..bytes.len() / 2).into()).await.expect("cut");
         assert!(!place.verified(&files).is_intact(), "{name}");
         place.0.delete(&name).await.expect("removed");
@@ -178,9 +203,43 @@ async fn what_is_changed_in_the_bucket_is_found() {
         if part != "checkpoints/00000000000000000001" {
             assert!(place.refusal(&another_machine(&files)).await.contains("writ audit verify"));
         }
-        place.0.put(&name, bytes.into()).await.expect("restored");
+        place.0.put_opts(&name, bytes.into(), as_it_was).await.expect("restored");
     }
     place.has_sealed(&files, 4);
+}
+
+#[tokio::test]
+async fn who_can_write_to_the_bucket_has_the_lake_sign_nothing() {
+    let place = Place::default();
+    let files = filled(vec![("edge-1", Source::new("edge-1").statements(1))]).await;
+    place.open(&files).await.close().await.expect("closed");
+    // A commit that goes on from the bucket's last one, made without the key.
+    let forger = Files::new();
+    fetch(&place.bucket(), forger.dir.path(), &|_, _| ()).expect("fetched");
+    let forging = forger.open_with(SEALS_LAST).await;
+    append(&forging, "edge-9", Source::new("edge-9").statements(1)).await.expect("appended");
+    forging.abort().await;
+    let commit = "records/_delta_log/00000000000000000002.json";
+    let made_up = parquet_files(&forger.lake()).pop().expect("a file");
+    let made_up = format!("records/{}", made_up.file_name().expect("a name").display());
+    let own = Path::from("records/_delta_log/00000000000000000001.json");
+    let signed = place.0.get(&own).await.expect("there").attributes;
+    for attributes in [Default::default(), signed] {
+        for name in [commit, &made_up] {
+            let bytes = std::fs::read(forger.lake().join(name)).expect("read");
+            let put = place.0.put_opts(&name.into(), bytes.into(), attributes.clone().into()).await;
+            put.expect("written");
+        }
+        let Report { records, findings, .. } = place.verified(&files);
+        assert_eq!((records, findings), (4, vec![Finding::Unsigned { name: commit.into() }]));
+        for machine in [&files, &another_machine(&files)] {
+            let refusal = place.refusal(machine).await;
+            assert!(refusal.contains(commit) && refusal.contains("signed"), "{refusal}");
+        }
+    }
+    place.0.delete(&commit.into()).await.expect("removed");
+    place.open(&files).await.close().await.expect("closed");
+    place.has_sealed(&files, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

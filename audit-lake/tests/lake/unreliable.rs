@@ -30,7 +30,7 @@ pub struct Unreliable {
     pub objects: Arc<InMemory>,
     /// For the writes whose names have this in them.
     fault: Mutex<Option<(&'static str, Fault)>>,
-    late: Mutex<Vec<(Path, PutPayload)>>,
+    late: Mutex<Vec<(Path, PutPayload, PutOptions)>>,
     /// How many writes had the fault.
     pub faults: Mutex<usize>,
 }
@@ -54,8 +54,8 @@ impl ObjectStore for Unreliable {
         let put = |how: PutOptions| self.objects.put_opts(to, bytes.clone(), how);
         let Some((_, fault)) = fault else {
             let late = std::mem::take(&mut *self.late.lock());
-            for (to, bytes) in late {
-                let _unheard = self.objects.put_opts(&to, bytes, PutMode::Create.into()).await;
+            for (to, bytes, how) in late {
+                let _unheard = self.objects.put_opts(&to, bytes, how).await;
             }
             return put(how).await;
         };
@@ -64,7 +64,7 @@ impl ObjectStore for Unreliable {
             Fault::Refused => {}
             Fault::AnswerLost => drop(put(how).await),
             Fault::Twice => return put(how.clone()).await.and(put(how).await),
-            Fault::Late => self.late.lock().push((to.clone(), bytes.clone())),
+            Fault::Late => self.late.lock().push((to.clone(), bytes.clone(), how)),
             Fault::Unconditional => return put(PutOptions::default()).await,
         }
         Err(Error::Generic { store: "unreliable", source: "503 Slow Down".into() })

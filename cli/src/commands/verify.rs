@@ -35,7 +35,7 @@ pub(crate) fn run(
         }
     };
     let copy = copy_of_bucket(dir, &|done, all| say("copied file", done, all))?;
-    let dir = copy.as_ref().map_or(dir, tempfile::TempDir::path);
+    let dir = copy.as_ref().map_or(dir, |(copy, _)| copy.path());
     let beside = keys::public_path(&dir.join(CHECKPOINT_KEY_FILE));
     let key = keys::load_public(key.unwrap_or(&beside)).map_err(|e| Failure::no(e.to_string()))?;
     let tables = dir.join(TABLES_DIRECTORY);
@@ -43,8 +43,9 @@ pub(crate) fn run(
     let progress = |done, all| say("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
     let extent = verify::Extent { kept: &kept, since: days.map(ago), progress: &progress };
-    let report =
+    let mut report =
         verify::verify_with(&tables, &[key], extent).map_err(|e| Failure::no(e.to_string()))?;
+    report.findings.extend(copy.into_iter().flat_map(|(_, unsigned)| unsigned));
     let findings: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
     let json = serde_json::json!({
         "intact": report.is_intact(),
@@ -71,9 +72,12 @@ pub(crate) fn run(
     Ok(if report.is_intact() { Answer::Done } else { Answer::No })
 }
 
-/// Where `dir` is the address of a bucket: what that has, in a directory that goes with the result.
+/// Where `dir` is the address of a bucket: what that has, in a directory that goes with the result, and what is not signed there.
 #[cfg(feature = "lake")]
-fn copy_of_bucket(dir: &Path, progress: &dyn Fn(u64, u64)) -> Result<Option<tempfile::TempDir>> {
+fn copy_of_bucket(
+    dir: &Path,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Option<(tempfile::TempDir, Vec<writ_audit_lake::verify::Finding>)>> {
     use std::os::unix::fs::PermissionsExt;
     use writ_audit_lake::bucket::{Bucket, fetch};
     let Some(address) = dir.to_str().filter(|dir| dir.contains("://")) else { return Ok(None) };
@@ -81,8 +85,8 @@ fn copy_of_bucket(dir: &Path, progress: &dyn Fn(u64, u64)) -> Result<Option<temp
     let private = std::fs::Permissions::from_mode(0o700);
     let copy = tempfile::Builder::new().prefix("writ-verify-").permissions(private).tempdir();
     let copy = copy.map_err(|e| Failure::no(format!("no room for a copy: {e}; set TMPDIR")))?;
-    fetch(&bucket, copy.path(), progress).map_err(|error| Failure::no(error.to_string()))?;
-    Ok(Some(copy))
+    let unsigned = fetch(&bucket, copy.path(), progress).map_err(|e| Failure::no(e.to_string()))?;
+    Ok(Some((copy, unsigned)))
 }
 
 /// Verifies the lake in `dir` against `key`, and against checkpoints that were `kept` elsewhere.
