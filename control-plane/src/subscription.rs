@@ -1,13 +1,11 @@
 //! One node that listens: what it says, and what it is told until it knows the newest.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 use tonic::{Status, Streaming};
 use writ_control_core::fleet::known::missing;
 use writ_control_core::{
@@ -28,10 +26,8 @@ use crate::lines::Lines;
 use crate::push::{Feed, Mark, Publisher, frames};
 use crate::raft::Store;
 
-/// How often a subscriber hears that the control plane is there, at the least; the contract is 5 seconds.
-const ALIVE_EVERY: Duration = Duration::from_secs(3);
-/// A heartbeat that comes so long after that, or later, is answered by it: then both ends of a connection wake once, and not twice.
-const ALIVE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How often a subscriber hears that the control plane is there; the contract is 5 seconds.
+const ALIVE_EVERY: Duration = Duration::from_secs(2);
 /// How long after it refused a set a node is offered the newest one again: what was in its way may be gone, and what it does not
 /// obey makes it stale.
 const OFFER_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
@@ -65,8 +61,6 @@ struct Told {
     offer_again_at: Option<Timestamp>,
     /// Of its drain; `None`: nothing yet.
     drain: Option<Option<NodeDrain>>,
-    /// When it last heard that the control plane is there.
-    alive_at: Option<Instant>,
     /// The last change of what is used of budgets.
     usage: u64,
     /// The approved changes; `None`: nothing yet.
@@ -108,12 +102,9 @@ impl Subscription {
         let (fleet, name) = (Arc::clone(&self.fleet), self.who.name.clone());
         let connected = fleet.connected(&name, self.leader.now());
         let (_line, mut messages) = self.lines.open(&name);
-        let mut alive = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut alive = tokio::time::interval(ALIVE_EVERY);
         self.feed.mark_changed();
         loop {
-            if let Some(at) = self.told.alive_at {
-                alive.as_mut().reset(at + ALIVE_EVERY);
-            }
             let done = tokio::select! {
                 message = incoming.next() => match message {
                     Some(Ok(v1::EdgeToControl { message })) => {
@@ -130,7 +121,9 @@ impl Subscription {
                     self.push().await
                 },
                 Some(message) = messages.recv() => self.tell(*message).await,
-                () = &mut alive => self.say_alive().await,
+                _ = alive.tick() => {
+                    self.say_alive().await
+                },
                 () = self.sender.closed() => None,
             };
             if done.is_none() {
@@ -152,10 +145,8 @@ impl Subscription {
                 self.push().await
             }
             message => {
-                let is_due = self.told.alive_at.is_none_or(|at| at.elapsed() >= ALIVE_AGAIN_AFTER);
-                let is_answered = is_due && matches!(message, FromEdge::Heartbeat(_));
                 self.hear(message, connected);
-                if is_answered { self.say_alive().await } else { Some(()) }
+                Some(())
             }
         }
     }
@@ -282,7 +273,6 @@ impl Subscription {
 
     /// Says that the control plane is there, and to edges what was counted at others.
     async fn say_alive(&mut self) -> Option<()> {
-        self.told.alive_at = Some(Instant::now());
         let epoch = self.leader.state().epoch.0;
         self.tell(ToEdge::Alive(v1::Alive { epoch, nodes: self.leader.urls() })).await?;
         if self.told.offer_again_at.is_some_and(|at| at <= self.leader.now()) {

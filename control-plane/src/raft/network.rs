@@ -35,8 +35,6 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a machine may take to refuse a connection.
 const REFUSED_WITHIN: Duration = Duration::from_millis(250);
-/// How long word of a commit waits for the next entries, which say it too: under load that saves every other call.
-const NOTICE_WAITS: Duration = Duration::from_millis(2);
 /// So much of the event log goes into one message, in bytes, and the rest of the last event.
 const PART_BYTES: usize = 1024 * 1024;
 
@@ -159,18 +157,9 @@ impl ToNode {
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
         option: RPCOption,
-        is_first: bool,
     ) -> Option<(Appended, bool)> {
         let mut request = requests.next().await?;
         loop {
-            // A heartbeat is the first of its stream, and does not wait.
-            if request.entries.is_empty()
-                && !is_first
-                && let Ok(Some(next)) = tokio::time::timeout(NOTICE_WAITS, requests.next()).await
-            {
-                request = next;
-                continue;
-            }
             let previous = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(previous);
             let reply = if request.entries.is_empty() {
@@ -318,13 +307,13 @@ impl RaftNetworkV2<Types> for ToNode {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let node = &*self;
-        let replies = futures::stream::unfold(Some((requests.fuse(), true)), move |left| {
+        let replies = futures::stream::unfold(Some(requests.fuse()), move |requests| {
             let option = option.clone();
             async move {
-                let (mut requests, is_first) = left?;
-                let (reply, is_whole) = node.append_next(&mut requests, option, is_first).await?;
+                let mut requests = requests?;
+                let (reply, is_whole) = node.append_next(&mut requests, option).await?;
                 // What is not taken whole is the last: Raft begins anew from there.
-                Some((reply, is_whole.then_some((requests, false))))
+                Some((reply, is_whole.then_some(requests)))
             }
         });
         Box::pin(std::future::ready(Ok(replies.boxed())))

@@ -10,8 +10,7 @@ use anyhow::{Context, Result};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use writ_proto::node::{Backoff, NodeConfig, enroll_or_load};
+use writ_proto::node::{Backoff, NodeConfig, NodeIdentity, enroll_or_load};
 use writ_proto::peer::Role;
 use writ_proto::v1::control_to_edge::Message as Told;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
@@ -52,8 +51,8 @@ struct Whole {
 
 pub(crate) struct Edge {
     number: usize,
-    /// Made once: a real edge reads its keys anew for each attempt, on a processor of its own.
-    channel: Channel,
+    url: String,
+    identity: NodeIdentity,
     held: Option<v1::SignedEpoch>,
     epoch: u64,
     counts: Arc<Counts>,
@@ -81,8 +80,7 @@ impl Edge {
             data_dir: root.join(name(number)),
         };
         let identity = enroll_or_load(&config).await?;
-        let channel = identity.channel(&config.control_plane, Role::ControlPlane)?;
-        Ok(Self { number, channel, held: None, epoch: 0, counts })
+        Ok(Self { number, url: config.control_plane, identity, held: None, epoch: 0, counts })
     }
 
     /// Follows for ever. The first configuration comes to a few at a time: the simulator has one machine's memory for all of them.
@@ -98,11 +96,12 @@ impl Edge {
 
     async fn connected(&mut self, first: &Semaphore) -> Result<()> {
         let mut turn = if self.held.is_none() { Some(first.acquire().await?) } else { None };
+        let channel = self.identity.channel(&self.url, Role::ControlPlane)?;
         let (send, outgoing) = mpsc::channel(4);
         let say = async |said| send.send(v1::EdgeToControl { message: Some(said) }).await;
         let (epoch, held) = (self.epoch, self.held.clone());
         say(Said::Hello(v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() })).await?;
-        let client = EdgeServiceClient::new(self.channel.clone());
+        let client = EdgeServiceClient::new(channel);
         let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let mut told = client.subscribe(ReceiverStream::new(outgoing)).await?.into_inner();
         let people = (0..PEOPLE).map(|n| grounds::digest(&format!("user:p{}", self.number + n)));
