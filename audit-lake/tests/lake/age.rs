@@ -34,6 +34,26 @@ fn with(files: &Files, path: &Path, content: &[u8]) -> Vec<Finding> {
     findings
 }
 
+/// With a hash that fits: one that would have the lake remove its key, and one that comes before its commit.
+fn forged_snapshots_are_found(files: &Files, snapshot: &Path) {
+    let newest = std::fs::read_to_string(snapshot).expect("a snapshot");
+    let mut said: Value =
+        serde_json::from_str(newest.lines().next().expect("a line")).expect("JSON");
+    let forged =
+        |said: &Value| format!("{said}\n{}\n", hex::encode(Sha256::digest(said.to_string())));
+    assert_eq!(forged(&said), newest, "the control");
+    said["merged"] = json!(["../../keys/checkpoint.key"]);
+    let findings = with(files, snapshot, forged(&said).as_bytes());
+    assert!(matches!(&findings[..], [Finding::SnapshotDamaged { .. }]), "{findings:?}");
+    let ahead = files.lake().join("snapshots/00000000000000009000.json");
+    std::fs::write(&ahead, &newest).expect("written");
+    assert!(matches!(
+        &check(files).findings[..],
+        [Finding::SnapshotDamaged { version: 9_000, .. }]
+    ));
+    std::fs::remove_file(ahead).expect("removed");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_lake_is_small_opens_and_is_proven() {
     let files = Files::new();
@@ -76,23 +96,7 @@ async fn an_old_lake_is_small_opens_and_is_proven() {
         let named = |finding: &Finding| matches!(finding, Finding::SnapshotDamaged { .. });
         assert!(findings.iter().any(named), "{findings:?}");
     }
-    // With a hash that fits: one that would have the lake remove its key, and one that comes before its commit.
-    let newest = std::fs::read_to_string(&snapshots[1]).expect("a snapshot");
-    let mut said: Value =
-        serde_json::from_str(newest.lines().next().expect("a line")).expect("JSON");
-    let forged =
-        |said: &Value| format!("{said}\n{}\n", hex::encode(Sha256::digest(said.to_string())));
-    assert_eq!(forged(&said), newest, "the control");
-    said["merged"] = json!(["../../keys/checkpoint.key"]);
-    let findings = with(&files, &snapshots[1], forged(&said).as_bytes());
-    assert!(matches!(&findings[..], [Finding::SnapshotDamaged { .. }]), "{findings:?}");
-    let ahead = files.lake().join("snapshots/00000000000000009000.json");
-    std::fs::write(&ahead, &newest).expect("written");
-    assert!(matches!(
-        &check(&files).findings[..],
-        [Finding::SnapshotDamaged { version: 9_000, .. }]
-    ));
-    std::fs::remove_file(ahead).expect("removed");
+    forged_snapshots_are_found(&files, &snapshots[1]);
     // What other programs would begin with says something else than the commits.
     let copies = files_of(&log(&files), "parquet");
     let older = std::fs::read(&copies[0]).expect("a checkpoint");
