@@ -303,9 +303,13 @@ fn add(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertErr
             let principal: writ_model::Principal = wire.try_into()?;
             config.principals.insert(principal.id.clone(), principal);
         }
-        Kind::Group(v1::Group { name }) => {
-            let name =
-                name.parse().map_err(|source| ConvertError::Id { field: "group.name", source })?;
+        Kind::Group(v1::Group { name, owns }) => {
+            let id = |field| move |source| ConvertError::Id { field, source };
+            let name: writ_model::GroupName = name.parse().map_err(id("group.name"))?;
+            for database in owns {
+                let database = database.parse().map_err(id("group.owns"))?;
+                config.owners.entry(name.clone()).or_default().insert(database);
+            }
             config.groups.insert(name);
         }
         Kind::Database(wire) => {
@@ -371,7 +375,7 @@ mod tests {
         names
             .iter()
             .map(|name| {
-                let group = v1::Group { name: (*name).to_owned() };
+                let group = v1::Group { name: (*name).to_owned(), owns: Vec::new() };
                 let resource = v1::Resource { kind: Some(v1::resource::Kind::Group(group)) };
                 (format!("group/{name}"), resource.encode_to_vec())
             })

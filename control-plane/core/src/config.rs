@@ -42,7 +42,14 @@ impl State {
             names_lakes: true,
             ..EdgeConfig::default()
         };
-        let Some(environment) = environment else { return config };
+        let Some(environment) = environment else {
+            for (name, database) in self.databases.iter() {
+                if let Some(owner) = config.groups.iter().find(|it| it.as_str() == database.owner) {
+                    config.owners.entry(owner.clone()).or_default().insert(name.clone());
+                }
+            }
+            return config;
+        };
         config.environment = self.environments.get(environment).cloned();
         config.policies.clone_from(&self.policies);
         let databases = self.databases.iter().filter(|(_, d)| d.environment == *environment);

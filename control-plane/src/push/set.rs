@@ -303,7 +303,8 @@ fn resources(
 /// Everything but people and columns, of which there are many.
 fn put_small(all: &mut Encoder<'_>, config: &EdgeConfig) {
     for name in &config.groups {
-        all.put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string() }));
+        let owns = config.owners.get(name).into_iter().flatten().map(ToString::to_string).collect();
+        all.put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string(), owns }));
     }
     for key in &config.token_keys {
         all.put(format!("token_key/{}", key.id), Kind::TokenKey(key.into()));

@@ -203,6 +203,8 @@ pub struct EdgeConfig {
     pub principals: BTreeMap<PrincipalId, Principal>,
     /// All groups, the empty ones too.
     pub groups: BTreeSet<GroupName>,
+    /// For lakes, which know no more of databases: the groups that own any, with these.
+    pub owners: BTreeMap<GroupName, BTreeSet<DatabaseName>>,
     /// The databases of the environment.
     pub databases: BTreeMap<DatabaseName, Database>,
     /// What is known of each database's columns.

@@ -301,6 +301,10 @@ fn a_database_needs_its_environment_and_stays_in_it() {
     let lake = world.state.edge_config(None);
     assert!(lake.databases.is_empty() && lake.policies.is_empty() && lake.environment.is_none());
     assert_eq!(lake.principals.len(), world.state.principals.len());
+    let owns =
+        |(group, all): (&_, &std::collections::BTreeSet<_>)| format!("{group}: {}", all.len());
+    assert_eq!(lake.owners.iter().map(owns).collect::<Vec<_>>(), ["dba: 1"]);
+    assert!(world.state.edge_config(Some(&prod)).owners.is_empty());
     let remove = Command::Databases(databases::Command::RemoveDatabase {
         name: "shop".parse().expect("id"),
     });

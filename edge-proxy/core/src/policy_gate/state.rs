@@ -107,6 +107,7 @@ impl DatabaseState {
             epoch: _,
             principals: _,
             groups: _,
+            owners: _,
             databases: _,
             classifications: _,
             policies: _,
