@@ -4,35 +4,18 @@
     python3 verify-evidence.py DIR [--key checkpoint.pub] [--anchor 'writ-anchor ...'] [--seed 'your words' --size 25]
 
 It looks whether the files are those of the list and the records those that the lake signed. It puts the records into SQLite, makes each table again
-by the pack's tables/*.sql, and runs the tests in queries/*.sql on them. It ends with 0 where all is as the pack says, and names what is not (1).
+by the pack's tables/*.sql, runs queries/*.sql, and holds the report against them. It ends with 0 where all is so, and names what is not (1).
 """
-import argparse
-import base64
-import collections
-import datetime
-import functools
-import gzip
-import hashlib
-import json
-import pathlib
-import re
-import sqlite3
+import argparse, base64, collections, datetime, functools, gzip, hashlib, json, pathlib, re, sqlite3, zipfile, zlib
 
 # The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z queries/* tables/* | sha256sum`.
-KNOWN_SQL = "b6a3650c25a8265bc229efb42563b38731b4afcc7f165abbcef0479f933cf17b"
+KNOWN_SQL = "8522c9169955d82a61e969d5b194ce3500463af4296b6fbf145cd8c9bd17898d"
 DAY_US, BEFORE_US = 86_400_000_000, 3_600_000_000  # the first checkpoint is an hour before the period
 EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
-# What a pack leaves out of events: in which part, which fields, whether always, and what such a record is called.
-LEFT_OUT = {
-    "password_set": (None, {"salt", "keys"}, True, "passwords that were set (whose, by whom, when)"),
-    "database_set": ("database", set("host port dbname username credential tls label client_certificate roles".split()), True,
-                     "changes to databases (which, by whom, when)"),
-    "approval_requested": ("request", {"statement_text", "bind_summary", "ahead"}, False, "requests for approval (who, for whom, when, the digest)"),
-}
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
 DECISIONS, EFFECTS = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld")
-ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error
+ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
 found, database = [], sqlite3.connect(":memory:")
 lines = functools.partial(gzip.open, mode="rt", encoding="utf-8", newline="\n")
 
@@ -179,10 +162,9 @@ def unproven(data, with_text):
         return "questions to the lake (who, when)" if r.read("text *text text text byte byte")[4:] in ([2, 1], [2, 3]) else None
     if (kind, writer) == (8, "control-plane"):
         _, name, _, payload = r.read("number text text text")
-        part, fields, always, called = LEFT_OUT.get(name, (None, set(), False, None))
-        rest = json.loads(payload) if part is None else json.loads(payload).get(part)
-        return called if (always or not with_text) and isinstance(rest, dict) and not fields & set(rest) else None
-    return None
+        for part, fields, always, called in database.execute("SELECT part, fields, always, called FROM left_out WHERE kind = ?", [name]):
+            rest = json.loads(payload) if part is None else json.loads(payload).get(part)
+            return called if (always or not with_text) and isinstance(rest, dict) and not set(fields.split()) & set(rest) else None
 
 
 def take_statement(r, index, at, source, seq, leaf, quoted):
@@ -204,10 +186,10 @@ def take(index, data, leaf, beside, sources, settings, shapes):
     _, kind, source, seq, at = r.read("byte byte text number time")
     in_period = sources is not None and settings["period_start"] <= at < settings["period_end"]
     if sources is not None:
-        first_index, first_seq, last_seq, latest = sources.get(source, (index, seq, seq - 1, at))
+        first_index, first_seq, last_seq, earliest, latest = sources.get(source, (index, seq, seq - 1, at, at))
         if seq != last_seq + 1:
             raise ValueError(f"record {index} is not the next that {source} wrote")
-        sources[source] = first_index, first_seq, seq, max(latest, at)
+        sources[source] = first_index, first_seq, seq, min(earliest, at), max(latest, at)
     if kind == 6 and in_period:
         take_statement(r, index, at, source, seq, leaf, quoted)
     elif kind in shapes:
@@ -232,7 +214,7 @@ def read_records(directory, setup, first, last, anchors):
         if "record" in line:
             hashed, data, beside = apart(base64.b64decode(line["record"], validate=True))
             if with_text and hashed != data and not beside:
-                raise ValueError(f"record {index} lacks its text and values, which this pack says that it has")
+                not_proven["that it was the lake that erased texts and values (see its table `erasures`), of records"] += 1
             leaf = bytes.fromhex(line["hash"]) if "hash" in line else sha256(b"\0", hashed)
             if "hash" in line:
                 if hashed != data or not (called := unproven(data, with_text)):
@@ -252,14 +234,14 @@ def read_records(directory, setup, first, last, anchors):
     if first and first["lake"] != last["lake"]:
         wrong("manifest.json", "its checkpoints are of two lakes")
     for source in {*last["heads"], *sources}:
-        before, (_, first_seq, last_seq, _) = first["heads"].get(source, 0) if first else 0, sources.get(source, (0, 1, 0, ""))
+        before, (_, first_seq, last_seq, *_) = first["heads"].get(source, 0) if first else 0, sources.get(source, (0, 1, 0))
         signed, here = last["heads"].get(source, before) - before, last_seq - first_seq + 1
         if signed != here or (here and last_seq != last["heads"][source]):
             wrong("records.jsonl.gz", f"{source} wrote {signed} records in this time, and {here} are here")
     for anchor in anchors:
         if anchor["lake"] != last["lake"] or (anchor["records"] and roots.get(anchor["records"]) != anchor["root"]):
             wrong("records.jsonl.gz", f"the lake did not grow out of your anchor of {anchor['records']} records, or the pack cannot tell")
-    database.executemany("INSERT INTO sources VALUES (?, ?, ?, ?, ?)", ((source, *wrote) for source, wrote in sources.items()))
+    database.executemany("INSERT INTO sources VALUES (?, ?, ?, ?, ?, ?, ?)", ((source, *wrote, not first) for source, wrote in sources.items()))
     return not_proven
 
 
@@ -310,6 +292,7 @@ def run_tests(results, tests, setup):
     for test in results["tests"]:
         cases, items = tests.pop(f"queries/{test['id']}.sql").split(";\n")[:2]
         cases, items = database.execute(cases).fetchone()[0], {item for item, in database.execute(items)}
+        insert("results", test["id"], cases, len(items))
         if (cases, items) != (test["cases"], set(test["items"])):
             wrong("results.json", f"{test['id']}: the rows give {len(items)} of {cases}, it says {len(test['items'])} of {test['cases']}")
     if missing := [name for name in tests if setup["leavers"] is not None or not name.startswith("queries/leaver-")]:
@@ -317,6 +300,19 @@ def run_tests(results, tests, setup):
     if database.execute("SELECT count(*) FROM events_missing").fetchone()[0] and "control plane's events" not in str(results["incomplete"]):
         wrong("results.json", "events of the control plane are missing, and it does not say so")
     found.extend(f"results.json: the pack says itself: {doubt}" for doubt in results["doubts"])
+
+
+def check_words(directory):
+    """What tables/words.sql makes of the records stands in each form of the report, word for word and in its order."""
+    read, sheet = lambda name: (directory / name).read_text("latin-1"), zipfile.ZipFile(directory / "report.xlsx").read
+    words = lambda text: " " + "  ".join(re.findall(r"\w[\w-]*(?:,\d{3})*", text, re.ASCII)) + " "
+    shown = re.findall(r"(?m)^(?:\((.*)\)|<(\w*)>) Tj$", read("report.pdf"))
+    forms = {"report.html": read("report.html"), "report.xlsx": "".join(sheet(f"xl/worksheets/sheet{n}.xml").decode() for n in (1, 2))}
+    forms = {file: re.sub("<[^>]*>", " ", text) for file, text in forms.items()} | {"results.json": read("results.json")}
+    for file, text in (forms | {"report.pdf": " ".join(text or bytes.fromhex(digits).decode("latin-1") for text, digits in shown)}).items():
+        rest, said = words(text) + ".", database.execute("SELECT words FROM words WHERE instr(files, ?) ORDER BY place", [file.split(".")[1]])
+        if missing := next((due for due, in said if not (rest := rest.partition(words(due))[2])), None):
+            wrong(file, f"it does not say what the records give: `{missing}`")
 
 
 def check_files(directory):
@@ -340,10 +336,9 @@ def confirm(options, last, key, trusted, tests, not_proven):
     whose = "is yours" if options.key else "is the one in the pack; with --key FILE it is one that you trust"
     whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
     print(f"All {last['size']} records are in their places by checkpoint {last['number']} of {last['lake']}, which names key {key}. The key {whose}.")
-    print(f"Every table has its rows, and {len(tests)} tests give the results that the pack says. Its words and the report were NOT checked:")
-    print("hold them against what the tests found:", ", ".join(f"{test['id']} {len(test['items'])}" for test in tests if test["items"]) or "nothing")
-    if not_proven:
-        which = "; ".join(f"{called}: {count}" for called, count in not_proven.items())
+    print(f"Every table has its rows, and {len(tests)} tests give the results that the pack says; so do the report's first lines and its numbers.")
+    print("Its other words were not read. The tests found:", ", ".join(f"{t['id']} {len(t['items'])}" for t in tests if t["items"]) or "nothing")
+    if which := "; ".join(f"{called}: {count}" for called, count in not_proven.items()):
         print("NOT proven, but the word of whoever exported it, is what these say, and that they are of this kind:", which)
     if options.seed is not None:
         leaves = database.execute("SELECT lake_index, leaf FROM statements")
@@ -377,6 +372,8 @@ def check(directory, options):
         compare(directory, table, columns)
     results = json.loads((directory / "results.json").read_bytes())
     run_tests(results, sql, manifest["setup"])
+    if not found:
+        check_words(directory)
     if not found:
         confirm(options, last[0], last[2], trusted, results["tests"], not_proven)
 

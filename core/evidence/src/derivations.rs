@@ -25,4 +25,5 @@ pub const DERIVATIONS: &[(&str, &str)] = &[
     derivation!("sessions.sql"),
     derivation!("statements.sql"),
     derivation!("streams.sql"),
+    derivation!("words.sql"),
 ];

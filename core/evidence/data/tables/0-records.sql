@@ -11,8 +11,19 @@
 CREATE TABLE settings (period_start, period_end, dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, outcome_before);
 CREATE TABLE leavers (person, left_at, returned_at);
 
--- What each source wrote since the first checkpoint. The script has seen that its numbers go on one by one.
-CREATE TABLE sources (source, first_index, first_seq, last_seq, latest);
+-- What each source wrote since the first checkpoint, or since the lake began. The script has seen that its numbers go on one by one.
+CREATE TABLE sources (source, first_index, first_seq, last_seq, earliest, latest, is_from_the_begin);
+
+-- How many cases each test in queries/ has looked at, and how many items it found.
+CREATE TABLE results (id, cases, items);
+
+-- What a pack leaves out of events: in which part, which fields, whether also where it has texts, and what such a record is called.
+CREATE TABLE left_out (kind, part, fields, always, called);
+INSERT INTO left_out VALUES
+    ('password_set', NULL, 'salt keys', TRUE, 'passwords that were set (whose, by whom, when)'),
+    ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles', TRUE,
+     'changes to databases (which, by whom, when)'),
+    ('approval_requested', 'request', 'statement_text bind_summary ahead', FALSE, 'requests for approval (who, for whom, when, the digest)');
 
 -- A row for each record: its place, time, source and number there, whether it is of the period, and then its own fields as far as they are needed.
 CREATE TABLE starts          (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, version, environment, is_clean);

@@ -60,9 +60,6 @@ pub enum Broken {
         "record {0} stands beside a hash that it does not have, and is none that this pack leaves a part out of: it may be another one"
     )]
     Replaced(u64),
-    /// Somebody took its text out.
-    #[error("record {0} lacks its text and values, which this pack says that it has")]
-    WithoutText(u64),
     /// Records of the period that are not shown.
     #[error("the records from {0} on are not shown, although they are of the period's time")]
     Hidden(u64),
@@ -171,9 +168,6 @@ impl<'s> Fold<'s> {
             Record::decode(bytes).map_err(reason).map_err(unreadable)
         };
         let (level, hash, record) = match line {
-            Line::Whole { record, .. } if self.setup.with_text && apart::is_bare(&record) => {
-                return Err(Broken::WithoutText(found));
-            }
             Line::Whole { record, .. } => {
                 match apart::is_bare(&record) {
                     true => self.counts.bare += 1,

@@ -31,6 +31,7 @@ pub(super) fn facts(evidence: &Evidence) -> Vec<(&'static str, Line)> {
         ("To be judged", plain(format!("{judged} for a person to read: neither pass nor fail"))),
     ];
     facts.extend(not_proven(evidence).map(|line| ("On trust", line)));
+    facts.extend(erased(evidence).map(|line| ("Erased", line)));
     facts
 }
 
@@ -101,6 +102,14 @@ fn not_proven(evidence: &Evidence) -> Option<Line> {
         ": {which}. A part of these records was left out. That there is a record in each one's place is proven; its kind and what it says are the word of whoever exported this pack.{remedy}"
     );
     Some(vec![piece(Tone::Look, "Not proven"), piece(Tone::Plain, what)])
+}
+
+/// Texts that a pack with texts lacks.
+fn erased(evidence: &Evidence) -> Option<Line> {
+    let bare = Some(evidence.counts.bare).filter(|bare| evidence.setup.with_text && *bare > 0)?;
+    let which = format!("Records without their texts and values: {}", grouped(bare));
+    let why = ". The lake's table `erasures` says by which orders; that whoever exported this pack left out no others is not proven here.";
+    Some(vec![piece(Tone::Look, which), piece(Tone::Plain, why)])
 }
 
 /// That there is such a thing, right where it is said that nothing is missing.

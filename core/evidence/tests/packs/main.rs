@@ -10,3 +10,4 @@ mod retired;
 mod says;
 mod servers;
 mod sql;
+mod words;

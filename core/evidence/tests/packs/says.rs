@@ -3,7 +3,7 @@
 use base64::Engine;
 use writ_evidence::sample::{Population, sample};
 
-use crate::attacks::script;
+use crate::attacks::{found, script};
 use crate::lake::Lake;
 use crate::pack::{Pack, setup};
 
@@ -109,9 +109,8 @@ fn what_a_record_says_is_proven_without_its_text() {
         if let Some(bare) = writ_audit::apart::bare(&bytes) {
             value["record"] = engine.encode(bare).into();
             forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
-            let findings = forged.verify().findings;
-            assert!(findings.iter().any(|said| said.to_string().contains("lacks its text")));
-            assert!(script(&forged, &[]).1.contains("lacks its text"));
+            forged.list_anew();
+            found("a text taken out", &forged, "populations/statements.jsonl.gz", "");
         }
         value["record"] = engine.encode(&bytes).into();
         value["hash"] = leaf.into();
@@ -120,6 +119,23 @@ fn what_a_record_says_is_proven_without_its_text() {
         assert!(findings.iter().any(|said| said.contains("beside a hash")), "{findings:?}");
         assert!(script(&forged, &[]).1.contains("beside a hash"));
     }
+}
+
+#[test]
+fn a_pack_with_texts_says_first_that_some_were_erased() {
+    let (mut lake, first, last) = Lake::quarter_written(true);
+    let export = |lake: &Lake| Pack::export(lake, (&first, &last), &setup(true), [].into()).0;
+    let says = "Records without their texts and values: 1";
+    assert!(!export(&lake).text("report.html").contains(says), "the control");
+    let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
+    let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
+    let bytes = all.find(|bytes| writ_audit::apart::bare(bytes).is_some()).expect("a statement");
+    *bytes = writ_audit::apart::hashed(bytes).to_vec();
+    let pack = export(&lake);
+    assert_eq!(pack.verify().findings, []);
+    assert!(pack.text("report.html").contains(says));
+    let (code, text) = script(&pack, &[]);
+    assert!(code == 0 && text.contains("the lake that erased texts and values"), "{text}");
 }
 
 /// A line of `records.jsonl.gz` whose record has its texts and values beside it, or had, and its bytes.

@@ -49,12 +49,15 @@ impl Rig {
         self
     }
 
-    /// The days of a pack, in short: `2 of 3` came through Writ, and how many nobody is sure of.
-    fn days(&mut self) -> Vec<String> {
+    fn pack(&mut self) -> (Pack, Evidence) {
         self.lake.go_on("2026-07-01T08:00");
         let last = self.lake.seal();
-        let (pack, evidence) =
-            Pack::export(&self.lake, (&self.first, &last), &setup(false), [].into());
+        Pack::export(&self.lake, (&self.first, &last), &setup(false), [].into())
+    }
+
+    /// The days of a pack, in short: `2 of 3` came through Writ, and how many nobody is sure of.
+    fn days(&mut self) -> Vec<String> {
+        let (pack, evidence) = self.pack();
         assert_eq!(pack.verify().findings, []);
         let (code, text) = script(&pack, &[]);
         assert_eq!(code, 0, "the script counts the same: {text}");
@@ -71,6 +74,14 @@ fn told(evidence: &Evidence) -> Vec<String> {
         format!("{} {opened} of {counted}{unsure}{reset}", &row.day[8..])
     };
     evidence.tables.server_sessions.iter().take(3).map(shown).collect()
+}
+
+/// A pack of a period in which somebody went around Writ.
+pub(crate) fn gone_around() -> Pack {
+    let mut rig = Rig::new();
+    rig.read("2026-04-01", (EDGE, Some(100), 0, 10, 10))
+        .read("2026-04-02", (EDGE, Some(102), 0, 11, 11));
+    rig.pack().0
 }
 
 #[test]
