@@ -855,9 +855,10 @@ def the_auditor_asks_who_read_the_ssn():
 
     def lake_as_dana(token):
         target = ENV["WRIT_LAKE_URL"].replace("audrey", "dana").replace(auditors, token)
-        return run(["psql", target, "-X", "-c", "SELECT 1"], check=False)
-    denied = lake_as_dana(writ("token", "issue", "--for", "lake", token="DEVELOPER").stdout.strip())
-    assert denied.returncode == 2 and "in none of the groups" in denied.stderr, denied
+        whose = "SELECT DISTINCT actor_user FROM statements WHERE actor_kind = 'user'"
+        return run(["psql", target, "-XAt", "-c", whose], check=False)
+    own = lake_as_dana(writ("token", "issue", "--for", "lake", token="DEVELOPER").stdout.strip())
+    assert own.stdout.split() == ["user:dana"], own
     denied = lake_as_dana(ENV["WRIT_TOKEN_DEVELOPER"])
     assert denied.returncode == 2 and "is for control-plane, not for lake" in denied.stderr, denied
     # Without a URL, `writ` gets what the lake takes by itself.

@@ -67,11 +67,11 @@ def add(step, smoke):
         try:
             smoke.until("the end of the session", lambda: reads() == "")
             said = session.stderr.read()
-            assert "is in none of the groups" in said, said
+            assert "you may read less" in said, said
         finally:
             session.kill()
             smoke.writ("identities", "groups", "user:audrey", "auditors", token="ADMIN")
-        smoke.until("the auditor to be back", lambda: ask("SELECT 1", check=False).returncode == 0)
+        smoke.until("the auditor to be back", lambda: ask("SELECT count(*) > 0 FROM records", check=False).stdout.strip() == "t")
 
     @step
     def silent_connections_keep_no_auditor_out():

@@ -1,7 +1,7 @@
 //! Fills a lake with made-up records, through the same way in as real ones, and says what that took: how fast they come in, how
 //! many files there are, how long the lake takes to open again. The records are the same each time.
 //!
-//! `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--commit-ms N]`, run by `loadtest/lake`.
+//! `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--commit-ms N] [--waiting N]`, run by `loadtest/lake`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,14 +54,23 @@ struct Wanted {
     text: usize,
     /// From the first waiting record to its commit.
     commit: Duration,
+    /// How many batches wait for their commit while the next is made; 0: each is a commit of its own.
+    waiting: usize,
 }
 
 impl Wanted {
     fn read(mut arguments: impl Iterator<Item = String>) -> Result<Self, Error> {
         let directory = arguments.next().ok_or("name a directory")?.into();
         let commit = Duration::from_millis(300);
-        let mut wanted =
-            Self { directory, statements: 100_000, sources: 5, batch: 500, text: 80, commit };
+        let mut wanted = Self {
+            directory,
+            statements: 100_000,
+            sources: 5,
+            batch: 500,
+            text: 80,
+            commit,
+            waiting: 64,
+        };
         while let Some(option) = arguments.next() {
             let value: u64 = arguments.next().ok_or(format!("{option} needs a number"))?.parse()?;
             match option.as_str() {
@@ -70,6 +79,7 @@ impl Wanted {
                 "--batch" => wanted.batch = value.max(1),
                 "--text" => wanted.text = usize::try_from(value)?,
                 "--commit-ms" => wanted.commit = Duration::from_millis(value),
+                "--waiting" => wanted.waiting = usize::try_from(value)?,
                 _ => return Err(format!("{option} is not known").into()),
             }
         }
@@ -87,7 +97,7 @@ impl Source {
     fn frame(&mut self, at: u64, body: Body) -> Result<Framed, Error> {
         let at = Timestamp(i64::try_from(at)?);
         let (source, seq) = (self.name.clone(), self.chain.seq + 1);
-        let bytes = Record { source, seq, at, body }.to_bytes();
+        let bytes = Record { source, seq, at, body }.to_bytes_apart(rand::random());
         let (seq, chain) = self.chain.append(&bytes);
         Ok(Framed { seq, bytes, chain })
     }
@@ -278,9 +288,9 @@ async fn fill(ingest: &Ingest, wanted: &Wanted) -> Result<(), Error> {
                 break;
             }
             waiting.push_back(ingest.submit(&source.name, None, framed).await?);
-        }
-        while waiting.len() > 64 {
-            if let Some(first) = waiting.pop_front() {
+            if waiting.len() > wanted.waiting
+                && let Some(first) = waiting.pop_front()
+            {
                 first.committed().await?;
             }
         }
@@ -319,6 +329,12 @@ fn busy(of: &str) -> Result<f64, Error> {
     Ok(fields.map(str::parse::<f64>).sum::<Result<f64, _>>()? / 100.0)
 }
 
+/// How many bytes this process has written, as Linux says it.
+fn written() -> Result<f64, Error> {
+    let said = std::fs::read_to_string("/proc/self/io")?;
+    Ok(said.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no count")?.parse()?)
+}
+
 fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
@@ -331,8 +347,18 @@ async fn main() -> Result<(), Error> {
     let (tables, key) =
         (wanted.directory.join("tables"), wanted.directory.join("keys/checkpoint.key"));
     let config = StorageConfig { cadence, ..StorageConfig::new(tables, key) };
-    let lake = Lake::open(&config, Arc::new(now)).await?;
     let begin = Instant::now();
+    let lake = Lake::open(&config, Arc::new(now)).await?;
+    if wanted.statements == 0 {
+        let (took, status) = (begin.elapsed(), lake.status());
+        println!(
+            "opened in {took:.1?} and {}: {} records in {} files",
+            peak(),
+            status.records,
+            status.files
+        );
+        return Ok(lake.close().await?);
+    }
     fill(&lake.ingest(), &wanted).await?;
     // This thread has made the records, which is the edges' work.
     let (took, own) = (begin.elapsed(), busy("self")? - busy("thread-self")?);
@@ -345,11 +371,16 @@ async fn main() -> Result<(), Error> {
         records / own,
         100.0 - 100.0 * status.underived_records as f64 / records
     );
-    let begin = Instant::now();
-    let lake = Lake::open(&config, Arc::new(now)).await?;
-    println!("opened again in {:.1?}: {} records", begin.elapsed(), lake.status().records);
-    lake.close().await?;
     let (files, bytes) = size(&config.directory)?;
-    println!("{files} files, {bytes} bytes; peak memory {}", peak());
-    Ok(())
+    let times = written()? / bytes as f64;
+    println!(
+        "{files} files, {bytes} bytes, {times:.1} times as many written; peak memory {}",
+        peak()
+    );
+    // In a process of its own, which has no memory from before.
+    let again = std::process::Command::new(std::env::current_exe()?)
+        .arg(&wanted.directory)
+        .args(["--statements", "0"])
+        .status()?;
+    if again.success() { Ok(()) } else { Err("the lake does not open again".into()) }
 }

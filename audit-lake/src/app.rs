@@ -24,8 +24,10 @@ use crate::lake::{LakeStatus, Shared};
 use crate::pg::PgPorts;
 use crate::pg::recorder::{Ends, Recorder};
 use crate::retention::Retention;
-use crate::sql_host::{Connector, SqlHost};
+use crate::sql::SqlEngine;
+use crate::sql_host::{Connector, SqlHost, Supervisor};
 use crate::storage::{Lake, StorageConfig};
+use crate::workers::{Roster, Team};
 use crate::{grpc, listen, metrics, pg, tls};
 
 /// Why a lake does not start.
@@ -67,6 +69,8 @@ pub struct Config {
     pub cadence: Cadence,
     /// How long records stay.
     pub retention: Retention,
+    /// The workers that large questions are spread over.
+    pub workers: Team,
 }
 
 /// What the outside world supplies.
@@ -110,6 +114,7 @@ impl Drop for Running {
 pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> {
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    config.workers.urls()?;
     private_directory(&config.data_dir)
         .map_err(|source| StoreError::File { path: config.data_dir.clone(), source })?;
     let ingest_listener = listen::bind(config.ingest_listen, "ingest_listen").await?;
@@ -120,7 +125,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     };
     let node = node_config(&config);
     let identity = enroll_or_load(&node).await?;
-    let lake = Lake::open(&storage_config(&config), Arc::clone(&ports.clock)).await?;
+    let lake = Lake::open(&config.storage(), Arc::clone(&ports.clock)).await?;
     let configs = tls::configs(&identity)?;
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) =
@@ -129,7 +134,8 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let ends = Ends::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = Recorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
     let begun = recorder.begin().await;
-    let followed = follow(node, identity, follow_ports(&ports))?;
+    let followed = follow(node, identity, follow_ports(&ports.clock))?;
+    let engine = lake.engine();
     let shared = lake.shared();
     let mut running = Running {
         ingest_address: address(&ingest_listener, "ingest_listen")?,
@@ -142,9 +148,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
-    if let Some(supervisor) = supervisor {
-        running.tasks.spawn(supervisor.run(running.stop.clone()));
-    }
+    running.run_sql(&engine, supervisor, config.workers);
     if let Some(listener) = metrics_listener {
         running.serve_metrics(listener, shared);
     }
@@ -166,23 +170,30 @@ fn node_config(config: &Config) -> NodeConfig {
     }
 }
 
-fn storage_config(config: &Config) -> StorageConfig {
-    let directory = config.data_dir.join(TABLES_DIRECTORY);
-    let key_file = config.data_dir.join(CHECKPOINT_KEY_FILE);
-    let (cadence, retention) = (config.cadence, config.retention.clone());
-    let bucket = config.bucket.clone();
-    StorageConfig { bucket, cadence, retention, ..StorageConfig::new(directory, key_file) }
+impl Config {
+    /// Where and how this lake keeps its files.
+    #[must_use]
+    pub fn storage(&self) -> StorageConfig {
+        let directory = self.data_dir.join(TABLES_DIRECTORY);
+        let key_file = self.data_dir.join(CHECKPOINT_KEY_FILE);
+        let (cadence, retention) = (self.cadence, self.retention.clone());
+        let bucket = self.bucket.clone();
+        StorageConfig { bucket, cadence, retention, ..StorageConfig::new(directory, key_file) }
+    }
 }
 
-fn follow_ports(ports: &Ports) -> FollowPorts {
+pub(crate) fn follow_ports(clock: &Clock) -> FollowPorts {
     FollowPorts {
-        clock: Arc::clone(&ports.clock),
+        clock: Arc::clone(clock),
         apply: Arc::new(|_| Ok(())),
         heartbeat: Arc::new(v1::EdgeHeartbeat::default),
     }
 }
 
-fn address(listener: &TcpListener, option: &'static str) -> Result<SocketAddr, LakeError> {
+pub(crate) fn address(
+    listener: &TcpListener,
+    option: &'static str,
+) -> Result<SocketAddr, LakeError> {
     listener.local_addr().map_err(|source| LakeError::Listen {
         address: "a bound port".to_owned(),
         option,
@@ -191,6 +202,22 @@ fn address(listener: &TcpListener, option: &'static str) -> Result<SocketAddr, L
 }
 
 impl Running {
+    /// Keeps the process for SQL running, where there is one, and tells whoever runs SQL of its workers.
+    fn run_sql(&self, engine: &SqlEngine, supervisor: Option<Supervisor>, team: Team) {
+        let (rosters, roster) = watch::channel(Roster::default());
+        let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
+        // Without workers that process needs no key.
+        if !team.addresses.is_empty() {
+            self.spawn(Roster::follow(team, &self.followed, move |roster| match &here {
+                Some(workers) => workers.set(roster),
+                None => drop(rosters.send_replace(roster)),
+            }));
+        }
+        if let Some(supervisor) = supervisor {
+            self.tasks.spawn(supervisor.run(roster, self.stop.clone()));
+        }
+    }
+
     fn serve(
         &mut self,
         ingest_listener: TcpListener,
@@ -212,11 +239,7 @@ impl Running {
                 grpc::serve(ingest_listener, lake.ingest(), config, ingest_tls_seen, stop);
             self.tasks.spawn(serving);
         }
-        let authenticator = Arc::new(TokenAuthenticator {
-            config: self.followed.config.clone(),
-            last_heard: self.followed.last_heard.clone(),
-            removed: self.followed.removed.clone(),
-        });
+        let authenticator = Arc::new(TokenAuthenticator::of(&self.followed));
         let connector = Arc::new(connector);
         let tls = sql_tls_seen;
         let ports = PgPorts { connector, authenticator, recorder, clock, tls, end_sessions };

@@ -1,21 +1,15 @@
-//! Who may read the lake: holders of a valid token who are members of a reading group, as the followed
-//! configuration says at that moment.
+//! Who may read the lake: holders of a valid token, and so much as the followed configuration says at that moment.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use writ_model::config::EdgeConfig;
-use writ_model::{Actor, DurationMs, GroupName, Principal, Timestamp};
-use writ_proto::node::{Heard, Removal};
+use writ_model::{Actor, DurationMs, Timestamp};
+use writ_proto::node::{Followed, Heard, Removal};
 use writ_proto::token::{Audience, TokenError, TokenVerifier};
 
 use crate::pg::{AuthError, Authenticator, Identity};
-use crate::scope::Scope;
-
-/// Members of any of these may read the whole lake.
-pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
-/// Begins the names of groups whose members read one environment: `auditors-prod`.
-const OF_ENVIRONMENT: &str = "auditors-";
+use crate::scope::{OF_ENVIRONMENT, READER_GROUPS, Reach, Scope};
 
 /// How old the configuration may get before nobody reads any more: it may have been said meanwhile who may not.
 pub(crate) const CONFIGURATION_AGE_MAX: DurationMs = DurationMs::from_seconds(3_600);
@@ -30,8 +24,14 @@ pub(crate) struct TokenAuthenticator {
 }
 
 impl TokenAuthenticator {
+    /// One that goes by what is followed.
+    pub(crate) fn of(followed: &Followed) -> Self {
+        let Followed { config, last_heard, removed, .. } = followed;
+        Self { config: config.clone(), last_heard: last_heard.clone(), removed: removed.clone() }
+    }
+
     /// The configuration, where it is fresh enough to decide by.
-    fn current(&self, now: Timestamp) -> Result<Arc<EdgeConfig>, AuthError> {
+    pub(crate) fn current(&self, now: Timestamp) -> Result<Arc<EdgeConfig>, AuthError> {
         if let Some(removal) = *self.removed.borrow() {
             let text = format!(
                 "this lake serves nobody any more: {removal}; whoever runs it reads in its log how it comes back"
@@ -73,7 +73,7 @@ impl Authenticator for TokenAuthenticator {
                 format!("this token is {id}'s; connect as {} or {id}, not `{user}`", id.name());
             return Err(AuthError::BadToken(text));
         }
-        let scope = scope(token.actor())?;
+        let scope = scope(token.actor(), &config)?;
         Ok(Identity { token, since: now, scope })
     }
 
@@ -84,10 +84,10 @@ impl Authenticator for TokenAuthenticator {
         // its token, as it does at an edge, so the token is asked as of the login.
         token.holds(&*config, *since).map_err(refused)?;
         let actor = config.actor(token.principal()).map_err(TokenError::Actor).map_err(refused)?;
-        if scope(&actor)? == *begun_with {
+        if scope(&actor, &config)?.covers(begun_with) {
             return Ok(());
         }
-        let text = "what you may read has changed since you logged in; connect again";
+        let text = "you may read less than when you logged in; connect again";
         Err(AuthError::NotAllowed(text.to_owned()))
     }
 }
@@ -100,29 +100,19 @@ fn refused(error: TokenError) -> AuthError {
 }
 
 /// What somebody reads. An agent reads only what everyone whom it acts for may read too.
-fn scope(actor: &Actor) -> Result<Scope, AuthError> {
-    let mut all = Scope::All;
-    for principal in std::iter::once(&actor.principal).chain(&actor.chain) {
-        all = all.and(scope_of(principal));
-        if all.is_empty() {
-            return Err(AuthError::NotAllowed(format!(
-                "{0} is in none of the groups {1} and {OF_ENVIRONMENT}ENVIRONMENT that read this; an administrator can change that with \
-                 `writ identities groups {0} auditors`, naming all groups that they are to have",
-                principal.id,
-                READER_GROUPS.join(", ")
-            )));
-        }
-    }
-    Ok(all)
-}
-
-fn scope_of(principal: &Principal) -> Scope {
-    let mut groups = principal.groups.iter().map(GroupName::as_str);
-    if groups.clone().any(|group| READER_GROUPS.contains(&group)) {
-        return Scope::All;
-    }
-    let environments = groups.by_ref().filter_map(|group| group.strip_prefix(OF_ENVIRONMENT));
-    Scope::Environments(environments.filter(|name| !name.is_empty()).map(str::to_owned).collect())
+fn scope(actor: &Actor, config: &EdgeConfig) -> Result<Scope, AuthError> {
+    let all = std::iter::once(&actor.principal).chain(&actor.chain);
+    let limited = all.filter_map(|principal| Some((principal, Reach::of(principal, config)?)));
+    let checked = limited.map(|(principal, reach)| match reach.is_empty() {
+        false => Ok(reach),
+        true => Err(AuthError::NotAllowed(format!(
+            "{0} is in none of the groups {1} and {OF_ENVIRONMENT}ENVIRONMENT that read this, and owns no database; an administrator can \
+             change that with `writ identities groups {0} auditors`, naming all groups that they are to have",
+            principal.id,
+            READER_GROUPS.join(", ")
+        ))),
+    });
+    checked.collect()
 }
 
 #[cfg(test)]
@@ -130,7 +120,7 @@ mod tests {
     use super::*;
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::config::TokenKey;
-    use writ_model::{Epoch, PrincipalId};
+    use writ_model::{Epoch, Principal, PrincipalId};
     use writ_proto::token::{Claims, issue};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
@@ -198,7 +188,7 @@ mod tests {
 
         world.change(|erin| erin.groups.clear());
         let refused = reads().expect_err("no auditor any more").to_string();
-        assert!(refused.contains("none of the groups"), "{refused}");
+        assert!(refused.contains("you may read less"), "{refused}");
         world.change(|erin| erin.groups = ["admins".parse().expect("a group")].into());
         assert_eq!(reads(), Ok(()), "the other group reads too");
 
@@ -211,25 +201,37 @@ mod tests {
     }
 
     #[test]
-    fn groups_of_environments_read_these() {
+    fn a_session_ends_when_its_reader_may_read_less() {
         let world = World::new();
         let groups = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| name.parse().expect("a group")).collect();
             world.change(|erin| erin.groups = names.iter().cloned().collect());
         };
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
-        groups(&["auditors-prod", "auditors-test", "dev"]);
-        let session = log_in().expect("an auditor of two");
-        assert_eq!(session.scope, Scope::parse("prod,test"));
-        assert_eq!(world.authenticator.still_reads(&session, NOW), Ok(()));
-        groups(&["auditors-prod"]);
-        let refused = world.authenticator.still_reads(&session, NOW).expect_err("it shows more");
-        assert!(refused.to_string().contains("has changed"), "{refused}");
-        assert_eq!(log_in().expect("an auditor of one").scope, Scope::parse("prod"));
+        let reads = |session| world.authenticator.still_reads(session, NOW);
+        let owns = |databases: &[&str]| {
+            let databases = databases.iter().map(|name| name.parse().expect("a name")).collect();
+            let owners = [("dba".parse().expect("a group"), databases)].into();
+            world.config.send_modify(|config| Arc::make_mut(config).owners = owners);
+        };
+        groups(&["auditors-prod", "auditors-test", "dba"]);
+        owns(&["shop"]);
+        let of_two = log_in().expect("an auditor of two");
+        assert_eq!(reads(&of_two), Ok(()));
+        groups(&["auditors-prod", "dba"]);
+        let refused = reads(&of_two).expect_err("it shows more");
+        assert!(refused.to_string().contains("you may read less"), "{refused}");
+        let of_one = log_in().expect("an auditor of one");
+        owns(&["shop", "crm"]);
+        assert_eq!(reads(&of_one), Ok(()), "who may read more goes on");
+        owns(&["crm"]);
+        reads(&of_one).expect_err("the database has another owner");
+        groups(&[]);
+        let own = log_in().expect("a person").scope;
         groups(&["auditors-"]);
-        log_in().expect_err("of none");
+        assert_eq!(log_in().expect("an auditor of none").scope, own);
         groups(&["auditors-prod", "auditors"]);
-        assert_eq!(log_in().expect("an auditor").scope, Scope::All);
+        assert_eq!(log_in().expect("an auditor").scope, Scope::ALL);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! end the process, with everybody's sessions. So a call says before it runs how long its result can be, and what is made of several
 //! texts is measured.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::Array;
@@ -19,6 +20,7 @@ use datafusion::logical_expr::{
     ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use datafusion::optimizer::AnalyzerRule;
+use serde::{Deserialize, Serialize};
 
 /// How many rows statements work on at once.
 pub(crate) const ROWS_AT_ONCE: usize = 2_048;
@@ -139,6 +141,39 @@ impl AnalyzerRule for BoundResults {
 
     fn name(&self) -> &str {
         "bound_results"
+    }
+}
+
+/// Which functions of a plan are bounded, and to how many bytes: for whoever knows its functions by their names alone.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Bounds(BTreeMap<String, usize>);
+
+impl Bounds {
+    pub(crate) fn of(plan: &LogicalPlan) -> Result<Self> {
+        let mut bounds = Self::default();
+        let mut note = |expr: &Expr| {
+            if let Expr::ScalarFunction(call) = expr
+                && let Some(bounded) = call.func.inner().downcast_ref::<Bounded>()
+            {
+                bounds.0.insert(bounded.name().to_owned(), bounded.bytes_max);
+            }
+            Ok(TreeNodeRecursion::Continue)
+        };
+        plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut note)))?;
+        Ok(bounds)
+    }
+
+    /// These functions as that plan has them.
+    pub(crate) fn around(
+        &self,
+        functions: impl Iterator<Item = Arc<ScalarUDF>>,
+    ) -> impl Iterator<Item = Arc<ScalarUDF>> {
+        functions.chain([Arc::new(Itself::new().into())]).map(|call| {
+            match self.0.get(call.name()) {
+                Some(&bytes_max) => Arc::new(Bounded { call, bytes_max }.into()),
+                None => call,
+            }
+        })
     }
 }
 

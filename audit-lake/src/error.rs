@@ -165,6 +165,9 @@ pub enum StoreError {
     /// Tables could not be derived from the records.
     #[error("deriving tables: {0}")]
     Derived(datafusion::error::DataFusionError),
+    /// Texts may not be erased.
+    #[error("nothing is erased: {0}")]
+    NotErased(String),
     /// A path that is no URL.
     #[error("`{0}` is not a directory or URL that the lake can use")]
     Location(String),
@@ -213,6 +216,16 @@ pub enum LakeError {
     /// Enrolment, or the configuration to follow.
     #[error(transparent)]
     Node(#[from] writ_proto::node::NodeError),
+    /// One of `workers` is no address.
+    #[error(
+        "`{0}` in `workers` is no address; write HOST:PORT, with a name that the worker has in its `host_names`"
+    )]
+    Worker(String),
+    /// A worker does not find the lake's files.
+    #[error(
+        "{0} has no records/ and derived/; mount the `tables` of the lake's data directory there, to be read only"
+    )]
+    NoTables(PathBuf),
     /// The SQL engine could not be set up.
     #[error("SQL: {0}")]
     Sql(#[from] datafusion::error::DataFusionError),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use writ_audit::{PublicKey, SignedRetirement};
 
+use crate::erasure::Erasure;
 use crate::error::StoreError;
 use crate::log::{self, Log};
 use crate::snapshots;
@@ -104,5 +105,9 @@ impl Visible for Follower {
     fn retired(&self) -> Result<Option<SignedRetirement>, StoreError> {
         self.catch_up()?;
         Ok(self.seen.lock().log.retired.clone())
+    }
+
+    fn erased(&self) -> Result<Vec<Erasure>, StoreError> {
+        Ok(self.seen.lock().log.erased.clone())
     }
 }

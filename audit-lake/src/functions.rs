@@ -11,11 +11,14 @@ use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, create_udf,
 };
-use datafusion::prelude::SessionContext;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion_postgres::datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
+use datafusion_postgres::datafusion_pg_catalog::pg_catalog::setup_pg_catalog;
 use writ_audit::merkle;
 use writ_proto::places;
 
-use crate::json::BuildObject;
+use crate::json::{self, BuildObject};
+use crate::sql::DATABASE;
 use crate::to_char::ToChar;
 
 /// Which server's catalog and functions there are, as far as there are any.
@@ -34,8 +37,9 @@ const SETTINGS: [(&str, &str); 7] = [
 /// Lists of all numbers or times between two, as PostgreSQL has no function for: `generate_series` stands in FROM.
 const NOT_HERE: [&str; 3] = ["range", "generate_series", "levenshtein"];
 
-/// Makes them known to a session.
-pub(crate) fn register(context: &SessionContext) {
+/// Makes them known to a session, with `pg_catalog`.
+pub(crate) fn register(context: &SessionContext) -> Result<()> {
+    setup_pg_catalog(context, DATABASE, EmptyContextProvider).map_err(|error| *error)?;
     for name in NOT_HERE {
         context.deregister_udf(name);
     }
@@ -79,6 +83,16 @@ pub(crate) fn register(context: &SessionContext) {
             context.register_udf(Nothing::new(name).into());
         }
     }
+    Ok(())
+}
+
+/// All that a plan may call: those of sessions, and those that stand in plans alone.
+pub(crate) fn all() -> Result<Vec<Arc<ScalarUDF>>> {
+    let config = SessionConfig::new().with_default_catalog_and_schema(DATABASE, "public");
+    let context = SessionContext::new_with_config(config);
+    register(&context)?;
+    let of_plans = [leaf(), without_place()].into_iter().chain(json::operators());
+    Ok(context.state().scalar_functions().values().cloned().chain(of_plans.map(Arc::new)).collect())
 }
 
 /// Who asks, as PostgreSQL's `session_user` says it.

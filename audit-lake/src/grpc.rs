@@ -55,6 +55,16 @@ fn status(error: &IngestError) -> Status {
     }
 }
 
+/// Whose certificate a request came with, and the SHA-256 of its key.
+pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(Peer, [u8; 32]), Status> {
+    let certificates = request.peer_certs().unwrap_or_default();
+    let leaf = certificates.first().ok_or_else(|| {
+        Status::unauthenticated("no client certificate; connect with the one from enrolment")
+    })?;
+    let unknown = |error: PeerError| Status::permission_denied(error.to_string());
+    Ok((Peer::of(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
+}
+
 /// Who ships over a connection, and whether it still may.
 pub(crate) struct Shipper {
     pub(crate) peer: Peer,
@@ -70,12 +80,7 @@ impl Shipper {
         request: &Request<T>,
         config: &watch::Receiver<Arc<EdgeConfig>>,
     ) -> Result<Self, Status> {
-        let certificates = request.peer_certs().unwrap_or_default();
-        let leaf = certificates.first().ok_or_else(|| {
-            Status::unauthenticated("no client certificate; connect with the one from enrolment")
-        })?;
-        let unknown = |error: PeerError| Status::permission_denied(error.to_string());
-        let (peer, key) = (Peer::of(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?);
+        let (peer, key) = peer_of(request)?;
         let source = peer::source_of(&peer).ok_or_else(|| {
             let text = format!("{peer} ships no records; only edges and control-plane nodes do");
             Status::permission_denied(text)
@@ -222,12 +227,11 @@ pub(crate) async fn serve(
     let service = Service { ingest, config, stop: stop.clone(), tasks: tasks.clone() };
     let service =
         IngestServiceServer::new(service).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (accepted, incoming) = mpsc::channel(ACCEPTED_MAX);
-    let accepting = accept(listener, tls, accepted, stop.clone());
+    let (accepting, incoming) = connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .add_service(service)
         .add_service(read_back)
-        .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned());
+        .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     let (served, ()) = tokio::join!(serving, accepting);
     if let Err(error) = served {
         tracing::error!(%error, "the ingest server ended");
@@ -236,10 +240,23 @@ pub(crate) async fn serve(
     tasks.wait().await;
 }
 
+/// A connection after its handshake.
+type Accepted = std::io::Result<Prefaced<TlsStream<TcpStream>>>;
+
+/// What accepts connections until `stop`, and these.
+pub(crate) fn connections(
+    listener: TcpListener,
+    tls: watch::Receiver<Arc<ServerConfig>>,
+    stop: CancellationToken,
+) -> (impl Future<Output = ()>, ReceiverStream<Accepted>) {
+    let (accepted, incoming) = mpsc::channel(ACCEPTED_MAX);
+    (accept(listener, tls, accepted, stop), ReceiverStream::new(incoming))
+}
+
 async fn accept(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
-    accepted: mpsc::Sender<std::io::Result<Prefaced<TlsStream<TcpStream>>>>,
+    accepted: mpsc::Sender<Accepted>,
     stop: CancellationToken,
 ) {
     let mut handshakes = Handshakes::default();

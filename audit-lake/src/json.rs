@@ -76,6 +76,11 @@ impl Get {
     }
 }
 
+/// The functions that stand for `->` and `->>` in plans.
+pub(crate) fn operators() -> [ScalarUDF; 2] {
+    [false, true].map(|as_text| Get::new(as_text).into())
+}
+
 fn element(document: &Value, place: i64) -> Option<&Value> {
     let elements = document.as_array()?;
     let place =

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::RwLock;
 use writ_audit::{ChainState, Checkpoint, PublicKey, SignedRetirement};
 
+use crate::erasure::Erasure;
 use crate::table::{Change, DataFile, Position};
 
 /// Shared by the writer, the SQL sessions and the status.
@@ -20,6 +21,8 @@ pub struct Shared {
     checkpoint: RwLock<Option<Checkpoint>>,
     position: RwLock<Position>,
     retired: RwLock<Option<SignedRetirement>>,
+    /// Nothing is erased while a lake runs.
+    pub(crate) erased: Vec<Erasure>,
     pending: AtomicU64,
     /// The lake index after the last record that is in the derived tables.
     derived: AtomicU64,
@@ -67,12 +70,18 @@ impl Shared {
             checkpoint: RwLock::new(checkpoint),
             position: RwLock::new(position),
             retired: RwLock::new(retired),
+            erased: Vec::new(),
             pending: AtomicU64::new(0),
             derived: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
             failed_commits: AtomicU64::new(0),
             duplicates: AtomicU64::new(0),
         }
+    }
+
+    /// The same with the orders by which texts were erased.
+    pub(crate) fn with_erased(self, erased: Vec<Erasure>) -> Self {
+        Self { erased, ..self }
     }
 
     /// The visible files at this moment, all of whole commits (L3).
@@ -126,7 +135,7 @@ impl Shared {
                 *self.retired.write() = Some(retirement.clone());
                 files.splice(..replaced.len(), left.iter().map(|left| left.file.clone()));
             }
-            Change::Columns { .. } => {}
+            Change::Columns { .. } | Change::Erase { .. } => {}
         }
     }
 

@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use writ_audit::SignedRetirement;
 
 use crate::actions::{self, as_written, moment};
+use crate::erasure::Erasure;
 use crate::table::{DataFile, Position};
 use crate::verify::Finding;
 use crate::{columns, delta_checkpoints, snapshots};
@@ -23,6 +25,8 @@ pub(crate) const CHECKPOINT_FIELD: &str = "writ.checkpoint";
 pub(crate) const SERVED_FIELD: &str = "writ.served";
 /// The field of a commit's information that holds the signed proof of the records that went with it, in hexadecimal.
 pub(crate) const RETIRED_FIELD: &str = "writ.retired";
+/// The field of a commit's information that holds the signed order by which texts went with it.
+pub(crate) const ERASED_FIELD: &str = "writ.erased";
 /// The directory of commits inside the table.
 pub(crate) const DIRECTORY: &str = "_delta_log";
 /// The actions that the lake itself writes after the first commit.
@@ -63,6 +67,8 @@ pub(crate) struct Log {
     pub(crate) steps: BTreeMap<u64, Position>,
     /// The proof of the records that are not there any more; `None`: all are.
     pub(crate) retired: Option<SignedRetirement>,
+    /// The orders by which texts were erased. Who signed is looked at by who verifies.
+    pub(crate) erased: Vec<Erasure>,
     /// `None`: earlier versions wrote all commits, and did not say.
     pub(crate) served: Option<Served>,
     /// The latest checkpoint's number that a commit repeats.
@@ -251,11 +257,17 @@ impl Log {
         let listed = actions::data_file(add, self.schema)?;
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
-        let written = actions::add(&listed, moment(add, "modificationTime"), removes.is_empty());
+        let erasure = info.get(ERASED_FIELD).map(Erasure::deserialize).transpose();
+        let erasure = erasure.map_err(|error| format!("its order to erase: {error}"))?;
+        let data_change = removes.is_empty() || erasure.is_some();
+        let written = actions::add(&listed, moment(add, "modificationTime"), data_change);
         // Said at the end: what else the commit does is still looked at.
         let as_written = as_written(add, &written["add"]);
         if !removes.is_empty() {
-            return self.apply_merge(listed, &removes).and(as_written);
+            let is_new = |erasure: &Erasure| self.erased.last() != Some(erasure);
+            let new = erasure.filter(is_new);
+            self.erased.extend(new);
+            return self.apply_merge(listed, &removes, data_change).and(as_written);
         }
         let position = info.get(POSITION_FIELD).and_then(Position::from_json);
         let position = position.ok_or("it does not say where the lake is")?;
@@ -334,15 +346,20 @@ impl Log {
         as_written(add, &written["add"])
     }
 
-    /// A merge must put one file exactly where several were.
-    fn apply_merge(&mut self, listed: Listed, removes: &[&Value]) -> Result<(), String> {
+    /// A merge must put one file exactly where several were, and so must an erasure, which is a `data_change` for other readers.
+    fn apply_merge(
+        &mut self,
+        listed: Listed,
+        removes: &[&Value],
+        data_change: bool,
+    ) -> Result<(), String> {
         let mut next = listed.file.first;
         for remove in removes {
             let path = remove.get("path").and_then(Value::as_str).unwrap_or("");
             match self.files.get(&next) {
                 Some(old) if old.file.path == path => {
                     let at = moment(remove, "deletionTimestamp");
-                    let written = actions::remove(&old.file, at, false);
+                    let written = actions::remove(&old.file, at, data_change);
                     as_written(remove, &written["remove"])?;
                     next = old.file.end();
                 }

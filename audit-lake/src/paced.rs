@@ -66,8 +66,8 @@ fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPla
 
 /// Hands on the rows of its input, in parts.
 #[derive(Debug)]
-struct Paced {
-    input: Arc<dyn ExecutionPlan>,
+pub(crate) struct Paced {
+    pub(crate) input: Arc<dyn ExecutionPlan>,
 }
 
 impl DisplayAs for Paced {

@@ -1,34 +1,70 @@
-//! The table `retirement`: what proves the records that went by rule, so that others than `writ audit verify` can hold what is left against the checkpoints.
-//! It has one row, or none while all records are there.
+//! The tables `retirement` and `erasures`: what the lake has signed for what is not there any more, so that others than `writ audit verify` can hold
+//! what is left against the checkpoints. They have no rows while all is there.
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use datafusion::arrow::array::{
+    ArrayRef, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use datafusion::catalog::TableProvider;
 use datafusion::catalog::streaming::StreamingTable;
-use datafusion::error::{DataFusionError, Result};
+use datafusion::error::Result;
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
-use writ_audit::Frontier;
+use writ_audit::{Frontier, SignedRetirement};
+use writ_model::Timestamp;
 
+use crate::erasure::Erasure;
+use crate::error::StoreError;
 use crate::provider::Listed;
 use crate::row::bigint;
 use crate::visible::Visible;
 
-/// Its name.
-pub(crate) const TABLE: &str = "retirement";
-
-#[derive(Debug)]
-struct Retired {
-    lake: Arc<dyn Visible>,
-    schema: SchemaRef,
+/// A row of either table.
+struct Proof {
+    at: Timestamp,
+    /// It is about so many records from the first one on.
+    records: Option<u64>,
+    rule: String,
+    signed: String,
 }
 
-/// The table, as it is at the moment of the scan.
-pub(crate) fn table(lake: Arc<dyn Visible>) -> Result<Arc<dyn TableProvider>> {
+type Read = fn(&dyn Visible) -> std::result::Result<Vec<Proof>, StoreError>;
+
+fn retirement(lake: &dyn Visible) -> std::result::Result<Vec<Proof>, StoreError> {
+    let proof = |signed: SignedRetirement| Proof {
+        at: signed.content.at,
+        records: Frontier::from_bytes(&signed.content.frontier).ok().map(|tree| tree.size()),
+        signed: hex::encode(signed.to_bytes()),
+        rule: signed.content.rule,
+    };
+    Ok(lake.retired()?.into_iter().map(proof).collect())
+}
+
+fn erasures(lake: &dyn Visible) -> std::result::Result<Vec<Proof>, StoreError> {
+    let proof = |erasure: Erasure| Proof {
+        at: erasure.order.at,
+        records: Some(erasure.order.records),
+        rule: erasure.order.to_string(),
+        signed: erasure.to_json().to_string(),
+    };
+    Ok(lake.erased()?.into_iter().map(proof).collect())
+}
+
+#[derive(Debug)]
+struct Proofs {
+    lake: Arc<dyn Visible>,
+    schema: SchemaRef,
+    read: Read,
+}
+
+/// Both by their names, as they are at the moment of a scan.
+pub(crate) fn tables(
+    lake: &Arc<dyn Visible>,
+) -> Result<Vec<(&'static str, Arc<dyn TableProvider>)>> {
     let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
     let schema = Arc::new(Schema::new(vec![
         Field::new("time", time, true),
@@ -36,24 +72,22 @@ pub(crate) fn table(lake: Arc<dyn Visible>) -> Result<Arc<dyn TableProvider>> {
         Field::new("rule", DataType::Utf8, true),
         Field::new("proof", DataType::Utf8, true),
     ]));
-    let stream = Retired { lake, schema: Arc::clone(&schema) };
-    let table = StreamingTable::try_new(schema, vec![Arc::new(stream)])?;
-    Ok(Arc::new(Listed(Arc::new(table))))
+    let table = |(name, read): (&'static str, Read)| {
+        let stream = Proofs { lake: Arc::clone(lake), schema: Arc::clone(&schema), read };
+        let table = StreamingTable::try_new(Arc::clone(&schema), vec![Arc::new(stream)])?;
+        Ok((name, Arc::new(Listed(Arc::new(table))) as _))
+    };
+    [("retirement", retirement as Read), ("erasures", erasures)].into_iter().map(table).collect()
 }
 
-impl Retired {
+impl Proofs {
     fn batch(&self) -> Result<RecordBatch> {
-        let signed = self.lake.retired().map_err(DataFusionError::from)?;
-        let all = || signed.iter().map(|signed| &signed.content);
-        let records = |frontier: &[u8]| {
-            Frontier::from_bytes(frontier).ok().map(|frontier| bigint(frontier.size()))
-        };
-        let times: TimestampMicrosecondArray = all().map(|one| Some(one.at.0)).collect();
-        let sizes: Int64Array = all().map(|one| records(&one.frontier)).collect();
-        let rules: StringArray = all().map(|one| Some(one.rule.as_str())).collect();
-        let proofs = signed.iter().map(|signed| Some(hex::encode(signed.to_bytes())));
-        let proofs: StringArray = proofs.collect();
-        let columns: Vec<Arc<dyn datafusion::arrow::array::Array>> = vec![
+        let all = (self.read)(&*self.lake)?;
+        let times: TimestampMicrosecondArray = all.iter().map(|one| Some(one.at.0)).collect();
+        let sizes: Int64Array = all.iter().map(|one| one.records.map(bigint)).collect();
+        let rules: StringArray = all.iter().map(|one| Some(&one.rule)).collect();
+        let proofs: StringArray = all.iter().map(|one| Some(&one.signed)).collect();
+        let columns: Vec<ArrayRef> = vec![
             Arc::new(times.with_timezone("UTC")),
             Arc::new(sizes),
             Arc::new(rules),
@@ -63,7 +97,7 @@ impl Retired {
     }
 }
 
-impl PartitionStream for Retired {
+impl PartitionStream for Proofs {
     fn schema(&self) -> &SchemaRef {
         &self.schema
     }

@@ -54,6 +54,9 @@ pub(crate) fn render(log: &Log) -> String {
     if let Some(retired) = &log.retired {
         said["retired"] = hex::encode(retired.to_bytes()).into();
     }
+    if !log.erased.is_empty() {
+        said["erased"] = json!(log.erased);
+    }
     let said = said.to_string();
     let sha256 = log::sha256(said.as_bytes());
     format!("{said}\n{sha256}\n")
@@ -90,6 +93,9 @@ fn parse(said: &Value) -> Option<Log> {
     log.position = Position::from_json(said.get("position")?)?;
     if let Some(retired) = said.get("retired") {
         log.retired = Some(log::parse_retired(retired).ok()?);
+    }
+    if let Some(erased) = said.get("erased") {
+        log.erased = serde_json::from_value(erased.clone()).ok()?;
     }
     log.served = serde_json::from_value(said.get("served")?.clone()).ok()?;
     for file in said.get("files")?.as_array()? {

@@ -1,6 +1,7 @@
 //! SQL over the lake: one DataFusion session per connection, all with the same catalog, which nobody can change.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
@@ -18,15 +19,12 @@ use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
 use datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext, col, ident, lit, when};
-use datafusion_postgres::datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
-use datafusion_postgres::datafusion_pg_catalog::pg_catalog::setup_pg_catalog;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::{Checkpoint, PublicKey, SignedCheckpoint};
 use writ_model::Timestamp;
 use writ_proto::places::DATABASE_SET;
 
-use crate::barrier::Barrier;
 use crate::bounded::{BoundResults, ROWS_AT_ONCE};
 use crate::derived::{self, Table};
 use crate::functions;
@@ -42,7 +40,8 @@ use crate::session_times::SessionTimes;
 use crate::shares::{Share, Shares};
 use crate::views::VIEWS;
 use crate::visible::Visible;
-use crate::{bundles, columns, retired};
+use crate::workers::{Spread, Workers};
+use crate::{bundles, columns, proofs};
 
 /// The database's name as clients see it.
 pub const DATABASE: &str = "writ";
@@ -65,8 +64,9 @@ pub struct SqlEngine {
     lake: Arc<dyn Visible>,
     runtime: Arc<RuntimeEnv>,
     shares: Arc<Shares>,
-    /// For each scope: there are as many as administrators make groups of environments.
+    /// For each scope that somebody has a session of. Each person has their own, so none is kept for long but that of all records.
     templates: Arc<Mutex<BTreeMap<Scope, Arc<OnceCell<Template>>>>>,
+    workers: Arc<Workers>,
 }
 
 /// What every session begins as. A catalog of its own would cost each some megabytes.
@@ -87,16 +87,32 @@ impl Drop for Template {
     }
 }
 
+/// What queries over the lake in `lake` run in.
+pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>) -> Result<Arc<RuntimeEnv>> {
+    let runtime = RuntimeEnvBuilder::new()
+        .with_memory_pool(shares.of(OURSELVES))
+        .with_max_temp_directory_size(SPILL_BYTES_MAX)
+        .build_arc()?;
+    register_stores(&runtime, lake)?;
+    Ok(runtime)
+}
+
 impl SqlEngine {
     /// An engine over the lake that `lake` shows.
     pub(crate) fn new(lake: Arc<dyn Visible>) -> Result<Self> {
         let shares = Shares::new(QUERY_MEMORY_BYTES_MAX);
-        let runtime = RuntimeEnvBuilder::new()
-            .with_memory_pool(shares.of(OURSELVES))
-            .with_max_temp_directory_size(SPILL_BYTES_MAX)
-            .build_arc()?;
-        register_stores(&runtime, lake.directory())?;
-        Ok(Self { lake, runtime, shares, templates: Arc::default() })
+        let runtime = runtime(lake.directory(), &shares)?;
+        Ok(Self { lake, runtime, shares, templates: Arc::default(), workers: Arc::default() })
+    }
+
+    /// The same with these workers; before it has any session.
+    pub(crate) fn with_workers(self, workers: Arc<Workers>) -> Self {
+        Self { workers, ..self }
+    }
+
+    /// The workers that large questions are spread over.
+    pub(crate) fn workers(&self) -> &Arc<Workers> {
+        &self.workers
     }
 
     /// The key by which the lake signs.
@@ -111,7 +127,7 @@ impl SqlEngine {
 
     /// A new session with all tables; nothing that one session does is seen by another.
     pub async fn session(&self) -> Result<SessionContext> {
-        self.session_of(self.share(OURSELVES), &Scope::All).await
+        self.session_of(self.share(OURSELVES), &Scope::ALL).await
     }
 
     /// A new session that takes its memory from this share, and shows what is in this scope.
@@ -120,11 +136,17 @@ impl SqlEngine {
         share: Arc<Share>,
         scope: &Scope,
     ) -> Result<SessionContext> {
-        let template = Arc::clone(self.templates.lock().entry(scope.clone()).or_default());
-        let template = template.get_or_try_init(|| self.template(scope)).await?;
+        let held = {
+            let mut templates = self.templates.lock();
+            templates.retain(|of, held| *of == Scope::ALL || Arc::strong_count(held) > 1);
+            Arc::clone(templates.entry(scope.clone()).or_default())
+        };
+        let template = held.get_or_try_init(|| self.template(scope)).await?;
         let runtime = RuntimeEnv { memory_pool: share, ..RuntimeEnv::clone(&self.runtime) };
         let state = SessionStateBuilder::new_from_existing(template.0.clone());
-        Ok(SessionContext::new_with_state(state.with_runtime_env(Arc::new(runtime)).build()))
+        let mut state = state.with_runtime_env(Arc::new(runtime)).build();
+        state.config_mut().set_extension(held);
+        Ok(SessionContext::new_with_state(state))
     }
 
     async fn template(&self, scope: &Scope) -> Result<Template> {
@@ -139,11 +161,12 @@ impl SqlEngine {
         // Of what is not shown too: whoever has all leaves can tell that no record is missing.
         let leaf = functions::leaf().call(vec![ident(columns::RECORD_COLUMN)]);
         let records = records.with_column("leaf", leaf)?;
-        context.register_table("records", within(scope, shown(records)?)?)?;
+        context.register_table("records", scope.table(shown(records)?)?)?;
         let checkpoints = context.read_table(checkpoints(Arc::clone(&self.lake))?)?;
-        context.register_table("checkpoints", within(scope, checkpoints)?)?;
-        let retirement = context.read_table(retired::table(Arc::clone(&self.lake))?)?;
-        context.register_table(retired::TABLE, within(scope, retirement)?)?;
+        context.register_table("checkpoints", scope.table(checkpoints)?)?;
+        for (name, proofs) in proofs::tables(&self.lake)? {
+            context.register_table(name, scope.table(context.read_table(proofs)?)?)?;
+        }
         context.register_table(EVENTS_TABLE, self.events().await?)?;
         for (name, definition) in VIEWS {
             let view = match *name {
@@ -153,12 +176,11 @@ impl SqlEngine {
                 _ => context.sql(definition).await?,
             };
             let is_of_others = definition.contains("FROM statements");
-            let scope = if is_of_others { &Scope::All } else { scope };
-            context.register_table(*name, within(scope, view)?)?;
+            let table = if is_of_others { Scope::ALL.table(view) } else { scope.table(view) };
+            context.register_table(*name, table?)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
-        setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|error| *error)?;
-        functions::register(&context);
+        functions::register(&context)?;
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
         let types = JsonTypes(builder.type_planner().take());
         if let Some(analyzer) = builder.analyzer() {
@@ -167,7 +189,9 @@ impl SqlEngine {
             analyzer.rules.push(Arc::new(Minutes));
             analyzer.rules.push(Arc::new(BoundResults));
         }
-        let builder = builder.with_physical_optimizer_rule(Arc::new(PaceJoins));
+        let builder = builder
+            .with_physical_optimizer_rule(Arc::new(PaceJoins))
+            .with_query_planner(Arc::new(Spread(Arc::clone(&self.workers))));
         let mut state = builder.with_type_planner(Arc::new(types)).build();
         state.register_expr_planner(Arc::new(Json))?;
         Ok(Template(state))
@@ -232,17 +256,6 @@ impl SqlEngine {
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         self.session().await?.sql(sql).await?.collect().await
     }
-}
-
-/// A table with the rows of the environments in this scope. Where rows do not say theirs, only those read them who read all.
-fn within(scope: &Scope, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
-    let Scope::Environments(names) = scope else {
-        return Ok(Arc::new(Listed(table.into_view())));
-    };
-    let says_it = table.schema().fields().iter().any(|field| field.name() == "environment");
-    let names = names.iter().map(lit).collect();
-    let is_theirs = if says_it { ident("environment").in_list(names, false) } else { lit(false) };
-    Ok(Arc::new(Barrier::new(table.filter(is_theirs)?.into_unoptimized_plan())))
 }
 
 /// Records as auditors read them: where databases are, and their credentials, is for administrators, who see it in
@@ -388,7 +401,6 @@ pub(crate) mod tests {
     use super::*;
     use crate::error::StoreError;
     use crate::table::DataFile;
-    use std::path::Path;
 
     #[derive(Debug)]
     struct Empty;
@@ -405,6 +417,9 @@ pub(crate) mod tests {
         }
         fn retired(&self) -> std::result::Result<Option<writ_audit::SignedRetirement>, StoreError> {
             Ok(None)
+        }
+        fn erased(&self) -> std::result::Result<Vec<crate::erasure::Erasure>, StoreError> {
+            Ok(Vec::new())
         }
     }
 
@@ -434,5 +449,17 @@ pub(crate) mod tests {
         assert!(left.upgrade().is_some(), "the engine has it");
         drop(engine);
         assert!(left.upgrade().is_none(), "nobody has it any more");
+    }
+
+    #[tokio::test]
+    async fn the_catalog_of_a_person_goes_with_their_sessions() {
+        let engine = empty();
+        let session = engine.session_of(engine.share("dana"), &Scope::none()).await.expect("hers");
+        let left = Arc::downgrade(session.state().catalog_list());
+        drop(engine.session().await.expect("another"));
+        session.sql("SELECT * FROM pg_catalog.pg_class").await.expect("she still has it");
+        drop(session);
+        drop(engine.session().await.expect("another"));
+        assert!(left.upgrade().is_none());
     }
 }

@@ -1,6 +1,7 @@
 //! Where auditors' SQL runs: in a process of its own, so that no statement can take ingest down with it. That process
-//! opens the lake's files and nothing else. It is started again whenever it ends; connections wait for it meanwhile.
+//! opens the lake's files and the ways to its workers, and nothing else. It is started again whenever it ends; connections wait for it meanwhile.
 
+use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,7 +13,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::fs::OFlags;
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use writ_audit::PublicKey;
@@ -22,6 +25,7 @@ use crate::error::LakeError;
 use crate::pg::session::SqlSessions;
 use crate::sql::SqlEngine;
 use crate::sql_process::KEY_VARIABLE;
+use crate::workers::Roster;
 
 /// The name in the data directory that the socket for sessions has for a moment.
 const SOCKET: &str = "sql.sock";
@@ -142,10 +146,10 @@ impl SqlHost {
 
 impl Supervisor {
     /// Starts the process, and starts it again whenever it ends, until `stop`; then ends it.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub(crate) async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let next = Instant::now() + RESTART_AFTER;
-            match self.run_once(&stop).await {
+            match self.run_once(roster.clone(), &stop).await {
                 Ok(()) => return,
                 Err(error) => {
                     tracing::error!(%error, "auditors' SQL stopped; its process is started again");
@@ -156,19 +160,26 @@ impl Supervisor {
     }
 
     /// `Ok` when the lake stops.
-    async fn run_once(&self, stop: &CancellationToken) -> io::Result<()> {
+    async fn run_once(
+        &self,
+        roster: watch::Receiver<Roster>,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
         // One that was killed left what it had there.
         match std::fs::remove_dir_all(&self.spill) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => private_directory(&self.spill)?,
         }
         // The process ends when the other side of this is closed: also when this one is killed.
-        let (_alive, watched) = std::os::unix::net::UnixStream::pair()?;
+        let (alive, watched) = std::os::unix::net::UnixStream::pair()?;
+        alive.set_nonblocking(true)?;
+        let mut alive = UnixStream::from_std(alive)?;
         let mut child = self.command(OwnedFd::from(watched))?.spawn()?;
         let id = child.id().unwrap_or_default();
         let ended = tokio::select! {
             () = stop.cancelled() => return child.kill().await,
             ended = child.wait() => ended?,
+            never = tell(&mut alive, roster) => match never {},
         };
         Err(io::Error::other(format!("process {id}: {ended}")))
     }
@@ -190,5 +201,17 @@ impl Supervisor {
         let mut command = tokio::process::Command::from(command);
         command.kill_on_drop(true);
         Ok(command)
+    }
+}
+
+/// Tells the process of its workers, a line of JSON each time.
+async fn tell(process: &mut UnixStream, mut roster: watch::Receiver<Roster>) -> Infallible {
+    loop {
+        let mut line = serde_json::to_vec(&*roster.borrow_and_update()).unwrap_or_default();
+        line.push(b'\n');
+        // One that hears nothing has ended, and that is seen elsewhere.
+        if process.write_all(&line).await.is_err() || roster.changed().await.is_err() {
+            return std::future::pending().await;
+        }
     }
 }

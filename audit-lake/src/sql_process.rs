@@ -1,7 +1,7 @@
 //! The process that runs auditors' SQL. It gets a listening socket as its input, and ends when the lake that started it
 //! does: the other side of its output is then closed.
 
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -17,6 +17,7 @@ use crate::error::LakeError;
 use crate::follower::Follower;
 use crate::pg::session::SqlSessions;
 use crate::sql::SqlEngine;
+use crate::workers::Workers;
 
 /// The stack of each thread, in bytes: planning walks statements by recursion. Only what is used takes memory.
 pub const STACK_BYTES: usize = 256 * 1024 * 1024;
@@ -40,10 +41,11 @@ const STUCK_MAX: Duration = Duration::from_secs(30);
 pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     limit_memory().map_err(LakeError::SqlProcess)?;
     let pulse = Pulse::default();
-    watch(pulse.clone()).map_err(LakeError::SqlProcess)?;
+    let workers = Arc::new(Workers::default());
+    watch(pulse.clone(), Arc::clone(&workers)).map_err(LakeError::SqlProcess)?;
     let listener = inherited().map_err(LakeError::SqlProcess)?;
     let follower = Arc::new(Follower::open(tables, key().map_err(LakeError::SqlProcess)?)?);
-    let engine = SqlEngine::new(Arc::<Follower>::clone(&follower))?;
+    let engine = SqlEngine::new(Arc::<Follower>::clone(&follower))?.with_workers(workers);
     // The first session is the slow one.
     drop(engine.session().await?);
     let sessions = SqlSessions::new(engine);
@@ -59,7 +61,8 @@ fn key() -> io::Result<PublicKey> {
     key.parse().map_err(io::Error::other)
 }
 
-fn limit_memory() -> io::Result<()> {
+/// Has this process end where it wants more memory than any statement may, and go first where the machine has none left.
+pub fn limit_memory() -> io::Result<()> {
     let threads = std::thread::available_parallelism()?.get() + BLOCKING_THREADS_MAX;
     let most = MEMORY_BYTES_MAX + (threads * STACK_BYTES) as u64;
     let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
@@ -88,18 +91,26 @@ impl Pulse {
 
 /// Ends this process when the lake does, however that ended, and when no thread is left for other sessions. On a thread of
 /// its own: the runtime's may all be planning.
-fn watch(pulse: Pulse) -> io::Result<()> {
-    let mut lake = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
+fn watch(pulse: Pulse, workers: Arc<Workers>) -> io::Result<()> {
+    let lake = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
     lake.set_read_timeout(Some(LOOK_EVERY))?;
     let watch = move || {
-        // Nothing is ever said there: it is read when the other side is closed.
-        while lake.read(&mut [0]).is_err() {
+        let (mut lake, mut line) = (BufReader::new(lake), Vec::new());
+        loop {
+            // Who the workers are is all that is said there.
+            match lake.read_until(b'\n', &mut line) {
+                Ok(0) => std::process::exit(0),
+                Ok(_) => {
+                    workers.set(serde_json::from_slice(&line).unwrap_or_default());
+                    line.clear();
+                }
+                Err(_) => {}
+            }
             if pulse.0.lock().is_some_and(|last| last.elapsed() > STUCK_MAX) {
                 tracing::error!("auditors' statements keep all threads busy with planning");
                 std::process::exit(1)
             }
         }
-        std::process::exit(0)
     };
     std::thread::Builder::new().name("lake-watch".to_owned()).spawn(watch).map(drop)
 }

@@ -77,6 +77,32 @@ impl Beside {
     }
 }
 
+/// A lake's files, which no other process writes meanwhile.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) directory: PathBuf,
+    pub(crate) lock: std::fs::File,
+    pub(crate) key: Arc<SigningKey>,
+    pub(crate) mirror: Option<Arc<Mirror>>,
+    pub(crate) opened: Opened,
+    /// The last one.
+    pub(crate) checkpoint: Option<Checkpoint>,
+}
+
+impl Held {
+    /// Opens or makes them.
+    pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
+        let directory = prepare(&config.directory)?;
+        let lock = lock(&directory)?;
+        let key =
+            Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
+        let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), Arc::clone(&key)));
+        let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
+        let (opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
+        Ok(Self { directory, lock, key, mirror, opened, checkpoint })
+    }
+}
+
 /// A lake with its writer running, without any port.
 #[derive(Debug)]
 pub struct Lake {
@@ -94,13 +120,8 @@ pub struct Lake {
 impl Lake {
     /// Opens or makes the lake and starts its writer.
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
-        let directory = prepare(&config.directory)?;
-        let lock = lock(&directory)?;
-        let key =
-            Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
-        let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), Arc::clone(&key)));
-        let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
-        let (opened, checkpoint) = open_table(&directory, mirror.clone(), clock()).await?;
+        let Held { directory, lock, key, mirror, opened, checkpoint } =
+            Held::open(config, clock()).await?;
         let position = opened.position;
         let (public_key, retired) = (key.public(), opened.table.retired().cloned());
         let shared = Shared::new(
@@ -109,7 +130,7 @@ impl Lake {
             (position.clone(), retired),
             checkpoint,
         );
-        let shared = Arc::new(shared);
+        let shared = Arc::new(shared.with_erased(opened.table.erased().to_vec()));
         let engine = SqlEngine::new(Arc::<Shared>::clone(&shared))?;
         let known = match opened.table.served() {
             Some(served) => Known::new(served.clone()),

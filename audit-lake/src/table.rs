@@ -16,6 +16,7 @@ use writ_model::{DurationMs, Timestamp};
 
 use crate::bucket::Mirror;
 use crate::compaction::MERGE_FILES;
+use crate::erasure::Erasure;
 use crate::error::StoreError;
 use crate::log::{self, Listed, Log, Served};
 use crate::verify::Finding;
@@ -126,6 +127,8 @@ pub(crate) enum Change {
     Merge { added: Listed, replaced: Vec<DataFile> },
     /// The oldest records go; of a file that had others too there is another one, with what is `left`.
     Retire { retirement: SignedRetirement, left: Option<Listed>, replaced: Vec<DataFile> },
+    /// A file takes the place of one that has the same records, with texts that were to go. Only while the lake is stopped.
+    Erase { erasure: Erasure, added: Listed, replaced: DataFile },
     /// The table has columns that it had not; this is what it is from then on, in Delta's words.
     Columns { metadata: Value },
 }
@@ -133,7 +136,9 @@ pub(crate) enum Change {
 impl Change {
     fn added(&self) -> Option<&Listed> {
         match self {
-            Self::Append { added, .. } | Self::Merge { added, .. } => Some(added),
+            Self::Append { added, .. } | Self::Merge { added, .. } | Self::Erase { added, .. } => {
+                Some(added)
+            }
             Self::Retire { left, .. } => left.as_ref(),
             Self::Columns { .. } => None,
         }
@@ -209,7 +214,7 @@ impl Table {
             log,
         };
         // Nobody reads yet.
-        table.remove_merged(Duration::ZERO);
+        table.remove_replaced();
         let files = table.log.files.values().map(|listed| listed.file.clone()).collect();
         let position = table.log.position.clone();
         Ok(Opened { table, files, position, upgrade })
@@ -231,6 +236,21 @@ impl Table {
     /// The proof of the records that are not there any more.
     pub(crate) fn retired(&self) -> Option<&SignedRetirement> {
         self.log.retired.as_ref()
+    }
+
+    /// The orders by which texts were erased.
+    pub(crate) fn erased(&self) -> &[Erasure] {
+        &self.log.erased
+    }
+
+    /// The visible files, in lake order.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &Listed> {
+        self.log.files.values()
+    }
+
+    /// Removes all files that were replaced; only while nobody reads.
+    pub(crate) fn remove_replaced(&mut self) {
+        self.remove_merged(Duration::ZERO);
     }
 
     /// Which environments each source has written records of; `None`: the table's earlier commits do not say.
@@ -331,6 +351,12 @@ impl Table {
                 actions.extend(replaced.iter().map(|file| actions::remove(file, millis, true)));
                 actions.extend(left.iter().map(|left| actions::add(left, millis, true)));
                 actions
+            }
+            Change::Erase { erasure, added, replaced } => {
+                let mut info = self.commit_info("UPDATE", checkpoint, millis);
+                info[log::ERASED_FIELD] = erasure.to_json();
+                let removed = actions::remove(replaced, millis, true);
+                vec![json!({ "commitInfo": info }), removed, actions::add(added, millis, true)]
             }
             Change::Columns { metadata } => vec![
                 json!({ "commitInfo": self.commit_info("ADD COLUMN", checkpoint, millis) }),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use writ_audit::{PublicKey, SignedRetirement};
 
 use crate::derived::{self, Derived};
+use crate::erasure::Erasure;
 use crate::error::StoreError;
 use crate::lake::Shared;
 use crate::table::DataFile;
@@ -35,6 +36,9 @@ pub(crate) trait Visible: Debug + Send + Sync {
     /// The proof of the records that went by rule; `None`: all are there.
     fn retired(&self) -> Result<Option<SignedRetirement>, StoreError>;
 
+    /// The orders by which texts were erased.
+    fn erased(&self) -> Result<Vec<Erasure>, StoreError>;
+
     /// All of it as it is now.
     fn snapshot(&self) -> Result<Snapshot, StoreError> {
         // In this order: whatever was derived is among the records.
@@ -59,5 +63,9 @@ impl Visible for Shared {
 
     fn retired(&self) -> Result<Option<SignedRetirement>, StoreError> {
         Ok(Self::retired(self))
+    }
+
+    fn erased(&self) -> Result<Vec<Erasure>, StoreError> {
+        Ok(self.erased.clone())
     }
 }

@@ -3,6 +3,7 @@
 mod audit;
 mod databases;
 mod evidence;
+mod lake;
 #[cfg(test)]
 mod mentions;
 mod policy;
@@ -12,9 +13,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub(crate) use audit::{Audit, LakeAddress};
+pub(crate) use audit::{Audit, LakeAddress, Stream};
 pub(crate) use databases::{AddDatabase, Databases, Pooling, Tls};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
+pub(crate) use lake::{Erase, Lake, LakeCommand};
 pub(crate) use policy::Policy;
 pub(crate) use tokens::Token;
 
@@ -55,7 +57,7 @@ pub(crate) enum Command {
     /// Run an edge: the proxy next to the databases
     Edge(EdgeServer),
     /// Run a lake: audit ingest and SQL
-    Lake(Server),
+    Lake(Lake),
     /// Run auditors' SQL over a lake's tables; the lake starts this itself
     #[command(hide = true)]
     LakeSql(LakeSql),
@@ -122,7 +124,10 @@ pub(crate) enum Command {
 impl Command {
     /// Whether this runs a server, which logs.
     pub(crate) fn is_server(&self) -> bool {
-        matches!(self, Self::ControlPlane(_) | Self::Edge(_) | Self::Lake(_) | Self::LakeSql(_))
+        match self {
+            Self::Lake(lake) => !matches!(lake.command, Some(LakeCommand::Erase(_))),
+            _ => matches!(self, Self::ControlPlane(_) | Self::Edge(_) | Self::LakeSql(_)),
+        }
     }
 
     /// Whether this makes data directories, or files in them.
@@ -131,7 +136,7 @@ impl Command {
             self,
             Self::Cluster { command: Cluster::Backup { .. } | Cluster::Restore { .. } }
         );
-        self.is_server() || restores || matches!(self, Self::Dev(_))
+        self.is_server() || restores || matches!(self, Self::Dev(_) | Self::Lake(_))
     }
 }
 

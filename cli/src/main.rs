@@ -70,7 +70,10 @@ fn runtime(command: &Command) -> tokio::runtime::Builder {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.enable_all();
     match command {
-        Command::LakeSql(_) => planes::prepare_lake_sql(&mut runtime),
+        Command::LakeSql(_)
+        | Command::Lake(args::Lake { command: Some(args::LakeCommand::Worker(_)), .. }) => {
+            planes::lake::prepare_sql(&mut runtime)
+        }
         _ => runtime.thread_stack_size(WORKER_STACK_BYTES),
     };
     runtime
@@ -81,8 +84,8 @@ async fn run(cli: Cli) -> Result<Answer> {
     match cli.command {
         Command::ControlPlane(server) => planes::run_control_plane(&server.config).await,
         Command::Edge(edge) => planes::run_edge(&edge.server.config, edge.take_over).await,
-        Command::Lake(server) => planes::run_lake(&server.config).await,
-        Command::LakeSql(sql) => planes::run_lake_sql(&sql.tables).await,
+        Command::Lake(lake) => planes::run_lake(&settings, lake).await,
+        Command::LakeSql(sql) => planes::lake::run_sql(&sql.tables).await,
         Command::Dev(dev) => dev::run(dev).await,
         Command::Login(login) => commands::identity::login(&settings, &login).await,
         Command::Whoami => commands::identity::whoami(&settings).await,

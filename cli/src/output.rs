@@ -30,6 +30,26 @@ pub(crate) fn note(text: &str) {
     eprintln!("{}", printable(text));
 }
 
+/// Says now and then how far long work is.
+#[cfg(feature = "lake")]
+pub(crate) struct Progress(std::cell::Cell<std::time::Instant>);
+
+#[cfg(feature = "lake")]
+impl Progress {
+    const SAID_EVERY: std::time::Duration = std::time::Duration::from_secs(5);
+
+    pub(crate) fn new() -> Self {
+        Self(std::time::Instant::now().into())
+    }
+
+    pub(crate) fn say(&self, what: &str, done: u64, all: u64) {
+        if self.0.get().elapsed() >= Self::SAID_EVERY {
+            self.0.set(std::time::Instant::now());
+            note(&format!("{what} {done} of {all}"));
+        }
+    }
+}
+
 /// How to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {

@@ -9,15 +9,18 @@ use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use writ_model::PrincipalId;
 
+use crate::args::{Lake, LakeCommand};
 use crate::failure::{Answer, Failure, Result, file};
 use crate::settings::Settings;
 
 pub(crate) mod backups;
 mod glue;
+#[cfg_attr(not(feature = "lake"), path = "planes/no_lake.rs")]
+pub(crate) mod lake;
 pub(crate) mod members;
 mod notify;
 
-pub(crate) use glue::{Running, compile_policies, default_pack, prepare_lake_sql, run_lake_sql};
+pub(crate) use glue::{Running, compile_policies, default_pack};
 
 /// `control-plane.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +153,12 @@ pub(crate) struct LakeFile {
     /// Why nothing goes, whatever the rule says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) legal_hold: Option<String>,
+    /// `host:port` of the workers that large questions are spread over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) workers: Vec<String>,
+    /// How many bytes of files make work for one core of theirs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) worker_share_bytes: Option<usize>,
     /// Names and addresses that it is reached under.
     pub(crate) host_names: Vec<String>,
     /// `https://host:port`.
@@ -158,6 +167,29 @@ pub(crate) struct LakeFile {
     pub(crate) ca_file: PathBuf,
     /// Needed once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) join_token: Option<String>,
+}
+
+/// `worker.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct WorkerFile {
+    /// The worker's name.
+    pub(crate) name: String,
+    /// Its certificate.
+    pub(crate) data_dir: PathBuf,
+    /// Where the lake and other workers reach it.
+    pub(crate) listen: SocketAddr,
+    /// Where the lake's directory of tables is mounted.
+    pub(crate) tables: PathBuf,
+    /// Names and addresses that it is reached under.
+    pub(crate) host_names: Vec<String>,
+    /// `https://host:port`.
+    pub(crate) control_plane: String,
+    /// The control plane's CA.
+    pub(crate) ca_file: PathBuf,
+    /// Needed once: one for a lake.
+    #[serde(default)]
     pub(crate) join_token: Option<String>,
 }
 
@@ -265,6 +297,22 @@ impl Options for LakeFile {
         "metrics_listen",
         "retention_days",
         "legal_hold",
+        "workers",
+        "worker_share_bytes",
+        "host_names",
+        "control_plane",
+        "ca_file",
+        "join_token",
+    ];
+}
+
+impl Options for WorkerFile {
+    const PREFIX: &'static str = "WRIT_WORKER_";
+    const NAMES: &'static [&'static str] = &[
+        "name",
+        "data_dir",
+        "listen",
+        "tables",
         "host_names",
         "control_plane",
         "ca_file",
@@ -324,9 +372,16 @@ pub(crate) async fn run_edge(config: &Path, take_over: bool) -> Result<Answer> {
     until_ended(glue::start_edge(file).await?).await
 }
 
-/// Runs a lake until it is told to end.
-pub(crate) async fn run_lake(config: &Path) -> Result<Answer> {
-    until_ended(glue::start_lake(load(config)?).await?).await
+/// Runs a lake or one of its workers until it is told to end, or erases in one that is stopped.
+pub(crate) async fn run_lake(
+    settings: &Settings,
+    Lake { config, command }: Lake,
+) -> Result<Answer> {
+    match command {
+        None => until_ended(lake::start(load(&config.unwrap_or_default())?).await?).await,
+        Some(LakeCommand::Worker(worker)) => lake::run_worker(load(&worker.config)?).await,
+        Some(LakeCommand::Erase(erase)) => lake::erase(settings, &erase).await,
+    }
 }
 
 /// Starts the plane of a configuration file in this process.
@@ -334,7 +389,7 @@ pub(crate) async fn start(plane: crate::args::Plane, config: &Path) -> Result<Ru
     match plane {
         crate::args::Plane::ControlPlane => glue::start_control_plane(load(config)?).await,
         crate::args::Plane::Edge => glue::start_edge(load(config)?).await,
-        crate::args::Plane::Lake => glue::start_lake(load(config)?).await,
+        crate::args::Plane::Lake => lake::start(load(config)?).await,
     }
 }
 

@@ -11,7 +11,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -404,19 +404,48 @@ fn remove_old(
         let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
         file.set_modified(now).map_err(file_error(&path))?;
     }
-    let files = derived.parts.iter().flat_map(Part::all_files).chain(&derived.open);
-    let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).collect();
     let kept = Duration::from_millis(MERGED_KEPT.0);
-    for name in crate::log::names(directory).map_err(file_error(directory))? {
-        let path = directory.join(&name);
-        if name != LIST
-            && !named.contains(name.as_str())
-            && now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept)
-        {
+    for path in unnamed(directory, derived)? {
+        if now.duration_since(written_at(&path)?).is_ok_and(|age| age > kept) {
             std::fs::remove_file(&path).map_err(file_error(&path))?;
         }
     }
     Ok(())
+}
+
+/// The files that the list does not name.
+fn unnamed(directory: &Path, derived: &Derived) -> Result<Vec<PathBuf>, StoreError> {
+    let files = derived.parts.iter().flat_map(Part::all_files).chain(&derived.open);
+    let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).chain([LIST]).collect();
+    let mut names = crate::log::names(directory).map_err(file_error(directory))?;
+    names.retain(|name| !named.contains(name.as_str()));
+    Ok(names.iter().map(|name| directory.join(name)).collect())
+}
+
+/// The records of what had not ended where the tables begin.
+pub(crate) fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
+    let derived = read(lake, key);
+    let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
+    before.map_or(Ok(Vec::new()), |before| read_open(&lake.join(DIRECTORY), before))
+}
+
+/// Takes back all that was derived of the record at lake index `from` and of later ones, and leaves no file of it. Only while nobody reads.
+pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
+    let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
+    let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
+    match (derived.parts.first(), gone.into_iter().next()) {
+        (None, _) => derived = Derived { begin: derived.begin, ..Derived::default() },
+        (Some(first), Some(next)) => {
+            // As it was when the next part was made.
+            derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
+            derived.open.extend(next.before);
+            derived.aside = next.aside;
+        }
+        (Some(_), None) => {}
+    }
+    write_list(&directory, &derived, key)?;
+    let remove = |path: &PathBuf| std::fs::remove_file(path).map_err(file_error(path));
+    unnamed(&directory, &derived)?.iter().try_for_each(remove)
 }
 
 /// Derives what is due, step by step, until `stop`. What is not derived is read from the records.

@@ -1,16 +1,16 @@
 //! Who a session is for, as the side that checked it tells the side that runs SQL. It is said before anything that comes
 //! from the client, so no client can say it.
 
-use std::collections::BTreeSet;
 use std::io;
 
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::Identity;
 use crate::scope::Scope;
 
 /// Who asks; nobody: the connection only asks to cancel what another one runs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Auditor {
     /// The principal that has logged in.
     pub(crate) principal: String,
@@ -22,8 +22,7 @@ pub(crate) struct Auditor {
 
 impl Auditor {
     pub(super) fn nobody() -> Self {
-        let scope = Scope::Environments(BTreeSet::new());
-        Self { principal: String::new(), responsible: String::new(), scope }
+        Self { principal: String::new(), responsible: String::new(), scope: Scope::none() }
     }
 
     pub(super) fn of(identity: &Identity) -> Self {
@@ -39,25 +38,16 @@ impl Auditor {
 
     /// Says it at the begin of a connection.
     pub(super) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let mut said = Vec::new();
-        for name in [&self.principal, &self.responsible, &self.scope.to_string()] {
-            let length = u16::try_from(name.len()).map_err(io::Error::other)?;
-            said.extend(length.to_be_bytes());
-            said.extend(name.as_bytes());
-        }
-        to.write_all(&said).await
+        let said = serde_json::to_vec(self)?;
+        let length = u32::try_from(said.len()).map_err(io::Error::other)?;
+        to.write_all(&[length.to_be_bytes().as_slice(), &said].concat()).await
     }
 
     /// Hears it at the begin of a connection, and takes nothing of what comes after it.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let mut names = [const { String::new() }; 3];
-        for name in &mut names {
-            let mut bytes = vec![0; usize::from(from.read_u16().await?)];
-            from.read_exact(&mut bytes).await?;
-            *name = String::from_utf8(bytes).map_err(io::Error::other)?;
-        }
-        let [principal, responsible, scope] = names;
-        Ok(Self { principal, responsible, scope: Scope::parse(&scope) })
+        let mut said = vec![0; from.read_u32().await? as usize];
+        from.read_exact(&mut said).await?;
+        Ok(serde_json::from_slice(&said)?)
     }
 }
 
@@ -70,7 +60,7 @@ mod tests {
         let agent = Auditor {
             principal: "agent:helper".into(),
             responsible: "user:dana".into(),
-            scope: Scope::parse("prod,test"),
+            scope: Scope::ALL,
         };
         for auditor in [agent, Auditor::nobody()] {
             let mut said = Vec::new();

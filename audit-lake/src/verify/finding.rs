@@ -68,6 +68,12 @@ pub enum Finding {
         /// What is wrong with the proof.
         reason: String,
     },
+    /// Texts went, and not by the lake's order.
+    #[error("the log has an order to erase that the lake did not sign: {order}")]
+    Erased {
+        /// What it says.
+        order: String,
+    },
     /// A data file is gone.
     #[error("file {path} (records {first} to {last}) is missing: it was removed")]
     FileMissing {

@@ -61,6 +61,8 @@ pub struct Report {
     pub skipped: u64,
     /// Which records went by the lake's rule, with its signed proof.
     pub retired: Option<String>,
+    /// By which of the lake's signed orders texts and values were erased.
+    pub erased: Vec<String>,
     /// Gaps that the sources themselves recorded (L1): no tampering, but records that were lost.
     pub gaps: Vec<String>,
     /// Events of the control plane whose content had no room in a record: their length and SHA-256 are there instead.
@@ -102,6 +104,9 @@ impl fmt::Display for Report {
         }
         if let Some(retired) = &self.retired {
             writeln!(f, "removed by rule, with the lake's proof: {retired}")?;
+        }
+        for order in &self.erased {
+            writeln!(f, "erased, by the lake's signed order: {order}")?;
         }
         for gap in &self.gaps {
             writeln!(f, "gap: {gap}")?;
@@ -185,6 +190,7 @@ pub fn verify_with(
     report.findings.append(&mut seals.findings);
     seals.check_known(log.checkpoint, &report.lake, &mut report.findings);
     check_retired(&log, keys, &mut report);
+    check_erased(&mut log, keys, &mut report);
     let from = since.map_or(0, |since| seals.records_at(since));
     let begun = walk::walk(&table, &log, (&seals, heads), (from, progress), &mut report);
     report.skipped = begun - log.begin().frontier.size();
@@ -216,6 +222,19 @@ fn check_retired(log: &log::Log, keys: &[PublicKey], report: &mut Report) {
         Err(error) => {
             let reason = error.to_string();
             report.findings.push(Finding::Removed { records, reason });
+        }
+    }
+}
+
+/// The same for texts. An order that is not the lake's stands for nothing: each record that lacks its text by it is named.
+fn check_erased(log: &mut log::Log, keys: &[PublicKey], report: &mut Report) {
+    for erasure in std::mem::take(&mut log.erased) {
+        let order = erasure.order.to_string();
+        if erasure.is_by(keys) && erasure.order.lake == report.lake {
+            report.erased.push(order);
+            log.erased.push(erasure);
+        } else {
+            report.findings.push(Finding::Erased { order });
         }
     }
 }

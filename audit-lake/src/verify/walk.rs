@@ -252,7 +252,8 @@ impl Walk<'_> {
             };
             match Record::decode(bytes) {
                 Ok(record) => {
-                    if apart::is_bare(bytes) {
+                    let mut orders = self.log.erased.iter().map(|erasure| &erasure.order);
+                    if apart::is_bare(bytes) && !orders.any(|order| order.covers(index, &record)) {
                         let what = "its text and values were taken out".to_owned();
                         self.record(&place, &record.source, record.seq, what);
                     }

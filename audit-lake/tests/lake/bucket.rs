@@ -11,6 +11,7 @@ use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, Report, verify};
 use writ_audit_lake::{Cadence, LakeError, StoreError};
 
+use crate::erasure;
 use crate::files::{Files, QUICK, append, clock, count, filled, parquet_files};
 use crate::source::Source;
 use crate::unreliable::{Fault, Unreliable};
@@ -290,4 +291,24 @@ async fn a_lake_that_runs_gives_no_false_alarm() {
             }
         }
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erased_texts_leave_the_bucket() {
+    let (place, files, mut edge) = (Place::default(), Files::new(), Source::new("edge-1"));
+    edge.is_apart = true;
+    let lake = place.open(&files).await;
+    append(&lake, "edge-1", erasure::statements(&mut edge, "lee-1")).await.expect("appended");
+    lake.close().await.expect("closed");
+    let with_secret = || {
+        let copy = Files::new();
+        fetch(&place.bucket(), copy.dir.path(), &|_, _| ()).expect("fetched");
+        std::fs::create_dir_all(copy.lake().join("derived")).expect("made");
+        erasure::with_secret(&copy.lake())
+    };
+    assert_eq!(with_secret(), 1, "the control");
+    let config = StorageConfig { bucket: Some(Arc::new(place.bucket())), ..files.config(QUICK) };
+    erasure::erase(&config, erasure::of_lee()).await.expect("erased");
+    assert_eq!((with_secret(), place.names("records-").await.len()), (0, 1));
+    place.has_sealed(&files, 5);
 }

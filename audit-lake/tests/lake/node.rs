@@ -83,7 +83,11 @@ impl Authority {
 
     /// Makes `data_dir` that of an enrolled lake with a last known good configuration.
     pub fn enrol_lake(&self, data_dir: &Path) {
-        let Certified { certificate, key } = self.certify(&["writ://lake/lake-1"]);
+        self.settle(data_dir, self.certify(&["writ://lake/lake-1"]));
+    }
+
+    /// The same for the node of this certificate.
+    pub fn settle(&self, data_dir: &Path, Certified { certificate, key }: Certified) {
         let certificate = v1::Certificate {
             certificate_pem: certificate,
             ca_pem: self.ca_pem.clone(),
@@ -111,6 +115,13 @@ impl Authority {
             principal("user:pat", &["auditors-test"], ""),
             principal("user:dana", &["developers"], ""),
             principal("agent:helper", &["auditors"], "user:dana"),
+            principal("user:olga", &["shop-team"], ""),
+            principal("service:billing", &["developers"], ""),
+            principal("agent:copilot", &[], "user:dana"),
+            v1::resource::Kind::Group(v1::Group {
+                name: "shop-team".into(),
+                owns: vec!["shop".into()],
+            }),
             v1::resource::Kind::TokenKey(token_key),
         ];
         let resources: BTreeMap<String, Vec<u8>> = kinds

@@ -200,6 +200,12 @@ fn events() -> Vec<(i64, &'static str, String)> {
 async fn lake() -> (Files, writ_audit_lake::storage::Lake) {
     let files = Files::new();
     let lake = files.open().await;
+    fill(&lake).await;
+    (files, lake)
+}
+
+/// Gives a lake the records that the answers are known of.
+pub async fn fill(lake: &writ_audit_lake::storage::Lake) {
     let mut edge = Source::new("edge-1");
     let started = SourceStarted { version: "1.0".into(), environment: "prod".into(), clean: false };
     let refused = ConnectionRefused {
@@ -229,13 +235,22 @@ async fn lake() -> (Files, writ_audit_lake::storage::Lake) {
     }
     bodies.extend(all.iter().enumerate().flat_map(|(n, ran)| statement(n, ran)));
     let framed = bodies.into_iter().map(|(at, body)| edge.next_at(at, body)).collect();
-    append(&lake, "edge-1", framed).await.expect("appended");
+    append(lake, "edge-1", framed).await.expect("appended");
     let mut control = Source::new("control-plane:1");
     let events = (1..).zip(events());
     let framed =
         events.map(|(n, (at, kind, payload))| control.next_at(at, event(n, kind, &payload)));
-    append(&lake, "control-plane:1", framed.collect()).await.expect("appended");
-    (files, lake)
+    append(lake, "control-plane:1", framed.collect()).await.expect("appended");
+}
+
+/// Each ready question: its name, its SQL, and its whole answer.
+pub fn known() -> [(&'static str, String, &'static [&'static str]); 25] {
+    ANSWERS.map(|(name, values, expected)| {
+        let mut pairs: Vec<(&str, &str)> = vec![("since", "2026-03-01")];
+        pairs.extend(values.iter().map(|value| value.split_once('=').expect("a pair")));
+        let sql = questions::find(name).and_then(|question| question.sql(&pairs)).expect("SQL");
+        (name, sql, expected)
+    })
 }
 
 /// For each question what narrows it, and its whole answer.
@@ -364,10 +379,7 @@ async fn every_question_has_its_answer() {
         QUESTIONS.iter().map(|q| q.name).collect::<Vec<_>>()
     );
     let mut wrong = Vec::new();
-    for (name, values, expected) in ANSWERS {
-        let mut pairs: Vec<(&str, &str)> = vec![("since", "2026-03-01")];
-        pairs.extend(values.iter().map(|value| value.split_once('=').expect("a pair")));
-        let sql = questions::find(name).and_then(|question| question.sql(&pairs)).expect("SQL");
+    for (name, sql, expected) in known() {
         let found = query(&lake, &sql).await;
         if found != expected {
             wrong.push(format!("{name}: {found:#?}"));

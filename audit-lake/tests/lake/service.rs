@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use tokio_rustls::client::TlsStream;
 use tokio_stream::StreamExt;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
@@ -21,6 +21,7 @@ use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, Config, Ports, Running};
 use writ_audit_lake::retention::Retention;
 use writ_audit_lake::verify::verify;
+use writ_audit_lake::workers::Team;
 use writ_proto::token::Audience;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
@@ -37,7 +38,7 @@ pub struct Service {
     pub running: Running,
 }
 
-fn config(data_dir: PathBuf) -> Config {
+pub fn config(data_dir: PathBuf) -> Config {
     let any: SocketAddr = ANY_PORT.parse().expect("address");
     Config {
         name: "lake-1".into(),
@@ -53,7 +54,19 @@ fn config(data_dir: PathBuf) -> Config {
         cadence: QUICK,
         retention: Retention::default(),
         bucket: None,
+        workers: Team::default(),
     }
+}
+
+pub fn channel_to(authority: &Authority, to: SocketAddr, certified: Option<Certified>) -> Channel {
+    let mut tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(&authority.ca_pem))
+        .domain_name("localhost");
+    if let Some(Certified { certificate, key }) = certified {
+        tls = tls.identity(Identity::from_pem(certificate, key));
+    }
+    let endpoint = Channel::from_shared(format!("https://{to}")).expect("url");
+    endpoint.tls_config(tls).expect("tls").connect_lazy()
 }
 
 impl Service {
@@ -92,15 +105,7 @@ impl Service {
     }
 
     pub fn channel(&self, certified: Option<Certified>) -> Channel {
-        let mut tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&self.authority.ca_pem))
-            .domain_name("localhost");
-        if let Some(Certified { certificate, key }) = certified {
-            tls = tls.identity(Identity::from_pem(certificate, key));
-        }
-        let url = format!("https://{}", self.running.ingest_address());
-        let endpoint = Channel::from_shared(url).expect("url").tls_config(tls).expect("tls");
-        endpoint.connect_lazy()
+        channel_to(&self.authority, self.running.ingest_address(), certified)
     }
 
     pub async fn edge(&self, name: &str) -> IngestServiceClient<Channel> {
@@ -134,6 +139,20 @@ impl Service {
         let output = self.psql(user, token, sslmode, &[sql]).await;
         assert!(!output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stdout));
         String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
+    /// The rows that somebody gets, columns separated by `|`; or the SQLSTATE and the text of the error.
+    pub async fn answer(&self, principal: &str, sql: &str) -> Result<Vec<String>, String> {
+        let client = self.driver(principal, &self.authority.token(principal, 60)).await;
+        let said = client.expect("connected").simple_query(sql).await.map_err(|error| {
+            let error = error.as_db_error().unwrap_or_else(|| panic!("{sql}: {error}"));
+            format!("{} {}", error.code().code(), error.message())
+        })?;
+        let row = |message: &SimpleQueryMessage| {
+            let SimpleQueryMessage::Row(row) = message else { return None };
+            Some((0..row.len()).map(|n| row.get(n).unwrap_or("")).collect::<Vec<_>>().join("|"))
+        };
+        Ok(said.iter().filter_map(row).collect())
     }
 
     /// A connection with TLS, and nothing said yet.
@@ -400,15 +419,11 @@ async fn the_lake_is_read_only_and_says_so() {
 }
 
 #[tokio::test]
-async fn only_auditors_and_admins_get_in() {
+async fn only_who_has_something_to_read_gets_in() {
     let service = Service::start().await;
     let cases = [
-        ("dana", service.authority.token("user:dana", 60), "is in none of the groups auditors"),
-        (
-            "helper",
-            service.authority.token("agent:helper", 60),
-            "user:dana is in none of the groups",
-        ),
+        ("billing", service.authority.token("service:billing", 60), "is in none of the groups"),
+        ("copilot", service.authority.token("agent:copilot", 60), "is in none of the groups"),
         ("erin", service.authority.token("user:erin", -60), "expired"),
         ("root", service.authority.token("user:erin", 60), "this token is user:erin's"),
         (

@@ -9,12 +9,14 @@ pub struct Source {
     pub name: String,
     /// How much later it is than when it began, in microseconds.
     pub later_us: i64,
+    /// Whether texts and values lie beside its records, as edges write them today.
+    pub is_apart: bool,
     state: ChainState,
 }
 
 impl Source {
     pub fn new(name: &str) -> Self {
-        Self { name: name.to_owned(), later_us: 0, state: ChainState::default() }
+        Self { name: name.to_owned(), later_us: 0, is_apart: false, state: ChainState::default() }
     }
 
     /// The next record.
@@ -27,7 +29,8 @@ impl Source {
     pub fn next_at(&mut self, at: i64, body: Body) -> Framed {
         let (seq, at) = (self.state.seq + 1, Timestamp(at));
         let record = Record { source: self.name.clone(), seq, at, body };
-        let bytes = record.to_bytes();
+        let bytes =
+            if self.is_apart { record.to_bytes_apart(rand::random()) } else { record.to_bytes() };
         let (seq, chain) = self.state.append(&bytes);
         Framed { seq, bytes, chain }
     }

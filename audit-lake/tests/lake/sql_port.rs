@@ -10,12 +10,17 @@ use writ_audit_lake::{SqlHost, SqlProgram, pg, sql_process};
 use crate::service::{Service, batch, ship};
 use crate::source::Source;
 
-/// A lake whose auditors' SQL runs in a process of its own: this program again, with one test to run.
+/// A lake whose auditors' SQL runs in a process of its own.
 pub async fn with_process() -> Service {
+    Service::start_with(own_process()).await
+}
+
+/// This program again, with one test to run.
+pub fn own_process() -> SqlHost {
     let program = std::env::current_exe().expect("this program");
     let test = "sql_port::the_process_for_sql".to_owned();
     let arguments = vec!["--exact".to_owned(), "--nocapture".to_owned(), test];
-    Service::start_with(SqlHost::Process(SqlProgram { program, arguments })).await
+    SqlHost::Process(SqlProgram { program, arguments })
 }
 
 /// Serves SQL where [`with_process`] started this program, and does nothing in a run of all tests.

@@ -157,6 +157,7 @@ async fn an_empty_lake_answers_every_table() {
         "control_events",
         "checkpoints",
         "retirement",
+        "erasures",
         "connections_refused",
         "gaps",
         "facts",

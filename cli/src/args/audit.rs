@@ -27,6 +27,8 @@ pub(crate) enum Audit {
         #[command(flatten)]
         lake: LakeAddress,
     },
+    /// Send statements to a SIEM as they are recorded, as events of OCSF
+    Stream(Stream),
     /// Prove, without asking any server, that the record is complete and unaltered
     Verify {
         /// The lake's directory, a copy of it, or its bucket as s3://NAME/PREFIX
@@ -42,6 +44,30 @@ pub(crate) enum Audit {
         #[arg(long, value_name = "DAYS")]
         days: Option<u32>,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Stream {
+    /// syslog+tls://HOST:PORT, or https://HOST/PATH that takes lines of JSON
+    #[arg(long, env = "WRIT_STREAM_TO", hide_env_values = true, value_name = "URL")]
+    pub(crate) to: String,
+    /// The file that keeps how far the receiver is; one for each receiver
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cursor: PathBuf,
+    /// Where there is no such file yet, begin with the oldest statement instead of the next
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// The CA that the receiver's certificate is from (PEM) [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) receiver_ca: Option<PathBuf>,
+    /// A certificate and its key to show the receiver, in one file (PEM)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_certificate: Option<PathBuf>,
+    /// A file with the value of the header Authorization, such as `Bearer TOKEN`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) authorization_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) lake: LakeAddress,
 }
 
 #[derive(Debug, Args)]

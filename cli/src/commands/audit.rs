@@ -16,16 +16,20 @@ use crate::token_exchange;
 
 /// The name of the lake's one database.
 const LAKE_DATABASE: &str = "lake";
-/// How often `tail` asks for what is new.
+/// How often a cursor asks for what is new.
 const TAIL_EVERY: Duration = Duration::from_millis(500);
-/// The most statements that `tail` asks for at once.
+/// The most statements that it asks for at once.
 const TAIL_ROWS_MAX: usize = 500;
-/// Where the newest record is. Records of the last hour are found without reading all others.
-const NEWEST_LATELY: &str =
-    "SELECT max(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'";
-const NEWEST: &str = "SELECT max(lake_index) FROM records";
+/// What `tail` shows.
+const TAILED: &str = "SELECT lake_index, source, seq, time, statement_id, session_id, actor_user, on_behalf_of, client_address, database, \
+    decision, effect, sqlstate, rows, statement_text FROM statements";
+/// Where the newest record is. Those of the last hour are found without reading all others, and `records` is for auditors alone.
+const NEWEST: [&str; 2] = [
+    "SELECT max(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'",
+    "SELECT max(lake_index) FROM statements",
+];
 /// Before the first place of a lake.
-const BEFORE_ALL: i64 = -1;
+pub(super) const BEFORE_ALL: i64 = -1;
 
 /// Runs one of them.
 pub(crate) async fn run(settings: &Settings, command: Audit) -> Result<Answer> {
@@ -39,6 +43,7 @@ pub(crate) async fn run(settings: &Settings, command: Audit) -> Result<Answer> {
             question(settings, &name, &values, &lake).await
         }
         Audit::Tail { lake } => tail(settings, &lake).await,
+        Audit::Stream(stream) => super::stream::run(settings, &stream).await,
         Audit::Verify { dir, key, checkpoint, days } => {
             super::verify::run(settings, &dir, key.as_deref(), (&checkpoint, days))
         }
@@ -172,40 +177,68 @@ fn keyed(titles: &[String], row: Vec<Option<String>>) -> Value {
         .into()
 }
 
-/// Prints each statement once, in the order in which the lake has them: what comes late comes at the end too.
-async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
-    let client = connect(settings, lake).await?;
-    let mut last = match newest(&client, NEWEST_LATELY).await? {
-        Some(last) => last,
-        None => newest(&client, NEWEST).await?.unwrap_or(BEFORE_ALL),
-    };
-    loop {
-        let Rows { titles, rows } = ask(&client, &newer(last)).await?;
-        let is_all = rows.len() < TAIL_ROWS_MAX;
-        for row in rows {
-            last = place(&row).map_or(last, |place| place.max(last));
-            print_statement(settings.format, &keyed(&titles, row));
-        }
-        if is_all {
-            tokio::time::sleep(TAIL_EVERY).await;
+/// Gives each row once, in the order in which the lake has them: what comes late comes at the end too.
+pub(super) struct Cursor {
+    /// A query of which `lake_index` is the first column.
+    rows: String,
+    last: i64,
+    /// Whether there were no more when it asked last.
+    has_all: bool,
+}
+
+impl Cursor {
+    /// One that begins after this place.
+    pub(super) fn new(rows: String, last: i64) -> Self {
+        Self { rows, last, has_all: false }
+    }
+
+    /// The place of the last row that it gave.
+    pub(super) fn last(&self) -> i64 {
+        self.last
+    }
+
+    /// Waits for the next rows.
+    pub(super) async fn next(&mut self, client: &tokio_postgres::Client) -> Result<Vec<Value>> {
+        loop {
+            if self.has_all {
+                tokio::time::sleep(TAIL_EVERY).await;
+            }
+            let Self { rows, last, .. } = self;
+            let newer = format!(
+                "{rows} WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
+            );
+            let found = ask(client, &newer).await?;
+            self.has_all = found.rows.len() < TAIL_ROWS_MAX;
+            if let Some(last) = found.rows.last().and_then(|row| place(row)) {
+                self.last = last;
+                return Ok(found.objects());
+            }
         }
     }
 }
 
-/// The place of the newest record; `None`: there is none.
-async fn newest(client: &tokio_postgres::Client, query: &str) -> Result<Option<i64>> {
-    Ok(ask(client, query).await?.rows.first().and_then(|row| place(row)))
+/// Prints each statement as it comes.
+async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
+    let client = connect(settings, lake).await?;
+    let mut cursor = Cursor::new(TAILED.to_owned(), newest(&client).await?.unwrap_or(BEFORE_ALL));
+    loop {
+        cursor.next(&client).await?.iter().for_each(|row| print_statement(settings.format, row));
+    }
+}
+
+/// The place of the newest record that this reader sees; `None`: there is none.
+pub(super) async fn newest(client: &tokio_postgres::Client) -> Result<Option<i64>> {
+    for query in NEWEST {
+        if let Some(place) = ask(client, query).await?.rows.first().and_then(|row| place(row)) {
+            return Ok(Some(place));
+        }
+    }
+    Ok(None)
 }
 
 /// The first column of a row: a place in the lake.
 fn place(row: &[Option<String>]) -> Option<i64> {
     row.first()?.as_deref()?.parse().ok()
-}
-
-fn newer(last: i64) -> String {
-    format!(
-        "SELECT lake_index, source, seq, time, statement_id, session_id, actor_user, on_behalf_of, client_address, database, decision, effect, sqlstate, rows, statement_text FROM statements WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
-    )
 }
 
 fn print_statement(format: Format, row: &Value) {

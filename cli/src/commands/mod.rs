@@ -17,4 +17,5 @@ mod questions;
 mod reviews;
 mod sees;
 mod sessions;
+mod stream;
 mod verify;

@@ -7,9 +7,6 @@ use crate::settings::Settings;
 
 #[cfg(feature = "lake")]
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
-/// How often it is said how far it is.
-#[cfg(feature = "lake")]
-const SAID_EVERY: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Verifies the lake in `dir` against `key`, and against checkpoints that were `kept` elsewhere; of the last `days`, or all.
 #[cfg(feature = "lake")]
@@ -19,7 +16,7 @@ pub(crate) fn run(
     key: Option<&Path>,
     (kept, days): (&[PathBuf], Option<u32>),
 ) -> Result<Answer> {
-    use crate::output::{note, now_micros, sentence};
+    use crate::output::{Progress, now_micros, sentence};
     use writ_audit_lake::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
     use writ_audit_lake::{checkpoints, keys, verify};
     use writ_model::Timestamp;
@@ -27,20 +24,14 @@ pub(crate) fn run(
     let read = |path: &PathBuf| checkpoints::read(path).map_err(|e| Failure::no(e.to_string()));
     let kept = kept.iter().map(read).collect::<Result<Vec<_>>>()?;
     let own_key = key.is_none();
-    let said = std::cell::Cell::new(std::time::Instant::now());
-    let say = |what: &str, done: u64, all: u64| {
-        if said.get().elapsed() >= SAID_EVERY {
-            said.set(std::time::Instant::now());
-            note(&format!("{what} {done} of {all}"));
-        }
-    };
-    let copy = copy_of_bucket(dir, &|done, all| say("copied file", done, all))?;
+    let said = Progress::new();
+    let copy = copy_of_bucket(dir, &|done, all| said.say("copied file", done, all))?;
     let dir = copy.as_ref().map_or(dir, |(copy, _)| copy.path());
     let beside = keys::public_path(&dir.join(CHECKPOINT_KEY_FILE));
     let key = keys::load_public(key.unwrap_or(&beside)).map_err(|e| Failure::no(e.to_string()))?;
     let tables = dir.join(TABLES_DIRECTORY);
     let tables = if tables.is_dir() { tables } else { dir.to_owned() };
-    let progress = |done, all| say("verified up to record", done, all);
+    let progress = |done, all| said.say("verified up to record", done, all);
     let ago = |days| Timestamp(now_micros().saturating_sub(i64::from(days) * DAY_US));
     let extent = verify::Extent { kept: &kept, since: days.map(ago), progress: &progress };
     let mut report =
@@ -57,6 +48,7 @@ pub(crate) fn run(
         "files": report.files,
         "checkpoints": report.checkpoints,
         "sources": report.sources,
+        "erased": report.erased,
         "gaps": report.gaps,
         "leftovers": report.leftovers,
         "uncommitted": report.uncommitted,

@@ -204,6 +204,8 @@ fn lake_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> LakeF
         retention_days: None,
         legal_hold: None,
         bucket: None,
+        workers: Vec::new(),
+        worker_share_bytes: None,
         host_names: host_names(),
         control_plane: control_plane_url(choices),
         ca_file: ca_file(dir),

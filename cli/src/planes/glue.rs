@@ -6,9 +6,9 @@ use std::sync::Arc;
 use writ_model::config::PolicyFile;
 use writ_model::{PrincipalId, Timestamp};
 
-use crate::failure::{Answer, Failure, Result};
+use crate::failure::{Failure, Result};
 
-use super::{ControlPlaneFile, EdgeFile, LakeFile};
+use super::{ControlPlaneFile, EdgeFile};
 
 /// A plane that runs in this process.
 pub(crate) enum Running {
@@ -59,7 +59,7 @@ pub(super) fn absent(plane: &str) -> Failure {
 }
 
 #[cfg(any(feature = "edge", feature = "lake"))]
-fn clock() -> writ_proto::node::Clock {
+pub(super) fn clock() -> writ_proto::node::Clock {
     Arc::new(now)
 }
 
@@ -178,72 +178,6 @@ fn session_id() -> writ_model::SessionId {
 #[cfg(not(feature = "edge"))]
 pub(super) async fn start_edge(_file: EdgeFile) -> Result<Running> {
     Err(absent("edge"))
-}
-
-/// Starts a lake.
-#[cfg(feature = "lake")]
-pub(super) async fn start_lake(file: LakeFile) -> Result<Running> {
-    use writ_audit_lake::app::{Config, Ports, start};
-    use writ_audit_lake::retention::Retention;
-    use writ_audit_lake::{Cadence, SqlHost, SqlProgram, bucket::Bucket};
-    let bucket = file.bucket.as_deref().map(Bucket::at).transpose();
-    let config = Config {
-        bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
-        name: file.name,
-        data_dir: file.data_dir,
-        ingest_listen: file.ingest_listen,
-        sql_listen: file.sql_listen,
-        metrics_listen: file.metrics_listen,
-        host_names: file.host_names,
-        control_plane: file.control_plane,
-        ca_file: file.ca_file,
-        join_token: file.join_token,
-        cadence: Cadence::default(),
-        retention: Retention { days: file.retention_days, legal_hold: file.legal_hold },
-    };
-    // This program, also where another version has taken its place on the disk by now.
-    let program =
-        SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
-    let running = start(config, Ports { clock: clock(), sql: SqlHost::Process(program) })
-        .await
-        .map_err(|e| Failure::no(format!("lake: {e}")))?;
-    Ok(Running::Lake(Box::new(running)))
-}
-
-/// Starts a lake.
-#[cfg(not(feature = "lake"))]
-pub(super) async fn start_lake(_file: LakeFile) -> Result<Running> {
-    Err(absent("lake"))
-}
-
-/// Says what threads the process for auditors' SQL needs.
-#[cfg(feature = "lake")]
-pub(crate) fn prepare_lake_sql(
-    runtime: &mut tokio::runtime::Builder,
-) -> &mut tokio::runtime::Builder {
-    use writ_audit_lake::sql_process::{BLOCKING_THREADS_MAX, STACK_BYTES};
-    runtime.thread_stack_size(STACK_BYTES).max_blocking_threads(BLOCKING_THREADS_MAX)
-}
-
-/// Says what threads the process for auditors' SQL needs.
-#[cfg(not(feature = "lake"))]
-pub(crate) fn prepare_lake_sql(
-    runtime: &mut tokio::runtime::Builder,
-) -> &mut tokio::runtime::Builder {
-    runtime
-}
-
-/// Runs auditors' SQL for the lake that started this process.
-#[cfg(feature = "lake")]
-pub(crate) async fn run_lake_sql(tables: &Path) -> Result<Answer> {
-    let served = writ_audit_lake::sql_process::serve(tables).await;
-    served.map(|()| Answer::Done).map_err(|e| Failure::no(format!("auditors' SQL: {e}")))
-}
-
-/// Runs auditors' SQL for the lake that started this process.
-#[cfg(not(feature = "lake"))]
-pub(crate) async fn run_lake_sql(_tables: &Path) -> Result<Answer> {
-    Err(absent("lake"))
 }
 
 /// Compiles a policy set as an edge would, with the default pack beneath it, and says how many files it has then.

@@ -1,0 +1,225 @@
+//! Large questions are spread over workers: processes on other machines that read the lake's files and run parts of a plan, by
+//! datafusion-distributed. They only make answers quicker: what they cannot answer the lake answers itself.
+
+mod plans;
+mod spread;
+mod worker;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use datafusion::error::{DataFusionError, Result};
+use datafusion_distributed::grpc::{BoxCloneSyncChannel, create_worker_client};
+use datafusion_distributed::{ChannelResolver, GetWorkerInfoRequest, WorkerChannel};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tonic::transport::{Channel, Endpoint, Identity};
+use url::Url;
+use writ_model::config::EdgeConfig;
+use writ_proto::node::{Followed, NodeIdentity};
+use writ_proto::peer::{self, Expected, Peer, Role};
+
+use crate::error::LakeError;
+pub(crate) use spread::Spread;
+pub use worker::{Config, Running, start};
+
+/// How many bytes of files make work for one core, unless configured.
+pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
+/// How long a worker has to say that it is there.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// How long one that did not is left alone.
+const LOST_FOR: Duration = Duration::from_secs(30);
+/// Plans are understood by the version that made them.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The workers of a lake.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Team {
+    /// `host:port` of each.
+    pub addresses: Vec<String>,
+    /// How many bytes of files make work for one core: a question that reads less than that for each of its own stays with the lake.
+    pub share_bytes: usize,
+}
+
+impl Team {
+    /// Where they are; an error names the address that is none.
+    pub(crate) fn urls(&self) -> Result<Vec<Url>, LakeError> {
+        let url = |address: &String| {
+            let url = Url::parse(&format!("https://{address}")).ok();
+            let has_port = address.rsplit_once(':').is_some_and(|it| it.1.parse::<u16>().is_ok());
+            let is_plain = |url: &Url| has_port && url.path() == "/" && url.username().is_empty();
+            url.filter(is_plain).ok_or_else(|| LakeError::Worker(address.clone()))
+        };
+        self.addresses.iter().map(url).collect()
+    }
+}
+
+/// The SHA-256 of the key of each enrolled lake and worker, by its name.
+type Keys = BTreeMap<String, [u8; 32]>;
+
+fn keys(config: &EdgeConfig) -> Keys {
+    let lakes = config.nodes.iter().filter(|(_, node)| node.environment.is_none());
+    lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
+}
+
+/// All that it takes to reach workers. The lake tells it to its process for SQL, which follows no control plane.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Roster {
+    team: Team,
+    certificate_pem: String,
+    key_pem: String,
+    ca_pem: String,
+    keys: Keys,
+}
+
+impl std::fmt::Debug for Roster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Roster").field("team", &self.team).finish_non_exhaustive()
+    }
+}
+
+impl Roster {
+    /// Tells the roster at once, and what is returned tells it whenever a certificate is renewed or somebody is enrolled or removed (C6).
+    pub(crate) fn follow<F: Fn(Self) + Send + 'static>(
+        team: Team,
+        followed: &Followed,
+        tell: F,
+    ) -> impl Future<Output = ()> + Send + use<F> {
+        let (mut identity, mut config) = (followed.identity.clone(), followed.config.clone());
+        let of = move |identity: &watch::Receiver<Arc<NodeIdentity>>, keys| {
+            let NodeIdentity { certificate_pem, key_pem, ca_pem, .. } =
+                (**identity.borrow()).clone();
+            Self { team: team.clone(), certificate_pem, key_pem, ca_pem, keys }
+        };
+        let mut told = of(&identity, keys(&config.borrow()));
+        tell(told.clone());
+        async move {
+            while tokio::select! {
+                changed = identity.changed() => changed.is_ok(),
+                changed = config.changed() => changed.is_ok(),
+            } {
+                let now = of(&identity, keys(&config.borrow()));
+                if now != told {
+                    told = now;
+                    tell(told.clone());
+                }
+            }
+        }
+    }
+
+    /// C6: it is a lake's certificate, with the key that its name is enrolled with.
+    fn channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
+        let keys = self.keys.clone();
+        let enrolled = move |peer: &Peer, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
+        let expected = Expected::enrolled(Role::Lake, Arc::new(enrolled));
+        let own = Identity::from_pem(&self.certificate_pem, &self.key_pem);
+        let endpoint = Endpoint::from_shared(url.to_string())?
+            .connect_timeout(ANSWERS_WITHIN)
+            .tcp_nodelay(true)
+            .http2_adaptive_window(true)
+            // A machine that is gone closes no connection.
+            .http2_keep_alive_interval(ANSWERS_WITHIN)
+            .keep_alive_timeout(2 * ANSWERS_WITHIN);
+        Ok(peer::tls(endpoint, self.ca_pem.as_bytes(), expected, Some(own))?.connect_lazy())
+    }
+}
+
+/// The ways to workers, from a lake or from one of them.
+#[derive(Debug, Default)]
+pub(crate) struct Workers(Mutex<Ways>);
+
+#[derive(Debug, Default)]
+struct Ways {
+    roster: Roster,
+    channels: HashMap<Url, Channel>,
+    /// Since when each is left alone.
+    lost: HashMap<Url, Instant>,
+}
+
+impl Workers {
+    /// From now on it is these; no connection of before is used again.
+    pub(crate) fn set(&self, roster: Roster) {
+        *self.0.lock() = Ways { roster, ..Ways::default() };
+    }
+
+    fn share_bytes(&self) -> usize {
+        self.0.lock().roster.team.share_bytes.max(1)
+    }
+
+    /// Those that are not known to be lost.
+    fn present(&self) -> Vec<Url> {
+        let mut ways = self.0.lock();
+        ways.lost.retain(|_, since| since.elapsed() < LOST_FOR);
+        let mut urls = ways.roster.team.urls().unwrap_or_default();
+        urls.retain(|url| !ways.lost.contains_key(url));
+        urls
+    }
+
+    fn client(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+        let mut ways = self.0.lock();
+        let channel = match ways.channels.get(url) {
+            Some(channel) => channel.clone(),
+            None => ways.roster.channel(url).map_err(DataFusionError::External)?,
+        };
+        ways.channels.insert(url.clone(), channel.clone());
+        Ok(create_worker_client(BoxCloneSyncChannel::new(channel)))
+    }
+
+    /// Why a worker cannot be given work; `None`: it can.
+    async fn fault(&self, url: &Url) -> Option<String> {
+        let asked = async { self.client(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
+        match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
+            Ok(Ok(said)) if said.version == VERSION => None,
+            Ok(Ok(said)) => Some(format!("it is of version {}, not {VERSION}", said.version)),
+            Ok(Err(error)) => Some(error.to_string()),
+            Err(_) => Some("it does not answer".to_owned()),
+        }
+    }
+
+    /// Asks each whether it is there, and returns those that are not. They are left alone for a while.
+    async fn find_lost(&self, urls: &[Url]) -> Vec<Url> {
+        let faults = futures::future::join_all(urls.iter().map(|url| self.fault(url))).await;
+        let mut ways = self.0.lock();
+        let lost = urls.iter().zip(faults).filter_map(|(url, why)| Some((url, why?)));
+        let lost = lost.map(|(url, why)| {
+            tracing::warn!(
+                worker = url.authority(),
+                why,
+                "a worker is lost; the others do its work"
+            );
+            ways.channels.remove(url);
+            ways.lost.insert(url.clone(), Instant::now());
+            url.clone()
+        });
+        lost.collect()
+    }
+}
+
+/// The same for the library.
+struct Channels(Arc<Workers>);
+
+#[async_trait]
+impl ChannelResolver for Channels {
+    async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+        self.0.client(url)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_is_a_host_and_a_port() {
+        let urls = |address: &str| Team { addresses: vec![address.into()], share_bytes: 1 }.urls();
+        for right in ["worker-1.example.org:7406", "10.0.0.7:443", "[::1]:7406"] {
+            urls(right).expect(right);
+        }
+        for wrong in ["", "worker", "https://worker:7406", "worker:x", "a:b@worker:7406", "w/x:1"] {
+            assert!(urls(wrong).expect_err(wrong).to_string().contains("HOST:PORT"));
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! What of a plan is the lake's own, on its way to a worker: paced joins, bounded functions and the session's settings. A statement has the
+//! same limits and the same meaning there.
+
+use std::sync::Arc;
+
+use datafusion::common::{internal_datafusion_err, not_impl_err};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::execution::{FunctionRegistry, TaskContext};
+use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::prelude::SessionConfig;
+use datafusion_distributed::DistributedExt;
+use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
+use serde::{Deserialize, Serialize};
+use tonic::codegen::http::{HeaderMap, HeaderValue};
+
+use crate::bounded::Bounds;
+use crate::paced::Paced;
+
+/// Has the [`Settings`] of a plan, as JSON.
+const SETTINGS_HEADER: &str = "writ-settings";
+
+/// What a plan does not say itself.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Settings {
+    time_zone: Option<String>,
+    rows_at_once: usize,
+    /// Functions travel by their names alone.
+    bounds: Bounds,
+}
+
+impl Settings {
+    pub(super) fn of(plan: &LogicalPlan, config: &SessionConfig) -> Result<Self> {
+        let time_zone = config.options().execution.time_zone.clone();
+        Ok(Self { time_zone, rows_at_once: config.batch_size(), bounds: Bounds::of(plan)? })
+    }
+
+    /// Has a session say them with each plan.
+    pub(super) fn send(&self, session: SessionStateBuilder) -> Result<SessionStateBuilder> {
+        let said = serde_json::to_vec(self).map_err(external)?;
+        let mut headers = HeaderMap::new();
+        headers.insert(SETTINGS_HEADER, HeaderValue::from_bytes(&said).map_err(external)?);
+        session.with_distributed_user_codec(Codec).with_distributed_passthrough_headers(headers)
+    }
+
+    /// Those that came with a plan.
+    pub(super) fn received(headers: &HeaderMap) -> Result<Self> {
+        let said = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
+        serde_json::from_slice(said).map_err(external)
+    }
+
+    /// The session that a worker reads and runs the plan in.
+    pub(super) fn session(
+        &self,
+        mut session: SessionStateBuilder,
+        functions: &[Arc<ScalarUDF>],
+    ) -> Result<SessionState> {
+        let config = session.config().take().unwrap_or_default();
+        let mut config = config.with_batch_size(self.rows_at_once.max(1));
+        config.options_mut().execution.time_zone.clone_from(&self.time_zone);
+        let options = Arc::clone(config.options());
+        let mut state = session.with_config(config).with_distributed_user_codec(Codec).build();
+        let in_zone = |function: &Arc<ScalarUDF>| {
+            let updated = function.inner().with_updated_config(&options);
+            updated.map_or_else(|| Arc::clone(function), Arc::new)
+        };
+        for function in self.bounds.around(functions.iter().map(in_zone)) {
+            state.register_udf(function)?;
+        }
+        Ok(state)
+    }
+}
+
+fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+/// Writes and reads the one step of plans that the library does not know. It has nothing but its input.
+#[derive(Debug)]
+struct Codec;
+
+impl PhysicalExtensionCodec for Codec {
+    fn try_decode(
+        &self,
+        _: &[u8],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        _: &TaskContext,
+        _: &dyn PhysicalProtoConverterExtension,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let input = inputs.first().ok_or_else(|| internal_datafusion_err!("nothing to pace"))?;
+        Ok(Arc::new(Paced { input: Arc::clone(input) }))
+    }
+
+    fn try_encode(
+        &self,
+        node: Arc<dyn ExecutionPlan>,
+        _: &mut Vec<u8>,
+        _: &dyn PhysicalProtoConverterExtension,
+    ) -> Result<()> {
+        if node.is::<Paced>() { Ok(()) } else { not_impl_err!("{} on a worker", node.name()) }
+    }
+}

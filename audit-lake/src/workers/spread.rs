@@ -1,0 +1,235 @@
+//! Who answers a question: the workers, where it reads much and nothing but files. If one of them is lost before the first row, the others
+//! are asked once more; what fails for another reason the lake runs itself, so that answers and errors are those of a lake without workers.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::catalog::Session;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::datasource::physical_plan::FileScanConfig;
+use datafusion::datasource::source::DataSourceExec;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_expr::{EquivalenceProperties, Partitioning, PhysicalExpr};
+use datafusion::physical_plan::empty::EmptyExec;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::placeholder_row::PlaceholderRowExec;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
+    execute_stream,
+};
+use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+use datafusion_distributed::{DistributedExt, SessionStateBuilderExt, WorkerResolver};
+use futures::future::{BoxFuture, ready};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use url::Url;
+
+use super::plans::Settings;
+use super::{Channels, Workers};
+use crate::asking::Asking;
+
+/// How often the workers are asked.
+const ATTEMPTS_MAX: usize = 2;
+/// What has come from one worker and was not taken yet, in bytes.
+const BUFFER_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+type Rows = BoxStream<'static, Result<RecordBatch>>;
+
+/// Plans questions for these workers, or for none.
+#[derive(Debug)]
+pub(crate) struct Spread(pub(crate) Arc<Workers>);
+
+#[async_trait]
+impl QueryPlanner for Spread {
+    async fn create_physical_plan(
+        &self,
+        plan: &LogicalPlan,
+        session: &dyn Session,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let here = DefaultPhysicalPlanner::default().create_physical_plan(plan, session).await?;
+        let own_bytes = self.0.share_bytes().saturating_mul(session.config().target_partitions());
+        let is_worth_it = !self.0.present().is_empty()
+            && !matches!(plan, LogicalPlan::Analyze(_))
+            && bytes_read(&here).is_some_and(|bytes| bytes > own_bytes as u64);
+        let state = session.as_any().downcast_ref::<SessionState>().filter(|_| is_worth_it);
+        let Some(mut state) = state.cloned() else { return Ok(here) };
+        // That it reads the lake has been noted; planning it again is no other question.
+        Asking::of(state.config_mut());
+        let properties = Arc::new(PlanProperties::new(
+            EquivalenceProperties::new(here.schema()),
+            Partitioning::UnknownPartitioning(1),
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        ));
+        let question = Question { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
+        Ok(Arc::new(SpreadExec { question: Arc::new(question), properties }))
+    }
+}
+
+/// The size of all files that a plan reads; `None`: it reads something else too, which workers do not have.
+fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
+    if plan.is::<EmptyExec>() || plan.is::<PlaceholderRowExec>() || !plan.children().is_empty() {
+        return plan.children().into_iter().map(bytes_read).sum();
+    }
+    let scan: &FileScanConfig =
+        plan.downcast_ref::<DataSourceExec>()?.data_source().downcast_ref()?;
+    let files = scan.file_groups.iter().flat_map(|group| group.files());
+    Some(files.map(|file| file.effective_size()).sum())
+}
+
+/// A plan over one snapshot of the lake, and the session that it is of.
+#[derive(Debug)]
+struct Question {
+    plan: LogicalPlan,
+    state: SessionState,
+    workers: Arc<Workers>,
+}
+
+struct Among(Vec<Url>);
+
+impl WorkerResolver for Among {
+    fn get_urls(&self) -> Result<Vec<Url>> {
+        Ok(self.0.clone())
+    }
+}
+
+/// Runs a plan up to its first rows.
+async fn begun(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Rows> {
+    let mut rows = execute_stream(plan, state.task_ctx())?.fuse();
+    let first = rows.next().await.transpose()?;
+    Ok(stream::iter(first.map(Ok)).chain(rows).boxed())
+}
+
+impl Question {
+    async fn on_workers(&self, urls: &[Url]) -> Result<Rows> {
+        let mut session = SessionStateBuilder::new_from_existing(self.state.clone());
+        session.query_planner().take();
+        let state = Settings::of(&self.plan, self.state.config())?
+            .send(session)?
+            .with_distributed_planner()
+            .with_distributed_worker_resolver(Among(urls.to_vec()))
+            .with_distributed_channel_resolver(Channels(Arc::clone(&self.workers)))
+            .with_distributed_file_scan_config_bytes_per_partition(self.workers.share_bytes())?
+            .with_distributed_worker_connection_buffer_budget_bytes(BUFFER_BYTES_MAX)?
+            .with_distributed_metrics_collection(false)?
+            .build();
+        // Subqueries become joins there.
+        let plan = state.optimizer().optimize(self.plan.clone(), &state, |_, _| ())?;
+        begun(state.query_planner().create_physical_plan(&plan, &state).await?, &state).await
+    }
+
+    async fn here(&self) -> Result<Rows> {
+        let planner = DefaultPhysicalPlanner::default();
+        begun(planner.create_physical_plan(&self.plan, &self.state).await?, &self.state).await
+    }
+
+    /// What is said of an error after the first rows, when nothing can be run again.
+    fn explain(
+        &self,
+        urls: Vec<Url>,
+        error: DataFusionError,
+    ) -> BoxFuture<'static, Result<RecordBatch>> {
+        let workers = Arc::clone(&self.workers);
+        let explained = async move {
+            let Some(lost) = workers.find_lost(&urls).await.pop() else { return Err(error) };
+            let worker = lost.authority();
+            let text = format!(
+                "worker {worker} was lost in the middle of the answer, which is not complete; ask again, and the others answer"
+            );
+            Err(DataFusionError::External(text.into()))
+        };
+        explained.boxed()
+    }
+
+    async fn answer(self: Arc<Self>) -> Result<Rows> {
+        for _ in 0..ATTEMPTS_MAX {
+            let urls = self.workers.present();
+            if urls.is_empty() {
+                break;
+            }
+            match self.on_workers(&urls).await {
+                Ok(rows) => {
+                    return Ok(rows
+                        .or_else(move |error| self.explain(urls.clone(), error))
+                        .boxed());
+                }
+                Err(error) if self.workers.find_lost(&urls).await.is_empty() => {
+                    // An error of the statement's own comes again here, and may quote records: it is not for the log.
+                    let rows = self.here().await?;
+                    tracing::warn!(%error, "workers could not answer; the lake does it alone");
+                    return Ok(rows);
+                }
+                Err(_) => {}
+            }
+        }
+        self.here().await
+    }
+}
+
+/// Stands for all of a plan; who runs it is settled when it runs.
+#[derive(Debug)]
+struct SpreadExec {
+    question: Arc<Question>,
+    properties: Arc<PlanProperties>,
+}
+
+impl DisplayAs for SpreadExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl ExecutionPlan for SpreadExec {
+    fn name(&self) -> &'static str {
+        "SpreadExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        Vec::new()
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn replace_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+        _: ReplaceChildrenOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let schema = self.schema();
+        // Another plan for the same question may think otherwise of which columns can be NULL.
+        let as_planned = move |batch: RecordBatch| {
+            let rows = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+            let (schema, columns) = (Arc::clone(&schema), batch.columns().to_vec());
+            ready(RecordBatch::try_new_with_options(schema, columns, &rows).map_err(Into::into))
+        };
+        let rows = stream::once(Arc::clone(&self.question).answer().boxed()).try_flatten();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows.and_then(as_planned))))
+    }
+}

@@ -1,0 +1,79 @@
+//! People read their own records, and owners those of their databases; nothing tells them of any other.
+
+use writ_audit::{Body, DecisionInputs, DecisionKind, FactsDigest};
+
+use crate::service::{Service, batch, ship};
+use crate::source::{Source, intent};
+
+/// A statement of the first of `who`, for the others.
+fn ran(id: &str, who: &[&str], database: &str) -> Body {
+    let mut body = intent(id, "SELECT 1", DecisionKind::Allow);
+    let Body::Intent(intent) = &mut body else { unreachable!() };
+    let mut who = who.iter().map(|id| id.parse().expect("an id"));
+    intent.session.principal = who.next().expect("somebody");
+    intent.session.on_behalf_of = who.collect();
+    intent.session.database = database.parse().expect("a name");
+    intent.inputs = Some(DecisionInputs {
+        facts: FactsDigest([1; 32]),
+        at: None,
+        rows_expected: Some(17),
+        rows_undone: None,
+        rows_last_hour: None,
+        bytes_last_hour: None,
+    });
+    body
+}
+
+async fn used() -> Service {
+    let service = Service::start().await;
+    let framed = Source::new("edge-1").all([
+        ran("own", &["user:dana"], "crm"),
+        ran("agents", &["agent:copilot", "service:billing", "user:dana"], "shop"),
+        ran("alike", &["user:dana2"], "shop2"),
+        ran("alikes-agent", &["agent:dana", "user:dana2"], "crm"),
+        ran("others", &["user:lee"], "shop"),
+    ]);
+    ship(&mut service.edge("edge-1").await, vec![batch("edge-1", &framed)]).await;
+    service
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn people_read_their_own_and_owners_their_databases() {
+    let service = used().await;
+    for (who, expected) in [
+        ("user:erin", "agents alike alikes-agent others own"),
+        ("user:dana", "agents own"),
+        ("user:olga", "agents others"),
+        // It is among the auditors, and acts for Dana.
+        ("agent:helper", "agents own"),
+        ("user:pat", ""),
+    ] {
+        for table in ["statements", "decisions", "access"] {
+            let sql = format!("SELECT DISTINCT statement_id FROM {table} ORDER BY 1");
+            let read = service.answer(who, &sql).await.expect("answered");
+            assert_eq!(read.join(" "), expected, "{who}: {table}");
+        }
+    }
+    let askers = "SELECT DISTINCT actor_user FROM questions ORDER BY 1";
+    let askers = service.answer("user:dana", askers).await;
+    assert_eq!(askers.expect("answered"), ["agent:helper", "user:dana"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_people_were_not_told_is_for_auditors_alone() {
+    let service = used().await;
+    for sql in [
+        "SELECT count(*) FROM records",
+        "SELECT count(rows_expected) FROM statements",
+        "SELECT count(*) FROM statements WHERE rows_expected = 17",
+        "SELECT count(*) FROM decisions WHERE rows_expected > 3",
+    ] {
+        assert_ne!(service.answer("user:erin", sql).await.expect("the control"), ["0"], "{sql}");
+        for who in ["user:dana", "user:olga"] {
+            assert_eq!(service.answer(who, sql).await.expect("answered"), ["0"], "{who}: {sql}");
+        }
+    }
+    let told = "SELECT max(CAST(CASE WHEN actor_user = 'user:lee' THEN statement_id ELSE '1' END AS int)) FROM statements";
+    assert!(service.answer("user:erin", told).await.is_err_and(|said| said.contains("others")));
+    assert_eq!(service.answer("user:dana", told).await.expect("no row of Lee's"), ["1"]);
+}

@@ -1,0 +1,97 @@
+//! `writ audit stream`: hands each statement to a SIEM, at least once. It asks the lake as any reader does and keeps its place itself, so a
+//! receiver that is slow or away holds up nobody, and gets the rest when it is back.
+
+mod ocsf;
+mod receiver;
+
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use super::audit::{self, BEFORE_ALL, Cursor};
+use crate::args::Stream;
+use crate::failure::{Answer, Failure, Result, file};
+use crate::output::note;
+use crate::planes::asked_to_end;
+use crate::settings::Settings;
+use receiver::Receiver;
+
+/// How long it waits after the first failure, and after many.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The place of the last statement that the receiver has; `None`: it has had none.
+fn read_place(path: &Path) -> Result<Option<i64>> {
+    let text = match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(|error| file(path, error))?,
+    };
+    let wrong = |_| {
+        file(
+            path,
+            "it is no cursor, which is one number: the `lake_index` of the last statement that was sent",
+        )
+    };
+    text.trim().parse().map(Some).map_err(wrong)
+}
+
+/// Keeps it, whole or not at all.
+fn keep_place(path: &Path, place: i64) -> Result<()> {
+    let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let write = || -> std::io::Result<()> {
+        let mut beside = tempfile::NamedTempFile::new_in(directory)?;
+        writeln!(beside, "{place}")?;
+        beside.as_file().sync_all()?;
+        beside.persist(path).map(drop).map_err(|error| error.error)
+    };
+    write().map_err(|error| file(path, error))
+}
+
+/// Runs until it is told to end. What is wrong with its options ends it at once; after that it tries again whatever fails.
+pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> {
+    let receiver = Receiver::of(stream)?;
+    let client = audit::connect(settings, &stream.lake).await?;
+    let newest = audit::newest(&client).await?;
+    let mut place = match read_place(&stream.cursor)? {
+        Some(kept) if newest.is_some_and(|newest| kept > newest) => {
+            let why = "it is of another lake, or this one was rolled back; remove it to begin anew";
+            return Err(file(&stream.cursor, format!("record {kept} is not there: {why}")));
+        }
+        Some(kept) => kept,
+        None => newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL),
+    };
+    keep_place(&stream.cursor, place)?;
+    drop(client);
+    note(&format!("sending statements from record {} on to {receiver}", place + 1));
+    let send = async {
+        let mut pause = PAUSE_MIN;
+        loop {
+            let before = place;
+            let Err(error) = follow(settings, stream, &receiver, &mut place).await;
+            pause = if place == before { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
+            note(&format!("{error}; nothing is lost, it is tried again in {} s", pause.as_secs()));
+            tokio::time::sleep(pause).await;
+        }
+    };
+    tokio::select! {
+        asked = asked_to_end() => asked.map(|()| Answer::Done),
+        never = send => never,
+    }
+}
+
+/// Sends what comes after `place`, which moves once the receiver has it.
+async fn follow(
+    settings: &Settings,
+    stream: &Stream,
+    receiver: &Receiver,
+    place: &mut i64,
+) -> Result<std::convert::Infallible> {
+    let client = audit::connect(settings, &stream.lake).await?;
+    let mut cursor = Cursor::new(ocsf::rows(), *place);
+    loop {
+        let events: Vec<_> = cursor.next(&client).await?.iter().map(ocsf::event).collect();
+        receiver.send(&events).await.map_err(|why| Failure::no(format!("{receiver}: {why}")))?;
+        *place = cursor.last();
+        keep_place(&stream.cursor, *place)?;
+    }
+}

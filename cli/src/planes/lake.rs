@@ -1,0 +1,162 @@
+//! The lake, its process for SQL and its workers, from their configuration files; and what is done to a lake that is stopped.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use writ_audit_lake::app::{self, Config, Ports};
+use writ_audit_lake::bucket::Bucket;
+use writ_audit_lake::erasure::{Eraser, Selection, Tally};
+use writ_audit_lake::retention::Retention;
+use writ_audit_lake::sql_process::{self, BLOCKING_THREADS_MAX, STACK_BYTES};
+use writ_audit_lake::workers::{self, SHARE_BYTES, Team};
+use writ_audit_lake::{Cadence, SqlHost, SqlProgram};
+use writ_evidence::Moment;
+use writ_model::Timestamp;
+use writ_proto::node::NodeConfig;
+use writ_proto::v1::NodeKind;
+
+use super::glue::{Running, clock, now};
+use super::{LakeFile, WorkerFile, asked_to_end, load, notify};
+use crate::args::Erase;
+use crate::failure::{Answer, Failure, Result};
+use crate::output::{Progress, sentence};
+use crate::settings::Settings;
+
+/// The longest reason for an erasure, in bytes: each commit of it has it, and every snapshot of the table from then on.
+const REASON_BYTES_MAX: usize = 500;
+
+fn config(file: LakeFile) -> Result<Config> {
+    let bucket = file.bucket.as_deref().map(Bucket::at).transpose();
+    let share_bytes = file.worker_share_bytes.unwrap_or(SHARE_BYTES);
+    Ok(Config {
+        bucket: bucket.map_err(|error| Failure::usage(error.to_string()))?.map(Arc::new),
+        name: file.name,
+        data_dir: file.data_dir,
+        ingest_listen: file.ingest_listen,
+        sql_listen: file.sql_listen,
+        metrics_listen: file.metrics_listen,
+        host_names: file.host_names,
+        control_plane: file.control_plane,
+        ca_file: file.ca_file,
+        join_token: file.join_token,
+        cadence: Cadence::default(),
+        retention: Retention { days: file.retention_days, legal_hold: file.legal_hold },
+        workers: Team { addresses: file.workers, share_bytes },
+    })
+}
+
+/// Starts a lake.
+pub(super) async fn start(file: LakeFile) -> Result<Running> {
+    // This program, also where another version has taken its place on the disk by now.
+    let program =
+        SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
+    let running =
+        app::start(config(file)?, Ports { clock: clock(), sql: SqlHost::Process(program) })
+            .await
+            .map_err(|e| Failure::no(format!("lake: {e}")))?;
+    Ok(Running::Lake(Box::new(running)))
+}
+
+/// Says what threads a process needs that runs auditors' SQL.
+pub(crate) fn prepare_sql(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
+    runtime.thread_stack_size(STACK_BYTES).max_blocking_threads(BLOCKING_THREADS_MAX)
+}
+
+/// Runs auditors' SQL for the lake that started this process.
+pub(crate) async fn run_sql(tables: &Path) -> Result<Answer> {
+    let served = sql_process::serve(tables).await;
+    served.map(|()| Answer::Done).map_err(|e| Failure::no(format!("auditors' SQL: {e}")))
+}
+
+/// Runs a worker until it is told to end.
+pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
+    let WorkerFile {
+        name,
+        data_dir,
+        listen,
+        tables,
+        host_names,
+        control_plane,
+        ca_file,
+        join_token,
+    } = file;
+    let (kind, environment) = (NodeKind::Lake, None);
+    let node = NodeConfig {
+        kind,
+        name,
+        environment,
+        host_names,
+        control_plane,
+        ca_file,
+        join_token,
+        data_dir,
+    };
+    let failed = |error: &dyn std::fmt::Display| Failure::no(format!("worker: {error}"));
+    sql_process::limit_memory().map_err(|error| failed(&error))?;
+    let running = workers::start(workers::Config { node, listen, tables }, clock()).await;
+    let running = running.map_err(|error| failed(&error))?;
+    tracing::info!(address = %running.address(), "the worker serves; a lake that has it in `workers` gives it work");
+    notify::ready();
+    asked_to_end().await.map(|()| Answer::Done)
+}
+
+fn parsed<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<Option<T>> {
+    text.map(|text| text.parse().map_err(|error: T::Err| Failure::usage(error.to_string())))
+        .transpose()
+}
+
+/// Counts what is to be erased, and erases it where that was asked for.
+pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> {
+    let Erase { config: file, statement, principal, environment, before, reason, yes } = erase;
+    if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
+        return Err(Failure::usage(format!(
+            "--reason says why, in {REASON_BYTES_MAX} bytes at most"
+        )));
+    }
+    let of = Selection {
+        principal: parsed(principal.as_ref())?,
+        environment: parsed(environment.as_ref())?,
+        statement: parsed(statement.as_ref())?,
+        before: parsed(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
+    };
+    let (storage, progress) = (config(load(file)?)?.storage(), Progress::new());
+    let looked = |done, all| progress.say("looked up to record", done, all);
+    let eraser = Eraser::find(&storage, (of, now()), &looked).await;
+    let eraser = eraser.map_err(|error| Failure::no(error.to_string()))?;
+    let tally = eraser.tally();
+    if *yes {
+        let erased = |done, all| progress.say("erased up to record", done, all);
+        let done = tokio::task::block_in_place(|| eraser.erase(reason, &erased));
+        done.map_err(|error| {
+            Failure::no(format!("{error}; the same command goes on where this one ended"))
+        })?;
+    }
+    let Tally { erasable, earlier, approvals } = tally;
+    let json = serde_json::json!({ "erased": yes, "records": erasable, "earlier": earlier, "approvals": approvals });
+    sentence(settings.format, &said(tally, *yes), &json);
+    Ok(if erasable == 0 { Answer::No } else { Answer::Done })
+}
+
+fn said(Tally { erasable, earlier, approvals }: Tally, is_done: bool) -> String {
+    let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };
+    let mut text = match (erasable, is_done) {
+        (0, _) => "No such record has texts or values that can be erased.".to_owned(),
+        (_, false) => {
+            format!("Texts and values of {records} would be erased, for ever. Add --yes to do it.")
+        }
+        (_, true) => format!(
+            "Texts and values of {records} are erased; start the lake again.\nBackups, packs with texts and old versions in a bucket still have them."
+        ),
+    };
+    if earlier > 0 {
+        text += &format!(
+            "\nIn {earlier} from earlier versions of Writ they stay: those go by `retention_days` alone."
+        );
+    }
+    if approvals > 0 {
+        text += &format!(
+            "\n{approvals} of them had an approval, whose request quotes the text and stays: see the table `approvals`."
+        );
+    }
+    text
+}

@@ -1,0 +1,240 @@
+"""Workers answer as the lake does, a SIEM gets each statement however long it is away, people read their own, and an erased text is gone."""
+import contextlib
+import http.server
+import json
+import os
+import pathlib
+import signal
+import ssl
+import subprocess
+import sys
+import threading
+import time
+
+import jsonschema
+import ocsf_json_schema
+import psycopg2
+
+WRIT, WORK = os.path.abspath(sys.argv[1]), pathlib.Path(sys.argv[2])
+PORTS, WORKER_PORTS, HTTPS_PORT, SYSLOG_PORT = 20480, [20490, 20491, 20492], 20493, 20494
+DATA, CERTIFICATE, KEY = WORK / "dev", WORK / "siem.crt", WORK / "siem.key"
+PATIENCE_SECONDS = 120
+BY_PERSON = "SELECT actor_user, decision, count(*) FROM statements GROUP BY 1, 2 ORDER BY 1, 2"
+dev, started = {}, []
+
+
+def until(what, attempt):
+    """What `attempt` returns, once that is true."""
+    end, last = time.monotonic() + PATIENCE_SECONDS, None
+    while time.monotonic() < end:
+        try:
+            if last := attempt():
+                return last
+        except (OSError, psycopg2.Error) as error:
+            last = error
+        time.sleep(0.2)
+    logs = "".join(f"\n{log}:\n{log.read_text()[-1500:]}" for log in [*WORK.glob("*.log"), DATA / "log/lake.log"])
+    sys.exit(f"lake-test: {what}: not within {PATIENCE_SECONDS} s; last: {last}{logs}")
+
+
+def writ(*arguments, check=True, **variables):
+    return subprocess.run([WRIT, *map(str, arguments)], env={**os.environ, **dev, **variables}, capture_output=True, text=True, check=check)
+
+
+def begin(name, *command):
+    with open(WORK / f"{name}.log", "a") as log:
+        started.append(subprocess.Popen(list(map(str, command)), env={**os.environ, **dev}, stdout=log, stderr=log))
+    return started[-1]
+
+
+def read_dev():
+    shown = subprocess.run(["sh", "-c", f"set -a; . {DATA}/dev.env; env -0"], capture_output=True, text=True, check=True).stdout
+    dev.update(pair.split("=", 1) for pair in shown.split("\0") if pair)
+
+
+def stop_lake():
+    os.kill(int(dev["WRIT_PID_LAKE"]), signal.SIGTERM)
+    until("the lake ends", lambda: "in use" not in erase("--statement", "none").stderr)
+
+
+def start_lake(**variables):
+    writ("dev", "start", "lake", "--data-dir", DATA, **variables)
+    read_dev()
+
+
+def erase(*options):
+    return writ("lake", "erase", "--config", DATA / "lake.toml", "--reason", "ticket 7", *options, check=False)
+
+
+def ask(url, sql):
+    with contextlib.closing(psycopg2.connect(dev[url])) as connection:
+        connection.autocommit = True
+        cursor = connection.cursor()
+        cursor.execute(sql)
+        return cursor.fetchall()
+
+
+def recorded(url, sql):
+    """Runs a statement, and returns its id once the lake has it."""
+    ask(url, sql)
+    name = sql.split()[-1]
+    return until(name, lambda: ask("WRIT_LAKE_URL", f"SELECT statement_id FROM statements WHERE statement_text LIKE '%{name}'"))[0][0]
+
+
+def people_read_their_own_and_owners_their_databases():
+    recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS of_dana")
+    recorded("WRIT_URL_ADMIN", "SELECT 1 AS of_ada")
+    people = "SELECT DISTINCT actor_user FROM statements WHERE actor_kind = 'user' ORDER BY 1"
+    for who, expected in {"DEVELOPER": ["user:dana"], "DBA1": ["user:ada", "user:dana"]}.items():
+        read = writ("--json", "audit", "sql", people, WRIT_LAKE_URL="", WRIT_TOKEN=dev[f"WRIT_TOKEN_{who}"]).stdout
+        assert [row["actor_user"] for row in json.loads(read)] == expected, (who, read)
+
+
+def start_worker(name, port):
+    token = writ("join-token", "lake", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"]).stdout.strip()
+    options = {"name": name, "data_dir": WORK / name, "listen": f"127.0.0.1:{port}", "tables": DATA / "lake/tables", "join_token": token,
+               "control_plane": dev["WRIT_CONTROL_PLANE"], "ca_file": dev["WRIT_CA"]}
+    (WORK / f"{name}.toml").write_text('host_names = ["localhost"]\n' + "".join(f'{key} = "{value}"\n' for key, value in options.items()))
+    worker = begin(name, WRIT, "lake", "worker", "--config", WORK / f"{name}.toml")
+    until(f"{name} serves", lambda: "the worker serves" in (WORK / f"{name}.log").read_text())
+    return worker
+
+
+def bytes_read(process):
+    return int(pathlib.Path(f"/proc/{process.pid}/io").read_text().split()[1])
+
+
+def workers_answer_as_the_lake_does():
+    alone = ask("WRIT_LAKE_URL", BY_PERSON)
+    workers = [start_worker(f"worker-{number}", port) for number, port in enumerate(WORKER_PORTS, 1)]
+    stop_lake()
+    start_lake(WRIT_LAKE_WORKERS=json.dumps([f"localhost:{port}" for port in WORKER_PORTS]), WRIT_LAKE_WORKER_SHARE_BYTES="1")
+    log = DATA / "log/lake.log"
+
+    def answered_by(these):
+        before = list(map(bytes_read, these))
+        assert ask("WRIT_LAKE_URL", BY_PERSON) == alone
+        return all(bytes_read(worker) > then + 10_000 for worker, then in zip(these, before))
+
+    until("all three work", lambda: answered_by(workers))
+    workers.pop().kill()
+    until("two work", lambda: answered_by(workers) and f"localhost:{WORKER_PORTS[2]}" in log.read_text())
+    writ("edges", "remove", "worker-2", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
+    until("one that was removed gets no work", lambda: answered_by([]) and f"localhost:{WORKER_PORTS[1]}" in log.read_text())
+    assert "could not answer" not in log.read_text(), log.read_text()
+    for worker in workers:
+        worker.terminate()
+        assert worker.wait() == 0
+    assert answered_by([])
+
+
+class Collector(http.server.BaseHTTPRequestHandler):
+    """Stands for a SIEM's collector: none of those can be installed here."""
+    events, is_full, refusals = [], False, 0
+
+    def do_POST(self):
+        lines = self.rfile.read(int(self.headers["Content-Length"])).splitlines()
+        takes = self.headers["Authorization"] == "Bearer let-me-in" and self.path == "/events?index=db" and not Collector.is_full
+        Collector.events += map(json.loads, lines if takes else [])
+        Collector.refusals += not takes
+        self.send_response(200 if takes else 503)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+def start_rsyslog():
+    (WORK / "rsyslog.conf").write_text(f"""global(maxMessageSize="64k" DefaultNetstreamDriverCAFile="{CERTIFICATE}"
+  DefaultNetstreamDriverCertFile="{CERTIFICATE}" DefaultNetstreamDriverKeyFile="{KEY}")
+module(load="imtcp" StreamDriver.Name="gtls" StreamDriver.Mode="1" StreamDriver.AuthMode="x509/certvalid")
+input(type="imtcp" address="127.0.0.1" port="{SYSLOG_PORT}")
+template(name="events" type="string" string="%msg%\\n")
+if $app-name == "writ" and $syslogfacility == 13 then action(type="omfile" file="{WORK}/syslog.jsonl" template="events")
+""")
+    return begin("rsyslog", "/usr/sbin/rsyslogd", "-n", "-f", WORK / "rsyslog.conf", "-i", WORK / "rsyslog.pid")
+
+
+def in_syslog():
+    return [json.loads(line) for line in (WORK / "syslog.jsonl").read_text().split("\n")[:-1]]
+
+
+def a_siem_gets_each_statement():
+    subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=localhost", "-addext",
+                    "subjectAltName=DNS:localhost", "-addext", "basicConstraints=CA:FALSE", "-keyout", KEY, "-out", CERTIFICATE], capture_output=True, check=True)
+    (WORK / "own.pem").write_text(CERTIFICATE.read_text() + KEY.read_text())
+    (WORK / "authorization").write_text("Bearer let-me-in\n")
+    server, tls = http.server.HTTPServer(("127.0.0.1", HTTPS_PORT), Collector), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(CERTIFICATE, KEY)
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    https = [f"https://localhost:{HTTPS_PORT}/events?index=db", "--authorization-file", WORK / "authorization"]
+    syslog = [f"syslog+tls://localhost:{SYSLOG_PORT}", "--client-certificate", WORK / "own.pem"]
+
+    def stream(name, to, trusted=CERTIFICATE):
+        return begin(name, WRIT, "audit", "stream", "--all", "--cursor", WORK / f"{name}.cursor", "--receiver-ca", trusted, "--to", *to)
+
+    stream("stranger", https, dev["WRIT_CA"])
+    until("a receiver of another CA is refused", lambda: "certificate" in (WORK / "stranger.log").read_text())
+    assert not Collector.events
+    rsyslog, streams = start_rsyslog(), [stream("https", https), stream("syslog", syslog)]
+    with contextlib.suppress(psycopg2.Error):
+        ask("WRIT_URL_AGENT", "DROP TABLE customers")
+    first = recorded("WRIT_URL_DEVELOPER", f"SELECT 'two\nlines, {'ü' * 100_000}' AS is_long")
+    ids = lambda events: {event["metadata"]["uid"] for event in events}
+    until("both have it", lambda: first in ids(Collector.events) & ids(in_syslog()))
+    Collector.is_full = True
+    rsyslog.terminate(), rsyslog.wait()
+    meanwhile = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS while_away")
+    until("it is tried", lambda: Collector.refusals)
+    streams[0].kill()
+    assert meanwhile not in ids(Collector.events) | ids(in_syslog())
+    Collector.is_full = False
+    start_rsyslog(), stream("https", https)
+    due = {id for id, in ask("WRIT_LAKE_URL", "SELECT statement_id FROM statements")}
+    until("both have all", lambda: due == ids(Collector.events) == ids(in_syslog()))
+    schemas = ocsf_json_schema.OcsfJsonSchemaEmbedded(ocsf_json_schema.get_ocsf_schema(version="1.3.0"))
+    schema = jsonschema.Draft202012Validator(schemas.get_class_schema(class_name="datastore_activity", profiles=["security_control"]))
+    for event in Collector.events + in_syslog():
+        schema.validate(event)
+    assert not schema.is_valid({**Collector.events[0], "actor": "user:dana"}), "the control"
+    refused, = {json.dumps([event["actor"]["invoked_by"], event["activity_id"]]) for event in in_syslog() if event["action_id"] == 2}
+    assert refused == '["user:dana", 7]' and abs(in_syslog()[-1]["time"] / 1000 - time.time()) < 3600, refused
+
+
+def an_erased_text_is_gone_and_the_lake_intact():
+    statement = recorded("WRIT_URL_DEVELOPER", "SELECT 'hunter2' AS by_mistake")
+    text = f"SELECT statement_text FROM statements WHERE statement_id = '{statement}'"
+    assert "hunter2" in ask("WRIT_LAKE_URL", text)[0][0]
+    assert "in use" in erase("--statement", statement, "--yes").stderr
+    stop_lake()
+    assert "1 record would be erased" in erase("--statement", statement).stdout
+    assert "1 record are erased" in erase("--statement", statement, "--yes").stdout
+    report = json.loads(writ("--json", "audit", "verify", DATA / "lake").stdout)
+    assert report["intact"] and statement in report["erased"][0], report
+    start_lake()
+    assert ask("WRIT_LAKE_URL", text) == [("(redacted)",)] and "ticket 7" in ask("WRIT_LAKE_URL", "SELECT rule FROM erasures")[0][0]
+
+
+def main():
+    WORK.mkdir()
+    # PostgreSQL runs as another user.
+    for directory in (WORK, WORK.parent):
+        directory.chmod(0o755)
+    try:
+        writ("dev", "--data-dir", DATA, "--port-base", PORTS, "--separate", "--detach")
+        read_dev()
+        for step in (people_read_their_own_and_owners_their_databases, workers_answer_as_the_lake_does, an_erased_text_is_gone_and_the_lake_intact,
+                     a_siem_gets_each_statement):
+            step()
+            print(f"lake-test: {step.__name__.replace('_', ' ')}", flush=True)
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"lake-test: {error}\n{error.stderr}")
+    finally:
+        for process in started:
+            process.kill()
+        writ("dev", "stop", "--data-dir", DATA, check=False)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""The three clients of loadtest/lake-pressure: who sends long statements, who asks the worst, and who looks for their own."""
+import collections
+import itertools
+import os
+import pathlib
+import statistics
+import sys
+import threading
+import time
+
+import psycopg2
+
+WORST = [
+    "SELECT count(*) FROM records a CROSS JOIN records b CROSS JOIN records c WHERE a.seq + b.seq + c.seq = 7",
+    "SELECT max(length(statement_text)) FROM (SELECT statement_text FROM statements ORDER BY 1 OFFSET 1) sorted",
+    "SELECT count(DISTINCT statement_text) FROM statements",
+    "SELECT count(*) FROM statements a JOIN statements b USING (statement_text)",
+]
+LONG, done, ends, peaks = int(sys.argv[1]), threading.Event(), collections.Counter(), collections.Counter()
+
+
+def connect(url):
+    connection = psycopg2.connect(os.environ[url])
+    connection.autocommit = True
+    return connection.cursor()
+
+
+def send_long():
+    edge = connect("WRIT_URL_DEVELOPER")
+    for _ in range(LONG):
+        edge.execute(f"SELECT length('{os.urandom(500_000).hex()}')")
+    done.set()
+
+
+def ask_worst():
+    for sql in itertools.takewhile(lambda _: not done.is_set(), itertools.cycle(WORST)):
+        try:
+            connect("WRIT_LAKE_URL").execute(f"SET statement_timeout = 10000; {sql}")
+            ends["answered"] += 1
+        except psycopg2.Error as error:
+            ends[error.pgcode] += 1
+
+
+def resident(pid):
+    return int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
+
+
+def watch_memory():
+    lake = os.environ["WRIT_PID_LAKE"]
+    while not done.wait(0.1):
+        try:
+            children = [child for file in pathlib.Path(f"/proc/{lake}/task").glob("*/children") for child in file.read_text().split()]
+            now = {"ingest": resident(lake), "SQL": sum(map(resident, children))}
+        except OSError:
+            continue
+        for name, size in {**now, "both": sum(now.values())}.items():
+            peaks[name] = max(peaks[name], size)
+
+
+def wait_for(number, edge):
+    edge.execute(f"SELECT 1 AS probe_{number}")
+    sent = time.monotonic()
+    while True:
+        try:
+            lake = connect("WRIT_LAKE_URL")
+            lake.execute("SELECT count(*) FROM records WHERE kind = 'intent' AND application_name = 'probe'")
+            if lake.fetchone()[0] > number:
+                return time.monotonic() - sent
+        except psycopg2.Error as error:
+            ends[f"{error.pgcode} of the probe"] += 1
+        time.sleep(0.1)
+
+
+for work in (send_long, ask_worst, watch_memory):
+    threading.Thread(target=work, daemon=True).start()
+begun, waits = time.monotonic(), []
+probe = psycopg2.connect(os.environ["WRIT_URL_DEVELOPER"], application_name="probe")
+probe.autocommit = True
+while not done.wait(0.5):
+    waits.append(wait_for(len(waits), probe.cursor()))
+print(f"{LONG} statements of 1 MB in {time.monotonic() - begun:.0f} s; the worst questions ended: {dict(ends)}")
+print(f"{len(waits)} others were in SQL after {statistics.median(waits):.1f} s in the median, {max(waits):.1f} s at most")
+print("most memory:", ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.items()))
