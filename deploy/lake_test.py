@@ -86,8 +86,10 @@ def people_read_their_own_and_owners_their_databases():
     recorded("WRIT_URL_ADMIN", "SELECT 1 AS of_ada")
     people = "SELECT DISTINCT actor_user FROM statements WHERE actor_kind = 'user' ORDER BY 1"
     for who, expected in {"DEVELOPER": ["user:dana"], "DBA1": ["user:ada", "user:dana"]}.items():
-        read = writ("--json", "audit", "sql", people, WRIT_LAKE_URL="", WRIT_TOKEN=dev[f"WRIT_TOKEN_{who}"]).stdout
-        assert [row["actor_user"] for row in json.loads(read)] == expected, (who, read)
+        login = {"WRIT_LAKE_URL": "", "WRIT_TOKEN": dev[f"WRIT_TOKEN_{who}"]}
+        read = writ("--json", "audit", "sql", people, **login)
+        assert [row["actor_user"] for row in json.loads(read.stdout)] == expected and "you read only" in read.stderr, (who, read)
+        assert "members of `auditors` and `admins` may" in writ("evidence", "anchor", check=False, **login).stderr
 
 
 def start_worker(name, port):
@@ -135,6 +137,7 @@ class Collector(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         lines = self.rfile.read(int(self.headers["Content-Length"])).splitlines()
         takes = self.headers["Authorization"] == "Bearer let-me-in" and self.path == "/events?index=db" and not Collector.is_full
+        takes = takes and int(self.headers["Content-Length"]) < 300_000
         Collector.events += map(json.loads, lines if takes else [])
         Collector.refusals += not takes
         self.send_response(200 if takes else 503)
@@ -188,6 +191,10 @@ def a_siem_gets_each_statement():
     meanwhile = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS while_away")
     until("it is tried", lambda: Collector.refusals)
     streams[0].kill()
+    # More than the collector takes at once.
+    for _ in range(20):
+        ask("WRIT_URL_DEVELOPER", f"SELECT '{chr(1) * 4_100}'")
+    recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS the_last")
     assert meanwhile not in ids(Collector.events) | ids(in_syslog())
     Collector.is_full = False
     start_rsyslog(), stream("https", https)

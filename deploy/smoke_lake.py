@@ -20,8 +20,8 @@ def add(step, smoke):
         for task in os.listdir(children):
             with open(f"{children}/{task}/children", encoding="ascii") as file:
                 for child in file.read().split():
-                    with open(f"/proc/{child}/cmdline", encoding="utf-8") as command:
-                        if "lake-sql" in command.read():
+                    with open(f"/proc/{child}/environ", encoding="utf-8") as variables:
+                        if "/sql-spill\0" in variables.read():
                             return int(child)
         return None
 

@@ -25,7 +25,7 @@ use crate::pg::PgPorts;
 use crate::pg::recorder::{Ends, Recorder};
 use crate::retention::Retention;
 use crate::sql::SqlEngine;
-use crate::sql_host::{Connector, SqlHost, Supervisor};
+use crate::sql_host::{Connector, SqlHost, Supervisors};
 use crate::storage::{Lake, StorageConfig};
 use crate::workers::{Roster, Team};
 use crate::{grpc, listen, metrics, pg, tls};
@@ -129,7 +129,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let configs = tls::configs(&identity)?;
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) =
-        ports.sql.clone().open(&lake.engine(), &config.data_dir, tables)?;
+        ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
     let (clock, rule) = (Arc::clone(&ports.clock), config.retention.as_recorded());
     let ends = Ends::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = Recorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
@@ -203,7 +203,7 @@ pub(crate) fn address(
 
 impl Running {
     /// Keeps the process for SQL running, where there is one, and tells whoever runs SQL of its workers.
-    fn run_sql(&self, engine: &SqlEngine, supervisor: Option<Supervisor>, team: Team) {
+    fn run_sql(&self, engine: &SqlEngine, supervisor: Option<Supervisors>, team: Team) {
         let (rosters, roster) = watch::channel(Roster::default());
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
         // Without workers that process needs no key.

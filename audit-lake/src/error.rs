@@ -165,6 +165,9 @@ pub enum StoreError {
     /// Tables could not be derived from the records.
     #[error("deriving tables: {0}")]
     Derived(datafusion::error::DataFusionError),
+    /// Another process has the lake's lock.
+    #[error("{0} is in use by another lake process; stop that first")]
+    InUse(PathBuf),
     /// Texts may not be erased.
     #[error("nothing is erased: {0}")]
     NotErased(String),

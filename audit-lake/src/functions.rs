@@ -34,8 +34,10 @@ const SETTINGS: [(&str, &str); 7] = [
     ("timezone", "UTC"),
 ];
 
-/// Lists of all numbers or times between two, as PostgreSQL has no function for: `generate_series` stands in FROM.
-const NOT_HERE: [&str; 3] = ["range", "generate_series", "levenshtein"];
+/// Lists of all numbers or times between two, as PostgreSQL has no function for: `generate_series` stands in FROM. And casts to Arrow's own
+/// types, of which one value may have any size.
+const NOT_HERE: [&str; 5] =
+    ["range", "generate_series", "levenshtein", "arrow_cast", "arrow_try_cast"];
 
 /// Makes them known to a session, with `pg_catalog`.
 pub(crate) fn register(context: &SessionContext) -> Result<()> {
@@ -95,11 +97,11 @@ pub(crate) fn all() -> Result<Vec<Arc<ScalarUDF>>> {
     Ok(context.state().scalar_functions().values().cloned().chain(of_plans.map(Arc::new)).collect())
 }
 
-/// Who asks, as PostgreSQL's `session_user` says it.
-pub(crate) fn session_user(name: &str) -> ScalarUDF {
-    let name = ScalarValue::from(name);
-    let user = move |_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(name.clone()));
-    create_udf("session_user", vec![], DataType::Utf8, Volatility::Stable, Arc::new(user))
+/// A function that says the same all through a session.
+pub(crate) fn of_session(name: &str, value: Option<&str>) -> ScalarUDF {
+    let value = ScalarValue::from(value);
+    let said = move |_: &[ColumnarValue]| Ok(ColumnarValue::Scalar(value.clone()));
+    create_udf(name, vec![], DataType::Utf8, Volatility::Stable, Arc::new(said))
 }
 
 /// Functions that write out definitions, descriptions and sizes, of which the lake has none for tools.

@@ -26,7 +26,7 @@ use crate::visible::Visible;
 /// A row of either table.
 struct Proof {
     at: Timestamp,
-    /// It is about so many records from the first one on.
+    /// How many went, or lost their texts.
     records: Option<u64>,
     rule: String,
     signed: String,
@@ -47,7 +47,7 @@ fn retirement(lake: &dyn Visible) -> std::result::Result<Vec<Proof>, StoreError>
 fn erasures(lake: &dyn Visible) -> std::result::Result<Vec<Proof>, StoreError> {
     let proof = |erasure: Erasure| Proof {
         at: erasure.order.at,
-        records: Some(erasure.order.records),
+        records: Some(erasure.order.found),
         rule: erasure.order.to_string(),
         signed: erasure.to_json().to_string(),
     };

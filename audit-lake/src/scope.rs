@@ -21,6 +21,10 @@ pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
 pub(crate) const OF_ENVIRONMENT: &str = "auditors-";
 /// What the database's planner knew: it was not told to whom the statement was of, so it is for auditors alone (E3).
 const OF_AUDITORS: &str = "rows_expected";
+/// What approvers read of a request is whole, with the constants that `statements` hides: owners read it in none but their own (E3).
+const OF_REQUESTS: [&str; 2] = ["statement_text", "reason"];
+/// Tells the table of requests from the others.
+const APPROVERS: &str = "approved_by";
 
 /// The records that somebody reads: those that each of these may read. An agent has one for itself, and one for everybody whom it acts for;
 /// who reads all has none.
@@ -70,22 +74,34 @@ impl Reach {
         is_among("environment", &self.environments, table)
     }
 
-    /// Whether a row is within reach. Tables that do not say who acted are for auditors alone: `records` has more than people were told,
-    /// and a refused connection names any database that it likes.
-    fn has(&self, table: &DFSchema) -> Expr {
-        let mut has = self.audits(table);
-        if !table.has_column_with_unqualified_name("actor_user") {
-            return has;
-        }
-        has = has.or(is_among("database", &self.databases, table));
-        if let Some(person) = &self.person {
-            // A list with commas between, which no name has.
-            let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
-            let for_them = contains(list, lit(format!(",{person},")));
-            has = has.or(ident("actor_user").eq(lit(person))).or(for_them);
-        }
-        has
+    /// Whether a row is audited or the person's own. Tables that do not say who acted are for auditors alone: `records` has more than people
+    /// were told, and a refused connection names any database that it likes.
+    fn knows(&self, table: &DFSchema) -> Expr {
+        let Some(person) = self.person.as_ref().filter(|_| says_who(table)) else {
+            return self.audits(table);
+        };
+        // A list with commas between, which no name has.
+        let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
+        let for_them = contains(list, lit(format!(",{person},")));
+        self.audits(table).or(ident("actor_user").eq(lit(person))).or(for_them)
     }
+
+    /// Whether a row is within reach.
+    fn has(&self, table: &DFSchema) -> Expr {
+        let owns = is_among("database", &self.databases, table);
+        self.knows(table).or(if says_who(table) { owns } else { lit(false) })
+    }
+
+    fn words(&self) -> String {
+        let environments = self.environments.iter().map(|name| format!("environment {name}"));
+        let databases = self.databases.iter().map(|name| format!("database {name}"));
+        let all: Vec<String> = environments.chain(databases).chain(self.person.clone()).collect();
+        format!("of {}", all.join(" or "))
+    }
+}
+
+fn says_who(table: &DFSchema) -> bool {
+    table.has_column_with_unqualified_name("actor_user")
 }
 
 /// False where the table has no such column.
@@ -116,19 +132,36 @@ impl Scope {
         self.0.iter().all(|reach| other.0.iter().any(|its| reach.covers(its)))
     }
 
+    /// Whether it is that of somebody who audits: all, or an environment.
+    pub(crate) fn is_of_an_auditor(&self) -> bool {
+        self.0.iter().all(|reach| !reach.environments.is_empty())
+    }
+
+    /// What is in it, such as `of database shop or user:dana`; `None`: all.
+    pub(crate) fn words(&self) -> Option<String> {
+        self.0.iter().map(Reach::words).reduce(|one, other| format!("{one}, and also {other}"))
+    }
+
     /// The rows of a table that are in it.
-    pub(crate) fn table(&self, mut table: DataFrame) -> Result<Arc<dyn TableProvider>> {
+    pub(crate) fn table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
+        if *self == Self::ALL {
+            return Ok(Arc::new(Listed(table.into_view())));
+        }
         let schema = table.schema().clone();
         let of_all = |is: fn(&Reach, &DFSchema) -> Expr| {
-            self.0.iter().map(|reach| is(reach, &schema)).reduce(Expr::and)
+            self.0.iter().map(|reach| is(reach, &schema)).fold(lit(true), Expr::and)
         };
-        let (Some(is_theirs), Some(audits)) = (of_all(Reach::has), of_all(Reach::audits)) else {
-            return Ok(Arc::new(Listed(table.into_view())));
+        let is_of_requests = schema.has_column_with_unqualified_name(APPROVERS);
+        let shown = |name: &str| {
+            let is_shown = match name {
+                OF_AUDITORS => of_all(Reach::audits),
+                _ if is_of_requests && OF_REQUESTS.contains(&name) => of_all(Reach::knows),
+                _ => return Ok(ident(name)),
+            };
+            Ok(when(is_shown, ident(name)).end()?.alias(name))
         };
-        table = table.filter(is_theirs)?;
-        if schema.has_column_with_unqualified_name(OF_AUDITORS) {
-            table = table.with_column(OF_AUDITORS, when(audits, ident(OF_AUDITORS)).end()?)?;
-        }
-        Ok(Arc::new(Barrier::new(table.into_unoptimized_plan())))
+        let columns: Result<Vec<_>> = schema.fields().iter().map(|it| shown(it.name())).collect();
+        let theirs = table.filter(of_all(Reach::has))?.select(columns?)?;
+        Ok(Arc::new(Barrier::new(theirs.into_unoptimized_plan())))
     }
 }

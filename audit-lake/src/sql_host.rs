@@ -1,5 +1,6 @@
 //! Where auditors' SQL runs: in a process of its own, so that no statement can take ingest down with it. That process
 //! opens the lake's files and the ways to its workers, and nothing else. It is started again whenever it ends; connections wait for it meanwhile.
+//! Everybody else has another such process, from the first login on: whatever they do to it, auditors get their answers.
 
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
@@ -23,6 +24,7 @@ use writ_proto::node::private_directory;
 
 use crate::error::LakeError;
 use crate::pg::session::SqlSessions;
+use crate::scope::Scope;
 use crate::sql::SqlEngine;
 use crate::sql_process::KEY_VARIABLE;
 use crate::workers::Roster;
@@ -31,8 +33,8 @@ use crate::workers::Roster;
 const SOCKET: &str = "sql.sock";
 /// From one start of the process to the next, at least: one that cannot run must not keep a core busy.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
-/// The directory below the data directory where queries put what does not fit into memory.
-const SPILL: &str = "sql-spill";
+/// The directories below the data directory where queries put what does not fit into memory: auditors', and those of others.
+const SPILLS: [&str; 2] = ["sql-spill", "sql-spill-others"];
 /// The variables that the process gets of ours: they say how to log.
 const VARIABLES: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
 
@@ -54,16 +56,42 @@ pub struct SqlProgram {
     pub arguments: Vec<String>,
 }
 
-/// Connects auditors with their sessions.
+/// Connects readers with their sessions.
 #[derive(Debug)]
-pub(crate) enum Connector {
+pub(crate) struct Connector {
+    auditors: Way,
+    others: Way,
+    /// Cancelled once somebody has come who is no auditor.
+    others_came: CancellationToken,
+}
+
+impl Connector {
+    /// A connection to a session of this scope that is still to begin.
+    pub(crate) async fn connect(&self, scope: &Scope) -> io::Result<UnixStream> {
+        if scope.is_of_an_auditor() {
+            return self.auditors.connect().await;
+        }
+        self.others_came.cancel();
+        self.others.connect().await
+    }
+
+    /// The ways to all sessions that there may be.
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = &Way> {
+        std::iter::once(&self.auditors)
+            .chain(self.others_came.is_cancelled().then_some(&self.others))
+    }
+}
+
+/// The way to some sessions.
+#[derive(Debug)]
+pub(crate) enum Way {
     /// To tasks of this process.
     Here(SqlSessions),
     /// To the process that listens on this socket.
     There(Socket),
 }
 
-impl Connector {
+impl Way {
     /// A connection to a session that is still to begin.
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
         match self {
@@ -114,7 +142,7 @@ fn reach(file: &File) -> PathBuf {
 
 /// Keeps the process running.
 #[derive(Debug)]
-pub(crate) struct Supervisor {
+struct Supervisor {
     program: SqlProgram,
     tables: PathBuf,
     /// By which the lake signs.
@@ -125,28 +153,56 @@ pub(crate) struct Supervisor {
 }
 
 impl SqlHost {
-    /// The way to sessions, and who must run for it. `engine` serves them where that is here.
+    /// The way to sessions, and who must run for it: for auditors, and for others. `engine` serves them where that is here.
     pub(crate) fn open(
         self,
         engine: &SqlEngine,
         data_dir: &Path,
-        tables: PathBuf,
-    ) -> Result<(Connector, Option<Supervisor>), LakeError> {
-        match self {
-            Self::InProcess => Ok((Connector::Here(SqlSessions::new(engine.clone())), None)),
-            Self::Process(program) => {
-                let (socket, listener) = Socket::bind(data_dir).map_err(LakeError::SqlProcess)?;
-                let spill = data_dir.join(SPILL);
-                let supervisor = Supervisor { program, tables, key: engine.key(), spill, listener };
-                Ok((Connector::There(socket), Some(supervisor)))
-            }
-        }
+        tables: &Path,
+    ) -> Result<(Connector, Option<Supervisors>), LakeError> {
+        let others_came = CancellationToken::new();
+        let Self::Process(program) = self else {
+            let here = || Way::Here(SqlSessions::new(engine.clone()));
+            return Ok((Connector { auditors: here(), others: here(), others_came }, None));
+        };
+        let [auditors, others] = SPILLS.map(|spill| {
+            let (socket, listener) = Socket::bind(data_dir).map_err(LakeError::SqlProcess)?;
+            let (program, tables, spill) =
+                (program.clone(), tables.to_owned(), data_dir.join(spill));
+            let supervisor = Supervisor { program, tables, key: engine.key(), spill, listener };
+            Ok::<_, LakeError>((Way::There(socket), supervisor))
+        });
+        let ((auditors, of_auditors), (others, of_others)) = (auditors?, others?);
+        let supervisors = Supervisors { of_auditors, of_others, others_came: others_came.clone() };
+        Ok((Connector { auditors, others, others_came }, Some(supervisors)))
+    }
+}
+
+/// Keeps both processes running.
+#[derive(Debug)]
+pub(crate) struct Supervisors {
+    of_auditors: Supervisor,
+    of_others: Supervisor,
+    others_came: CancellationToken,
+}
+
+impl Supervisors {
+    /// Until `stop`. Workers are for auditors alone.
+    pub(crate) async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
+        let Self { of_auditors, of_others, others_came } = self;
+        let others = async {
+            // What a killed one left does not wait for the next.
+            let _none = std::fs::remove_dir_all(&of_others.spill);
+            stop.run_until_cancelled(others_came.cancelled()).await;
+            of_others.run(watch::channel(Roster::default()).1, stop.clone()).await;
+        };
+        tokio::join!(of_auditors.run(roster, stop.clone()), others);
     }
 }
 
 impl Supervisor {
     /// Starts the process, and starts it again whenever it ends, until `stop`; then ends it.
-    pub(crate) async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
+    async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let next = Instant::now() + RESTART_AFTER;
             match self.run_once(roster.clone(), &stop).await {

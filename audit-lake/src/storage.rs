@@ -247,10 +247,7 @@ fn lock(directory: &Path) -> Result<std::fs::File, StoreError> {
     let path = directory.join("writ.lock");
     let error = |source| StoreError::File { path: path.clone(), source };
     let file = std::fs::File::create(&path).map_err(error)?;
-    file.try_lock().map_err(|_| {
-        let text = format!("{} is in use by another lake process; stop that first", path.display());
-        StoreError::Location(text)
-    })?;
+    file.try_lock().map_err(|_| StoreError::InUse(directory.to_owned()))?;
     Ok(file)
 }
 

@@ -119,7 +119,8 @@ SELECT 6 AS category_uid, 6005 AS class_uid, activity_id, 600500 + activity_id A
   severity_id, status_id, disposition_id, "time", actor_user_name, actor_user_type,
   actor_authorizations, actor_session_uid, src_endpoint, app_name, database_name, database_type_id,
   query_info_query_string, query_info_uid, status_code, status_detail, duration, metadata_product,
-  metadata_sequence, disposition_id AS action_id, unmapped_environment, unmapped_decision, unmapped_rows
+  metadata_sequence, disposition_id AS action_id, unmapped_environment, unmapped_decision, unmapped_rows,
+  unmapped_kinds, unmapped_read, unmapped_written
 FROM (
   SELECT CASE
       WHEN statement_kinds LIKE '%delete%' OR statement_kinds LIKE '%drop%'
@@ -140,6 +141,7 @@ FROM (
     "database" AS database_name, 1 AS database_type_id, statement_text AS query_info_query_string,
     statement_id AS query_info_uid, sqlstate AS status_code, reason AS status_detail,
     duration_us / 1000 AS duration, 'Writ' AS metadata_product, lake_index AS metadata_sequence,
-    environment AS unmapped_environment, decision AS unmapped_decision, "rows" AS unmapped_rows
+    environment AS unmapped_environment, decision AS unmapped_decision, "rows" AS unmapped_rows,
+    statement_kinds AS unmapped_kinds, relations_read AS unmapped_read, relations_written AS unmapped_written
   FROM statements
 ) activity"#;

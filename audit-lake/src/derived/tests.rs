@@ -129,6 +129,10 @@ struct Lake {
 }
 
 impl Visible for Lake {
+    fn erased(&self) -> Result<Vec<crate::erasure::Erasure>, StoreError> {
+        Ok(Vec::new())
+    }
+
     fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError> {
         Ok(Arc::clone(&self.files.lock()))
     }

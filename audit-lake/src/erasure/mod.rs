@@ -56,6 +56,8 @@ pub(crate) struct Order {
     /// How many records it had then: the order is about none that came later.
     pub(crate) records: u64,
     pub(crate) of: Selection,
+    /// How many of them had texts or values then.
+    pub(crate) found: u64,
     pub(crate) reason: String,
     pub(crate) at: Timestamp,
 }

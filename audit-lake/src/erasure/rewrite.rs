@@ -1,6 +1,8 @@
 //! Writes the files of a stopped lake again, without some texts. What was derived goes first and each file is a commit of its own: wherever
 //! this is interrupted the lake is intact, and the same order again does the rest.
 
+use std::os::unix::fs::MetadataExt;
+
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use writ_audit::{Body, Record, apart};
@@ -86,6 +88,14 @@ impl Eraser {
         if !config.directory.join(table::DIRECTORY).is_dir() {
             return refused(format!("{} holds no lake", config.directory.display()));
         }
+        // The lake could not read what another user writes there.
+        let owner =
+            std::fs::metadata(&config.directory).map_err(file_error(&config.directory))?.uid();
+        if owner != rustix::process::geteuid().as_raw() {
+            return refused(format!(
+                "the lake's files are those of user {owner}; do it as that user"
+            ));
+        }
         let held = Held::open(config, now).await?;
         let mut eraser =
             Self { held, of, now, tally: Tally::default(), files: Vec::new(), first: None };
@@ -138,12 +148,14 @@ impl Eraser {
 
     /// Erases what was found, on the disk and in the bucket. `reason` is kept for auditors.
     pub fn erase(self, reason: &str, progress: Progress<'_>) -> Result<(), StoreError> {
-        let Self { held, of, now, files, first, .. } = self;
+        let Self { held, of, now, files, first, tally } = self;
         let Held { directory, key, mirror, opened, checkpoint, lock: _lock } = held;
         let (mut table, position) = (opened.table, opened.position);
         let Some(first) = first else { return Ok(()) };
         let (lake, records) = (table.id().to_owned(), position.frontier.size());
-        let erasure = Order { lake, records, of, reason: reason.to_owned(), at: now }.sign(&key);
+        let erasure =
+            Order { lake, records, of, found: tally.erasable, reason: reason.to_owned(), at: now }
+                .sign(&key);
         derived::cut(&directory, first, &key)?;
         for Listed { file, sha256: committed } in files {
             // Written again, a file that was tampered with would be one of the lake's own.

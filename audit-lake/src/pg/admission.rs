@@ -13,7 +13,7 @@ use super::wire::Refusal;
 
 /// How many connections may be on their way to a login; one more ends the oldest.
 pub const LOGINS_MAX: usize = 256;
-/// How many sessions auditors have at once, all together.
+/// How many sessions auditors have at once, all together; everybody else has as many of their own.
 pub const SESSIONS_MAX: usize = 128;
 /// How many sessions one person has at once, with those of their agents.
 pub const SESSIONS_PER_PERSON_MAX: usize = 32;
@@ -25,7 +25,8 @@ const TOO_MANY: SqlState = SqlState("53300");
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     logins: Mutex<Logins>,
-    sessions: Mutex<HashMap<PrincipalId, usize>>,
+    /// By whether they are auditors', and who is responsible.
+    sessions: Mutex<HashMap<(bool, PrincipalId), usize>>,
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +55,7 @@ impl Drop for Login {
 #[derive(Debug)]
 pub(super) struct Place {
     admission: Arc<Admission>,
-    person: PrincipalId,
+    person: (bool, PrincipalId),
 }
 
 impl Drop for Place {
@@ -86,10 +87,15 @@ impl Admission {
     }
 
     /// A place for a session that `person` is responsible for.
-    pub(super) fn session(self: &Arc<Self>, person: &PrincipalId) -> Result<Place, Refusal> {
-        let mut sessions = self.sessions.lock();
-        let (theirs, all) =
-            (sessions.get(person).copied().unwrap_or(0), sessions.values().sum::<usize>());
+    pub(super) fn session(
+        self: &Arc<Self>,
+        person: &PrincipalId,
+        audits: bool,
+    ) -> Result<Place, Refusal> {
+        let (mut sessions, whose) = (self.sessions.lock(), (audits, person.clone()));
+        let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
+        let all: usize = alike.map(|(_, count)| count).sum();
+        let theirs = sessions.get(&whose).copied().unwrap_or(0);
         if theirs >= SESSIONS_PER_PERSON_MAX {
             let text = format!(
                 "{person} has {theirs} sessions with the lake already; close some of them first"
@@ -102,8 +108,8 @@ impl Admission {
             );
             return Err(Refusal::new(TOO_MANY, text));
         }
-        sessions.insert(person.clone(), theirs + 1);
-        Ok(Place { admission: Arc::clone(self), person: person.clone() })
+        sessions.insert(whose.clone(), theirs + 1);
+        Ok(Place { admission: Arc::clone(self), person: whose })
     }
 }
 
@@ -134,7 +140,7 @@ mod tests {
     #[test]
     fn one_person_does_not_take_all_sessions() {
         let admission = Arc::new(Admission::default());
-        let open = |name: &str| admission.session(&person(name));
+        let open = |name: &str| admission.session(&person(name), false);
         let mut places: Vec<Place> =
             (0..SESSIONS_PER_PERSON_MAX).map(|_| open("erin").expect("a place")).collect();
         assert_eq!(open("erin").expect_err("too many").state, TOO_MANY);
@@ -143,6 +149,7 @@ mod tests {
             places.push(open(&format!("u{}", n / SESSIONS_PER_PERSON_MAX)).expect("a place"));
         }
         assert_eq!(open("last").expect_err("all are taken").state, TOO_MANY);
+        admission.session(&person("last"), true).expect("auditors have places of their own");
         drop(places.remove(0));
         open("erin").expect("one has ended");
         drop(places);

@@ -36,7 +36,7 @@ use writ_proto::token::VerifiedToken;
 
 use crate::listen;
 use crate::scope::Scope;
-use crate::sql_host::Connector;
+use crate::sql_host::{Connector, Way};
 use admission::{Admission, Login};
 use auditor::Auditor;
 use login::{LoggedIn, Opened};
@@ -162,13 +162,18 @@ async fn connection(
 
 /// Passes a request to cancel on to where the session is, and waits until it is heard there.
 async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
-    let heard = async {
-        let mut session = ports.connector.connect().await?;
+    let tell = async |way: &Way| {
+        let mut session = way.connect().await?;
         Auditor::nobody().write(&mut session).await?;
         session.write_all(packet).await?;
         session.read_to_end(&mut Vec::new()).await
     };
-    tokio::time::timeout(CANCEL_MAX, heard).await?.map(drop)
+    let mut heard = Vec::new();
+    for way in ports.connector.in_use() {
+        heard.push(tell(way));
+    }
+    let heard = tokio::time::timeout(CANCEL_MAX, futures::future::join_all(heard)).await?;
+    heard.into_iter().try_for_each(|heard| heard.map(drop))
 }
 
 async fn session(
@@ -180,14 +185,14 @@ async fn session(
     let LoggedIn { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
     let responsible = identity.involved().last().unwrap_or(principal);
-    let _place = match admission.session(responsible) {
+    let _place = match admission.session(responsible, identity.scope.is_of_an_auditor()) {
         Ok(place) => place,
         Err(refusal) => return Err(login::refuse(&mut client, &refusal).await),
     };
     tracing::info!(%principal, %peer, "auditor connected");
     let watcher = Watcher { ports, identity: &identity, peer, application };
     let ended = ports.end_sessions.subscribe();
-    let mut session = ports.connector.connect().await?;
+    let mut session = ports.connector.connect(&identity.scope).await?;
     Auditor::of(&identity).write(&mut session).await?;
     let refusal = tokio::select! {
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,

@@ -89,7 +89,9 @@ impl SqlSessions {
         let share = self.engine.share(&auditor.responsible);
         let context = self.engine.session_of(Arc::clone(&share), &auditor.scope).await;
         let context = context.map_err(io::Error::other)?;
-        context.register_udf(functions::session_user(&auditor.principal));
+        context.register_udf(functions::of_session("session_user", Some(&auditor.principal)));
+        context
+            .register_udf(functions::of_session("session_scope", auditor.scope.words().as_deref()));
         let questions = Questions::new(Asking::of(context.state_ref().write().config_mut()));
         let context = Arc::new(context);
         let cursors = Arc::new(Cursors::default());

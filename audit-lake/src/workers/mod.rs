@@ -174,7 +174,10 @@ impl Workers {
         match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
             Ok(Ok(said)) if said.version == VERSION => None,
             Ok(Ok(said)) => Some(format!("it is of version {}, not {VERSION}", said.version)),
-            Ok(Err(error)) => Some(error.to_string()),
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "a worker was asked whether it is there");
+                Some("it cannot be reached, or one of us is not enrolled".to_owned())
+            }
             Err(_) => Some("it does not answer".to_owned()),
         }
     }

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::catalog::Session;
-use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::physical_plan::FileScanConfig;
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::physical_expr::{EquivalenceProperties, Partitioning, PhysicalExpr};
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
@@ -57,6 +57,7 @@ impl QueryPlanner for Spread {
         let own_bytes = self.0.share_bytes().saturating_mul(session.config().target_partitions());
         let is_worth_it = !self.0.present().is_empty()
             && !matches!(plan, LogicalPlan::Analyze(_))
+            && !counts_rows_of_a_subquery(plan)?
             && bytes_read(&here).is_some_and(|bytes| bytes > own_bytes as u64);
         let state = session.as_any().downcast_ref::<SessionState>().filter(|_| is_worth_it);
         let Some(mut state) = state.cloned() else { return Ok(here) };
@@ -71,6 +72,21 @@ impl QueryPlanner for Spread {
         let question = Question { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
         Ok(Arc::new(SpreadExec { question: Arc::new(question), properties }))
     }
+}
+
+/// Whether it is an error of the plan if a subquery has several rows. For workers that becomes a join, which would take them all.
+fn counts_rows_of_a_subquery(plan: &LogicalPlan) -> Result<bool> {
+    let may_have_several = |expr: &Expr| {
+        let Expr::ScalarSubquery(it) = expr else { return Ok(false) };
+        Ok(it.subquery.max_rows().is_none_or(|rows| rows > 1))
+    };
+    let ended = plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| match expr.exists(may_have_several)? {
+            true => Ok(TreeNodeRecursion::Stop),
+            false => Ok(TreeNodeRecursion::Continue),
+        })
+    })?;
+    Ok(ended == TreeNodeRecursion::Stop)
 }
 
 /// The size of all files that a plan reads; `None`: it reads something else too, which workers do not have.
@@ -156,6 +172,7 @@ impl Question {
             }
             match self.on_workers(&urls).await {
                 Ok(rows) => {
+                    tracing::info!(workers = urls.len(), "a question is spread over workers");
                     return Ok(rows
                         .or_else(move |error| self.explain(urls.clone(), error))
                         .boxed());

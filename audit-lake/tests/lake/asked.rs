@@ -229,7 +229,8 @@ async fn whoever_reads_one_environment_sees_that_one() {
         "sessions",
         "decisions",
         "access",
-        "questions",
+        // Everybody reads their own.
+        "questions WHERE actor_user <> 'user:pat'",
         "checkpoints",
         "ocsf_datastore_activity",
     ] {

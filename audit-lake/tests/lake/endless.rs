@@ -108,7 +108,7 @@ async fn a_statement_ends_with_its_time_and_with_its_client() {
         assert_eq!(code(&ended.expect_err("no answer")), Some("57014"), "{sql}");
         client.simple_query("ROLLBACK").await.expect("the session goes on");
     }
-    let pid = process_of(service.dir.path()).expect("it runs");
+    let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
     tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
     let token = service.authority.token("user:erin", 60);
     let mut config = tokio_postgres::Config::new();

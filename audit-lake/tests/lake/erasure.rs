@@ -89,7 +89,7 @@ async fn erased_texts_are_nowhere_and_every_proof_holds() {
     assert_eq!(erase(&files.config(QUICK), of_lee()).await, Ok(Tally::default()), "once more");
 
     let lake = open(&files, &clocks, None).await;
-    assert_eq!(query(&lake, "SELECT records, rule FROM erasures").await, [format!("17|{order}")]);
+    assert_eq!(query(&lake, "SELECT records, rule FROM erasures").await, [format!("3|{order}")]);
     // Enough commits for merges and for a snapshot, which has to know of the order.
     for _ in 0..520 {
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");

@@ -115,6 +115,7 @@ impl Authority {
             principal("user:pat", &["auditors-test"], ""),
             principal("user:dana", &["developers"], ""),
             principal("agent:helper", &["auditors"], "user:dana"),
+            principal("user:paula", &["auditors-prod"], ""),
             principal("user:olga", &["shop-team"], ""),
             principal("service:billing", &["developers"], ""),
             principal("agent:copilot", &[], "user:dana"),

@@ -3,7 +3,8 @@
 use writ_audit::{Body, DecisionInputs, DecisionKind, FactsDigest};
 
 use crate::service::{Service, batch, ship};
-use crate::source::{Source, intent};
+use crate::source::{Source, event, intent};
+use crate::sql_port::{process_of, with_process};
 
 /// A statement of the first of `who`, for the others.
 fn ran(id: &str, who: &[&str], database: &str) -> Body {
@@ -76,4 +77,48 @@ async fn what_people_were_not_told_is_for_auditors_alone() {
     let told = "SELECT max(CAST(CASE WHEN actor_user = 'user:lee' THEN statement_id ELSE '1' END AS int)) FROM statements";
     assert!(service.answer("user:erin", told).await.is_err_and(|said| said.contains("others")));
     assert_eq!(service.answer("user:dana", told).await.expect("no row of Lee's"), ["1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owners_do_not_read_what_approvers_read() {
+    let service = Service::start().await;
+    let request = serde_json::json!({ "id": "apr-1", "request": {
+        "principal": "user:dana", "environment": "prod", "database": "shop", "statement_text": "SET ssn = '1'", "reason": "it is 1",
+    }});
+    let framed =
+        Source::new("control-plane:1").all([event(1, "approval_requested", &request.to_string())]);
+    let control = service.channel(Some(service.authority.certify(&["writ://control-plane/1"])));
+    let mut control = writ_proto::v1::ingest_service_client::IngestServiceClient::new(control);
+    assert_eq!(ship(&mut control, vec![batch("control-plane:1", &framed)]).await.0, [1]);
+    let whole = "apr-1|SET ssn = '1'|it is 1";
+    for (who, read) in [("erin", whole), ("paula", whole), ("dana", whole), ("olga", "apr-1||")] {
+        let (who, sql) =
+            (format!("user:{who}"), "SELECT approval_id, statement_text, reason FROM approvals");
+        assert_eq!(service.answer(&who, sql).await.expect("answered"), [read], "{who}");
+    }
+    let guessed = "SELECT count(*) FROM approvals WHERE statement_text > 'A'";
+    assert_eq!(service.answer("user:olga", guessed).await.expect("answered"), ["0"]);
+    let scope = service.answer("user:olga", "SELECT session_scope()").await;
+    assert_eq!(scope.expect("answered"), ["of database shop or user:olga"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_others_do_to_their_process_reaches_no_auditor() {
+    let service = with_process().await;
+    let connect = async |who: &str| {
+        service.driver(who, &service.authority.token(who, 60)).await.expect("connected")
+    };
+    let auditor = connect("user:erin").await;
+    assert_eq!(process_of(service.dir.path(), "sql-spill-others"), None, "nobody has come yet");
+    let other = connect("user:dana").await;
+    let refused =
+        other.simple_query("SELECT arrow_cast(NULL, 'FixedSizeList(2000000000, Int64)')").await;
+    assert!(refused.is_err() && other.simple_query("SELECT 1").await.is_ok());
+    let theirs =
+        process_of(service.dir.path(), "sql-spill-others").and_then(rustix::process::Pid::from_raw);
+    rustix::process::kill_process(theirs.expect("it runs"), rustix::process::Signal::KILL)
+        .expect("killed");
+    other.simple_query("SELECT 1").await.expect_err("the control");
+    auditor.simple_query("SELECT count(*) FROM statements").await.expect("the same session");
+    connect("user:dana").await.simple_query("SELECT 1").await.expect("the next one");
 }

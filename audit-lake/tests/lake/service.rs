@@ -460,7 +460,7 @@ async fn a_driver_uses_parameters() {
     let refused = driver.execute("DELETE FROM records", &[]).await.expect_err("read-only");
     let code = refused.as_db_error().map(|error| error.code().code().to_owned());
     assert_eq!(code.as_deref(), Some("42501"), "{refused}");
-    let refused = service.driver("dana", &service.authority.token("user:dana", 60)).await;
+    let refused = service.driver("billing", &service.authority.token("service:billing", 60)).await;
     let code = refused.err().and_then(|error| Some(error.as_db_error()?.code().code().to_owned()));
     assert_eq!(code.as_deref(), Some("28000"));
 }

@@ -40,12 +40,12 @@ fn the_process_for_sql() {
     runtime.block_on(sql_process::serve(tables)).expect("served");
 }
 
-/// The process that serves the lake in `dir`.
-pub fn process_of(dir: &Path) -> Option<i32> {
+/// The process that serves the lake in `dir`, by the directory that it spills into.
+pub fn process_of(dir: &Path, spill: &str) -> Option<i32> {
+    let spill = format!("TMPDIR={}\0", dir.join(spill).display());
     let ours = |pid: &i32| {
-        let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let line = String::from_utf8_lossy(&line).into_owned();
-        line.contains("the_process_for_sql") && line.contains(&*dir.to_string_lossy())
+        let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        String::from_utf8_lossy(&variables).contains(&spill)
     };
     let entries = std::fs::read_dir("/proc").expect("processes").flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(ours)
@@ -104,7 +104,7 @@ async fn the_process_for_sql_may_die() {
         // Acknowledged is found at once, also by another process.
         assert_eq!(service.psql_ok(&count).await.trim(), (round * 4).to_string());
         let driver = service.driver("erin", &token).await.expect("connected");
-        let pid = process_of(service.dir.path()).expect("it runs");
+        let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
         let pid = rustix::process::Pid::from_raw(pid).expect("an id");
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("killed");
         driver.simple_query("SELECT 1").await.expect_err("that session is gone");
@@ -113,7 +113,7 @@ async fn the_process_for_sql_may_die() {
     assert_eq!(service.psql_ok(&count).await.trim(), "8");
     let dir = service.dir.path().to_owned();
     service.running.shutdown().await.expect("stopped");
-    assert_eq!(process_of(&dir), None);
+    assert_eq!(process_of(&dir, "sql-spill"), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

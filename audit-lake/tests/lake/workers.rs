@@ -176,31 +176,30 @@ async fn three_workers_give_the_answers_of_one_lake() {
     ] {
         assert!(!cluster.answers_alike("user:erin", sql).await.is_empty(), "{sql}");
     }
-    assert_eq!(
-        cluster.answers_alike("user:dana", BY_PERSON).await.len(),
-        3,
-        "hers and her agents'"
-    );
+    assert!(!cluster.answers_alike("user:paula", BY_PERSON).await.is_empty(), "of one environment");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_statement_has_the_same_limits_and_errors_there() {
     let cluster = Cluster::start(3, own_process()).await;
+    // Also where workers do not find its newest files.
+    cluster.answers_alike("user:erin", BY_PERSON).await;
+    cluster.mount();
     for sql in [
         "SELECT sum(length(repeat(statement_text, 100000000))) FROM statements",
         "SELECT sum(seq / (seq - seq)) FROM statements",
+        "SELECT count(*) FROM sessions WHERE actor_user = (SELECT actor_user FROM statements)",
     ] {
         let state = async |lake: &Service| {
             lake.answer("user:erin", sql).await.expect_err(sql)[..5].to_owned()
         };
         assert_eq!(state(&cluster.spread).await, state(&cluster.alone).await, "{sql}");
     }
-    // What workers do not have the lake answers itself: its catalog, and here its newest files.
+    // What workers do not have the lake answers itself.
     cluster.answers_alike("user:erin", "SELECT count(*) FROM pg_catalog.pg_class, sessions").await;
-    cluster.answers_alike("user:erin", BY_PERSON).await;
-    cluster.mount();
     cluster.blind();
     cluster.answers_alike("user:erin", BY_PERSON).await;
+    cluster.spread.answer("user:dana", BY_PERSON).await.expect_err("workers are for auditors");
 }
 
 #[tokio::test(flavor = "multi_thread")]

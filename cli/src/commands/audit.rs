@@ -10,8 +10,8 @@ use super::questions::{self, Asked};
 use crate::args::{Audit, LakeAddress};
 use crate::failure::{Answer, Failure, Result};
 use crate::lake_client::{self, Target};
-use crate::output::{Format, grid};
-use crate::settings::Settings;
+use crate::output::{Format, grid, note};
+use crate::settings::{Settings, claims};
 use crate::token_exchange;
 
 /// The name of the lake's one database.
@@ -135,8 +135,38 @@ pub(super) async fn connect(
     lake_client::connect(&target(settings, lake).await?, Role::Lake).await
 }
 
+/// Whose records the reader gets, such as `of user:dana`; `None`: all.
+pub(super) async fn scope(client: &tokio_postgres::Client) -> Option<String> {
+    // An earlier lake has no such function.
+    ask(client, "SELECT session_scope()").await.ok()?.rows.pop()?.pop()?
+}
+
+/// The same connection for somebody who is told what they do not see: no rows are no proof that there are none.
+pub(super) async fn connect_and_tell(
+    settings: &Settings,
+    lake: &LakeAddress,
+) -> Result<tokio_postgres::Client> {
+    let target = target(settings, lake).await?;
+    let client = lake_client::connect(&target, Role::Lake).await?;
+    let whose = |token: &str| claims(token).map(|claimed| claimed.sub);
+    if let (Some(given), Some(asks)) =
+        (settings.given_token().and_then(whose), whose(&target.password))
+        && given != asks
+    {
+        note(&format!(
+            "note: {asks} asks, whose login is in WRIT_LAKE_URL; unset that to ask as {given}"
+        ));
+    }
+    if let Some(scope) = scope(&client).await {
+        note(&format!(
+            "note: you read only what is {scope}, and some tables not at all; members of `auditors` read everything"
+        ));
+    }
+    Ok(client)
+}
+
 async fn sql(settings: &Settings, query: &str, lake: &LakeAddress) -> Result<Answer> {
-    let rows = ask(&connect(settings, lake).await?, query).await?;
+    let rows = ask(&connect_and_tell(settings, lake).await?, query).await?;
     match settings.format {
         Format::Json => crate::output::document(&Value::Array(rows.objects())),
         Format::Table => rows.show(false),
@@ -152,7 +182,7 @@ async fn question(
     lake: &LakeAddress,
 ) -> Result<Answer> {
     let Asked { question, query, one_more, limit } = questions::find(name, values)?;
-    let mut rows = ask(&connect(settings, lake).await?, &one_more).await?;
+    let mut rows = ask(&connect_and_tell(settings, lake).await?, &one_more).await?;
     let more = rows.rows.len() > limit;
     rows.rows.truncate(limit);
     match settings.format {
@@ -192,11 +222,6 @@ impl Cursor {
         Self { rows, last, has_all: false }
     }
 
-    /// The place of the last row that it gave.
-    pub(super) fn last(&self) -> i64 {
-        self.last
-    }
-
     /// Waits for the next rows.
     pub(super) async fn next(&mut self, client: &tokio_postgres::Client) -> Result<Vec<Value>> {
         loop {
@@ -219,7 +244,7 @@ impl Cursor {
 
 /// Prints each statement as it comes.
 async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
-    let client = connect(settings, lake).await?;
+    let client = connect_and_tell(settings, lake).await?;
     let mut cursor = Cursor::new(TAILED.to_owned(), newest(&client).await?.unwrap_or(BEFORE_ALL));
     loop {
         cursor.next(&client).await?.iter().for_each(|row| print_statement(settings.format, row));

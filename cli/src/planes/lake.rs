@@ -140,12 +140,12 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
 fn said(Tally { erasable, earlier, approvals }: Tally, is_done: bool) -> String {
     let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };
     let mut text = match (erasable, is_done) {
-        (0, _) => "No such record has texts or values that can be erased.".to_owned(),
+        (0, _) => "Nothing to erase: no record is like that, or its texts are gone already. The table `statements` has ids and names.".to_owned(),
         (_, false) => {
             format!("Texts and values of {records} would be erased, for ever. Add --yes to do it.")
         }
         (_, true) => format!(
-            "Texts and values of {records} are erased; start the lake again.\nBackups, packs with texts and old versions in a bucket still have them."
+            "Texts and values of {records} are erased; start the lake again.\nNames that a refusal quotes stay in `reason` and `facts`. Backups, packs with texts, a SIEM, edges' spools and old versions in a bucket may still have all of it."
         ),
     };
     if earlier > 0 {

@@ -108,6 +108,11 @@ impl Lake {
         purpose: &str,
     ) -> Result<Self> {
         let client = audit::connect(settings, lake).await?;
+        if let Some(scope) = audit::scope(&client).await {
+            return Err(Failure::no(format!(
+                "you read only what is {scope}, and evidence is of all records: members of `auditors` and `admins` may"
+            )));
+        }
         Ok(Self { client, purpose: format!("writ evidence: {purpose}") })
     }
 

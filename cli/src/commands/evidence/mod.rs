@@ -187,8 +187,14 @@ fn verify(settings: &Settings, dir: &Path, trusted: &args::Trusted) -> Result<An
                     which.join("; ")
                 ),
             };
+            let erased = match evidence.counts.bare {
+                count if count > 0 && evidence.setup.with_text => format!(
+                    "\nRecords without their texts and values: {count}. That the lake erased them is NOT proven here: see its table `erasures`."
+                ),
+                _ => String::new(),
+            };
             format!(
-                "All {} records are in their places by checkpoint {} of {}, which names key {}; everything else follows from them.{not_proven}\n{whose}{report}",
+                "All {} records are in their places by checkpoint {} of {}, which names key {}; everything else follows from them.{not_proven}{erased}\n{whose}{report}",
                 last.content.tree_size, last.content.number, last.content.lake, last.key
             )
         }

@@ -8,6 +8,8 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::audit::{self, BEFORE_ALL, Cursor};
 use crate::args::Stream;
 use crate::failure::{Answer, Failure, Result, file};
@@ -16,6 +18,8 @@ use crate::planes::asked_to_end;
 use crate::settings::Settings;
 use receiver::Receiver;
 
+/// So many bytes of events are sent together: a receiver that refuses more would get nothing ever after.
+const SENT_BYTES_MAX: usize = 256 * 1024;
 /// How long it waits after the first failure, and after many.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -44,13 +48,14 @@ fn keep_place(path: &Path, place: i64) -> Result<()> {
         beside.as_file().sync_all()?;
         beside.persist(path).map(drop).map_err(|error| error.error)
     };
-    write().map_err(|error| file(path, error))
+    write()
+        .map_err(|error| file(path, format!("the cursor cannot be kept there: {}", error.kind())))
 }
 
 /// Runs until it is told to end. What is wrong with its options ends it at once; after that it tries again whatever fails.
 pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> {
     let receiver = Receiver::of(stream)?;
-    let client = audit::connect(settings, &stream.lake).await?;
+    let client = audit::connect_and_tell(settings, &stream.lake).await?;
     let newest = audit::newest(&client).await?;
     let mut place = match read_place(&stream.cursor)? {
         Some(kept) if newest.is_some_and(|newest| kept > newest) => {
@@ -87,11 +92,28 @@ async fn follow(
     place: &mut i64,
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect(settings, &stream.lake).await?;
-    let mut cursor = Cursor::new(ocsf::rows(), *place);
+    let (mut cursor, mut has_sent) = (Cursor::new(ocsf::rows(), *place), false);
     loop {
         let events: Vec<_> = cursor.next(&client).await?.iter().map(ocsf::event).collect();
-        receiver.send(&events).await.map_err(|why| Failure::no(format!("{receiver}: {why}")))?;
-        *place = cursor.last();
-        keep_place(&stream.cursor, *place)?;
+        let mut rest = events.as_slice();
+        while let (some @ [.., last], later) = rest.split_at(at_once(rest)) {
+            receiver.send(some).await.map_err(|why| Failure::no(format!("{receiver}: {why}")))?;
+            if !std::mem::replace(&mut has_sent, true) {
+                note(&format!("{receiver} takes them"));
+            }
+            *place = last["metadata"]["sequence"].as_i64().unwrap_or(*place);
+            keep_place(&stream.cursor, *place)?;
+            rest = later;
+        }
     }
+}
+
+/// How many of these are sent together: one at least, where there is one.
+fn at_once(events: &[Value]) -> usize {
+    let mut bytes = 0;
+    let fits = |event: &&Value| {
+        bytes += event.to_string().len();
+        bytes <= SENT_BYTES_MAX
+    };
+    events.iter().take_while(fits).count().max(1).min(events.len())
 }

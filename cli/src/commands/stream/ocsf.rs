@@ -38,13 +38,22 @@ const TEXTS: [(&str, &str); 11] = [
     ("unmapped_decision", "unmapped.decision"),
 ];
 
+/// The same for texts that may be of any length.
+const LONG: [(&str, &str); 4] = [
+    ("query_info_query_string", "query_info.query_string"),
+    ("unmapped_kinds", "unmapped.kinds"),
+    ("unmapped_read", "unmapped.relations_read"),
+    ("unmapped_written", "unmapped.relations_written"),
+];
+
 /// The rows that events are made of, for a [`Cursor`](crate::commands::audit::Cursor).
 pub(super) fn rows() -> String {
-    let named: Vec<&str> = NUMBERS.iter().chain(&TEXTS).map(|(column, _)| *column).collect();
+    let whole = NUMBERS.iter().chain(&TEXTS).map(|(column, _)| (*column).to_owned());
+    let cut = LONG.map(|(column, _)| format!("left({column}, {TEXT_CHARS_MAX}) AS {column}"));
     format!(
         "SELECT * FROM (SELECT metadata_sequence AS lake_index, CAST(time AS bigint) / 1000 AS time, src_endpoint, \
-         left(query_info_query_string, {TEXT_CHARS_MAX}) AS text, {} FROM ocsf_datastore_activity) events",
-        named.join(", ")
+         octet_length(query_info_query_string) AS bytes, {} FROM ocsf_datastore_activity) events",
+        whole.chain(cut).collect::<Vec<_>>().join(", ")
     )
 }
 
@@ -65,12 +74,12 @@ pub(super) fn event(row: &Value) -> Value {
             "product": { "name": "Writ", "vendor_name": "Writ", "version": env!("CARGO_PKG_VERSION") },
             "uid": text("query_info_uid"),
         },
-        "query_info": { "query_string": text("text").unwrap_or_default() },
+        "query_info": { "query_string": "", "bytes": number("bytes").unwrap_or_default() },
     });
     for (column, path) in NUMBERS {
         number(column).into_iter().for_each(|number| put(&mut event, path, number));
     }
-    for (column, path) in TEXTS {
+    for (column, path) in TEXTS.into_iter().chain(LONG) {
         text(column).into_iter().for_each(|text| put(&mut event, path, text));
     }
     let address = text("src_endpoint").unwrap_or("unknown");

@@ -112,7 +112,10 @@ impl Receiver {
         let send = async {
             let port = self.url.port_or_known_default().unwrap_or(SYSLOG_PORT);
             let socket = TcpStream::connect((&*self.name.to_str(), port)).await?;
-            let connection = self.tls.connect(self.name.clone(), socket).await?;
+            let connection = self.tls.connect(self.name.clone(), socket).await;
+            let hint =
+                |error| format!("TLS: {error} (--receiver-ca FILE says whose certificates count)");
+            let connection = connection.map_err(hint)?;
             match self.url.scheme() {
                 SYSLOG => syslog(connection, events).await,
                 _ => self.post(connection, events).await,

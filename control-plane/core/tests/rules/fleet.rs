@@ -301,9 +301,12 @@ fn a_database_needs_its_environment_and_stays_in_it() {
     let lake = world.state.edge_config(None);
     assert!(lake.databases.is_empty() && lake.policies.is_empty() && lake.environment.is_none());
     assert_eq!(lake.principals.len(), world.state.principals.len());
-    let owns =
-        |(group, all): (&_, &std::collections::BTreeSet<_>)| format!("{group}: {}", all.len());
-    assert_eq!(lake.owners.iter().map(owns).collect::<Vec<_>>(), ["dba: 1"]);
+    assert!(lake.owners.is_empty(), "its owner is no group");
+    let mut owned = database("shop");
+    owned.owner = "dba".into();
+    world.ok(person("user:admin"), set(owned));
+    let owners = [("dba".parse().expect("id"), ["shop".parse().expect("id")].into())];
+    assert_eq!(world.state.edge_config(None).owners, owners.into());
     assert!(world.state.edge_config(Some(&prod)).owners.is_empty());
     let remove = Command::Databases(databases::Command::RemoveDatabase {
         name: "shop".parse().expect("id"),
