@@ -217,9 +217,13 @@ fn census_seconds() -> u64 {
     60
 }
 
-fn sessions_per_agent_max() -> usize {
-    writ_edge_proxy::limits::SESSIONS_PER_AGENT_MAX
+/// The edge's own number, which a build without the edge does not have.
+pub(crate) const fn sessions_per_agent_max() -> usize {
+    40
 }
+
+#[cfg(feature = "edge")]
+const _: () = assert!(sessions_per_agent_max() == writ_edge_proxy::limits::SESSIONS_PER_AGENT_MAX);
 
 fn statements_per_second_of_agents() -> u32 {
     500

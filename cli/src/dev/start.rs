@@ -232,7 +232,7 @@ fn edge_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> EdgeF
         census_seconds: 5,
         take_over: false,
         sessions_per_principal_max: 0,
-        sessions_per_agent_max: writ_edge_proxy::limits::SESSIONS_PER_AGENT_MAX,
+        sessions_per_agent_max: crate::planes::sessions_per_agent_max(),
         statements_per_second: 0,
         statements_per_second_of_agents: 500,
         buffer_bytes_max: 1024 * 1024 * 1024,
