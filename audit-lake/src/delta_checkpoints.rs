@@ -10,8 +10,10 @@ use serde_json::Value;
 use crate::actions;
 use crate::error::StoreError;
 use crate::log::{self, Log};
-use crate::table::sync;
+use crate::table::{file_error, sync};
 
+/// So many threads wait for files while one is made.
+const THREADS_MAX: usize = 16;
 /// What comes after the version in a checkpoint's name.
 const ENDING: &str = ".checkpoint.parquet";
 /// Says which checkpoint is the newest.
@@ -32,11 +34,15 @@ pub(crate) fn is_one(name: &str) -> bool {
 }
 
 /// Makes the checkpoint of the table as it was after commit `version`.
-pub(crate) async fn create(table: &Path, version: u64) -> Result<(), StoreError> {
+pub(crate) fn create(table: &Path, version: u64) -> Result<(), StoreError> {
     let url = url::Url::from_directory_path(table)
         .map_err(|()| StoreError::Location(table.display().to_string()))?;
+    // The library reads all commits at once, a thread for each, and threads that stay keep their memory: these end with it.
+    let mut threads = tokio::runtime::Builder::new_multi_thread();
+    let threads = threads.worker_threads(1).max_blocking_threads(THREADS_MAX).enable_all().build();
     // The lake removes old commits itself, when its own snapshots stand for them too.
-    create_checkpoint_from_table_url_and_cleanup(url, version, Some(false), None).await?;
+    let create = create_checkpoint_from_table_url_and_cleanup(url, version, Some(false), None);
+    threads.map_err(file_error(table))?.block_on(create)?;
     sync(&path(table, version))?;
     sync(&table.join(log::DIRECTORY).join(NEWEST))?;
     sync(&table.join(log::DIRECTORY))

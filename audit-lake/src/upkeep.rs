@@ -29,9 +29,9 @@ async fn renew(table: &Path, log: Log) -> Result<(), StoreError> {
         })
         .await?
     };
-    delta_checkpoints::create(table, version).await?;
     let table = table.to_owned();
     blocking(move || {
+        delta_checkpoints::create(&table, version)?;
         if let Some(before) = before.filter(|before| delta_checkpoints::exists(&table, *before)) {
             remove_before(&table, before).map_err(file_error(&table))?;
         }
