@@ -104,6 +104,8 @@ FROM (
   FROM statements
   WHERE time >= {since}
     AND time < {until}
+    -- What is read in one statement alone is much only if that is: few are left to be looked up.
+    AND (rows >= {rows} OR bytes >= 12 * {rows} OR statement_kinds ~ '(^|,)(cursor|prepare)(,|$)')
     AND (statement_id IN (
       SELECT statement_id FROM access
       WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
@@ -134,6 +136,8 @@ WHERE effect = 'forwarded'
   AND database = {database}
   AND time >= {since}
   AND time < {until}
+  -- Says nothing new, and leaves few statements to be looked up.
+  AND strpos(relations_written, {table}) > 0
   AND statement_id IN (
     SELECT statement_id FROM access
     WHERE operation = 'write' AND relation_name = {table}
