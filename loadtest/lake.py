@@ -2,6 +2,7 @@
 ready, and does not read the few records that are in no derived table yet."""
 import json
 import pathlib
+import re
 import statistics
 import sys
 import time
@@ -21,6 +22,9 @@ for small in lake.glob("*.parquet"):
 
 
 def timed(sql):
+    # There `~` has to match all of a text, and two aggregates have other names.
+    sql = re.sub(r"(\w+) ~ ('[^']*')", r"regexp_matches(\1, \2)", sql)
+    sql = re.sub(r"(first|last)_value\(", r"\1(", sql)
     begun = time.perf_counter()
     rows = len(database.execute(sql).fetchall())
     return time.perf_counter() - begun, rows

@@ -18,6 +18,9 @@ const SAID: [(&str, &str); 2] = [("table", "t7"), ("person", "user:u7")];
 /// The records' own time begins here, and all of them are asked for.
 const SINCE: &str = "2026-01-01";
 
+/// A step is made of many records at once, so fewer than these stay underived.
+const STEP_RECORDS_MAX: u64 = 250_000;
+
 /// Tables that have no files of their own.
 const SMALL: [&str; 4] = ["approvals", "connections_refused", "control_events", "gaps"];
 
@@ -56,8 +59,8 @@ async fn main() -> Result<(), Error> {
     let lake = Lake::open(&config, Arc::new(now)).await?;
     let begin = Instant::now();
     let mut before = u64::MAX;
-    // A step is made of many records at once, so a few stay.
-    while lake.status().underived_records < before {
+    // A merge between two steps takes longer than is waited here.
+    while !(before..STEP_RECORDS_MAX).contains(&lake.status().underived_records) {
         before = lake.status().underived_records;
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
