@@ -21,8 +21,11 @@ pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
 pub(crate) const OF_ENVIRONMENT: &str = "auditors-";
 /// What the database's planner knew: it was not told to whom the statement was of, so it is for auditors alone (E3).
 const OF_AUDITORS: &str = "rows_expected";
-/// What approvers read of a request is whole, with the constants that `statements` hides: owners read it in none but their own (E3).
-const OF_REQUESTS: [&str; 2] = ["statement_text", "reason"];
+/// What quotes a statement. Its constants may be masked values that nothing shows to be such, and those of a request for approval are all
+/// there: owners read none but their own (E3).
+const QUOTES: [&str; 3] = ["statement_text", "bind_values", "opaque"];
+/// In a request, what its requester wrote.
+const REASON: &str = "reason";
 /// Tells the table of requests from the others.
 const APPROVERS: &str = "approved_by";
 
@@ -155,7 +158,8 @@ impl Scope {
         let shown = |name: &str| {
             let is_shown = match name {
                 OF_AUDITORS => of_all(Reach::audits),
-                _ if is_of_requests && OF_REQUESTS.contains(&name) => of_all(Reach::knows),
+                REASON if is_of_requests => of_all(Reach::knows),
+                _ if QUOTES.contains(&name) => of_all(Reach::knows),
                 _ => return Ok(ident(name)),
             };
             Ok(when(is_shown, ident(name)).end()?.alias(name))

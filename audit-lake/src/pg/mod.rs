@@ -146,17 +146,20 @@ async fn connection(
         opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, ports)) => opened??,
         () = login.given_up.cancelled() => return Err(io::Error::other("newer connections took its place")),
     };
-    drop(login);
     match opened {
         Opened::Cancel(packet, client) => {
-            let heard = cancel(&packet, ports).await;
+            // Anybody may send one, so it keeps its place among those who have not logged in.
+            let heard = login.given_up.run_until_cancelled(cancel(&packet, ports)).await;
             if let Some(mut client) = client {
                 // libpq takes a connection that is only cut off for a failure.
                 client.shutdown().await?;
             }
-            heard
+            heard.unwrap_or(Ok(()))
         }
-        Opened::Session(logged_in) => session(*logged_in, peer, ports, admission).await,
+        Opened::Session(logged_in) => {
+            drop(login);
+            session(*logged_in, peer, ports, admission).await
+        }
     }
 }
 

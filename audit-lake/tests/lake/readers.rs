@@ -74,6 +74,13 @@ async fn what_people_were_not_told_is_for_auditors_alone() {
             assert_eq!(service.answer(who, sql).await.expect("answered"), ["0"], "{who}: {sql}");
         }
     }
+    for texts in [
+        "SELECT count(statement_text), count(bind_values) FROM statements WHERE statement_id = 'agents'",
+        "SELECT count(query_info_query_string), count(*) FILTER (WHERE query_info_query_string > '') FROM ocsf_datastore_activity WHERE query_info_uid = 'agents'",
+    ] {
+        assert_eq!(service.answer("user:dana", texts).await.expect("her agent's"), ["1|1"]);
+        assert_eq!(service.answer("user:olga", texts).await.expect("of her database"), ["0|0"]);
+    }
     let told = "SELECT max(CAST(CASE WHEN actor_user = 'user:lee' THEN statement_id ELSE '1' END AS int)) FROM statements";
     assert!(service.answer("user:erin", told).await.is_err_and(|said| said.contains("others")));
     assert_eq!(service.answer("user:dana", told).await.expect("no row of Lee's"), ["1"]);
