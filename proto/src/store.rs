@@ -5,6 +5,7 @@
 //! set after it is exactly what the control plane has (E5).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey};
 use prost::Message;
@@ -152,6 +153,19 @@ pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<Prov
     Ok(Proven { epoch: Epoch(epoch), root: hash(root)?, event })
 }
 
+/// An encoded resource with its SHA-256. A change hashes and copies only what it brings.
+#[derive(Debug)]
+struct Resource {
+    bytes: Vec<u8>,
+    digest: [u8; 32],
+}
+
+type Resources = BTreeMap<Arc<str>, Arc<Resource>>;
+
+fn hashed(v1::KeyedResource { key, resource }: v1::KeyedResource) -> (Arc<str>, Arc<Resource>) {
+    (key.into(), Arc::new(Resource { digest: Sha256::digest(&resource).into(), bytes: resource }))
+}
+
 /// A verified configuration. Only made by [`ConfigStore::accept_snapshot`] and [`ConfigStore::accept_delta`].
 #[derive(Debug, Clone)]
 pub struct ConfigStore {
@@ -160,7 +174,7 @@ pub struct ConfigStore {
     key: Vec<u8>,
     signed: Option<v1::SignedEpoch>,
     epoch: Epoch,
-    resources: BTreeMap<String, Vec<u8>>,
+    resources: Arc<Resources>,
 }
 
 impl ConfigStore {
@@ -173,7 +187,7 @@ impl ConfigStore {
             key: key.to_vec(),
             signed: None,
             epoch: Epoch(0),
-            resources: BTreeMap::new(),
+            resources: Arc::default(),
         }
     }
 
@@ -192,7 +206,7 @@ impl ConfigStore {
     /// How large what is held is, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.resources.iter().map(|(key, resource)| key.len() + resource.len()).sum()
+        self.resources.iter().map(|(key, resource)| key.len() + resource.bytes.len()).sum()
     }
 
     /// What to keep on disk as the last known good; `None` where nothing is held.
@@ -203,8 +217,8 @@ impl ConfigStore {
             .resources
             .iter()
             .map(|(key, resource)| v1::KeyedResource {
-                key: key.clone(),
-                resource: resource.clone(),
+                key: key.to_string(),
+                resource: resource.bytes.clone(),
             })
             .collect();
         Some(v1::Snapshot { signed: Some(signed), resources })
@@ -213,8 +227,7 @@ impl ConfigStore {
     /// Takes a whole set, from the wire or from disk. On an error the store is as it was.
     pub fn accept_snapshot(&mut self, snapshot: v1::Snapshot) -> Result<EdgeConfig, StoreError> {
         let v1::Snapshot { signed, resources } = snapshot;
-        let resources = resources.into_iter().map(|r| (r.key, r.resource)).collect();
-        self.accept(signed, resources)
+        self.accept(signed, resources.into_iter().map(hashed).collect())
     }
 
     /// Takes a change. On an error the store is as it was.
@@ -223,11 +236,11 @@ impl ConfigStore {
         if from_epoch != self.epoch.0 {
             return Err(StoreError::Gap { from: from_epoch, held: self.epoch.0 });
         }
-        let mut resources = self.resources.clone();
+        let mut resources = Resources::clone(&self.resources);
         for key in &removes {
-            resources.remove(key);
+            resources.remove(key.as_str());
         }
-        resources.extend(upserts.into_iter().map(|r| (r.key, r.resource)));
+        resources.extend(upserts.into_iter().map(hashed));
         self.accept(signed, resources)
     }
 
@@ -250,7 +263,7 @@ impl ConfigStore {
     fn accept(
         &mut self,
         signed: Option<v1::SignedEpoch>,
-        resources: BTreeMap<String, Vec<u8>>,
+        resources: Resources,
     ) -> Result<EdgeConfig, StoreError> {
         let signed = signed.ok_or_else(|| StoreError::Signature("none".to_owned()))?;
         let statement = self.verify(&signed)?;
@@ -258,13 +271,13 @@ impl ConfigStore {
         if statement.epoch < self.epoch.0 {
             return Err(StoreError::Older { found: statement.epoch, held: self.epoch.0 });
         }
-        if statement.root != root(&resources) {
+        if statement.root != summary(resources.iter().map(|(key, its)| (&**key, its.digest))) {
             return Err(StoreError::Root(statement.epoch));
         }
         let mut config = to_config(Epoch(statement.epoch), &resources)?;
         config.names_lakes = statement.names_lakes;
         self.epoch = Epoch(statement.epoch);
-        self.resources = resources;
+        self.resources = Arc::new(resources);
         self.signed = Some(signed);
         Ok(config)
     }
@@ -281,16 +294,13 @@ impl ConfigStore {
     }
 }
 
-fn to_config(
-    epoch: Epoch,
-    resources: &BTreeMap<String, Vec<u8>>,
-) -> Result<EdgeConfig, StoreError> {
+fn to_config(epoch: Epoch, resources: &Resources) -> Result<EdgeConfig, StoreError> {
     let mut config = EdgeConfig { epoch, ..EdgeConfig::default() };
-    for (key, bytes) in resources {
-        let resource = v1::Resource::decode(bytes.as_slice())
+    for (key, resource) in resources {
+        let resource = v1::Resource::decode(resource.bytes.as_slice())
             .map_err(|e| StoreError::Decode(format!("{key}: {e}")))?;
         add(&mut config, resource)
-            .map_err(|source| StoreError::Resource { key: key.clone(), source })?;
+            .map_err(|source| StoreError::Resource { key: key.to_string(), source })?;
     }
     Ok(config)
 }

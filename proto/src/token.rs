@@ -1,11 +1,14 @@
 //! Short-lived signed tokens: what goes as a password to edges and lakes, and as a bearer to the control plane. JWT with
 //! EdDSA, checked offline against the keys and the principals of the current epoch.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::str::FromStr;
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use writ_model::config::{ActorError, EdgeConfig, Principals, TokenKey, resolve_actor};
 use writ_model::{Actor, EnvironmentName, PrincipalId, Timestamp};
 
@@ -14,6 +17,8 @@ pub const TOKEN_BYTES_MAX: usize = 4_096;
 /// How far ahead of ours an issuer's clock may be, in seconds.
 pub const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 const ISSUER: &str = "writ";
+/// Of so many tokens the signature is remembered; one more, and all are checked anew.
+const SIGNATURES_MAX: usize = 1_024;
 
 /// What a token opens. To everything else it is nothing, so that no server can use what it is sent elsewhere (C6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,7 +256,26 @@ impl TokenVerifier<'_> {
         asked: &Audience,
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
-        let claims = signed_claims(token, self.keys)?;
+        self.admit(signed_claims(token, self.keys)?.1, asked, now)
+    }
+
+    /// The same for who is shown one token again and again: a signature that is among the `known` is not checked twice. All else is.
+    pub fn verify_known(
+        &self,
+        token: &str,
+        asked: &Audience,
+        now: Timestamp,
+        known: &Signatures,
+    ) -> Result<VerifiedToken, TokenError> {
+        self.admit(known.claims(token, self.keys)?, asked, now)
+    }
+
+    fn admit(
+        &self,
+        claims: Claims,
+        asked: &Audience,
+        now: Timestamp,
+    ) -> Result<VerifiedToken, TokenError> {
         if claims.aud != *asked {
             return Err(TokenError::Audience { found: claims.aud, asked: asked.clone() });
         }
@@ -260,7 +284,32 @@ impl TokenVerifier<'_> {
     }
 }
 
-fn signed_claims(token: &str, keys: &[TokenKey]) -> Result<Claims, TokenError> {
+/// What tokens say whose signatures were found good, and by which key; by the tokens' SHA-256.
+#[derive(Debug, Default)]
+pub struct Signatures(Mutex<HashMap<[u8; 32], (TokenKey, Claims)>>);
+
+impl Signatures {
+    fn claims(&self, token: &str, keys: &[TokenKey]) -> Result<Claims, TokenError> {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        // C6: a key that was taken away vouches for nothing any more.
+        if let Some((_, claims)) = self.0.lock().get(&digest).filter(|(key, _)| keys.contains(key))
+        {
+            return Ok(claims.clone());
+        }
+        let (key, claims) = signed_claims(token, keys)?;
+        let mut known = self.0.lock();
+        if known.len() >= SIGNATURES_MAX {
+            known.clear();
+        }
+        known.insert(digest, (key.clone(), claims.clone()));
+        Ok(claims)
+    }
+}
+
+fn signed_claims<'k>(
+    token: &str,
+    keys: &'k [TokenKey],
+) -> Result<(&'k TokenKey, Claims), TokenError> {
     if token.len() > TOKEN_BYTES_MAX {
         return Err(TokenError::Malformed);
     }
@@ -272,9 +321,9 @@ fn signed_claims(token: &str, keys: &[TokenKey]) -> Result<Claims, TokenError> {
     rules.validate_exp = false;
     rules.validate_aud = false;
     rules.set_issuer(&[ISSUER]);
-    let key = DecodingKey::from_ed_der(&key.ed25519_public);
-    let decoded = jsonwebtoken::decode::<Claims>(token, &key, &rules);
-    Ok(decoded.map_err(|_| TokenError::Signature)?.claims)
+    let public = DecodingKey::from_ed_der(&key.ed25519_public);
+    let decoded = jsonwebtoken::decode::<Claims>(token, &public, &rules);
+    Ok((key, decoded.map_err(|_| TokenError::Signature)?.claims))
 }
 
 #[cfg(test)]
@@ -290,6 +339,7 @@ mod tests {
     struct World {
         pkcs8: Vec<u8>,
         config: EdgeConfig,
+        known: Signatures,
     }
 
     fn id(text: &str) -> PrincipalId {
@@ -316,7 +366,8 @@ mod tests {
             });
             let principals = people.map(|p| (p.id.clone(), p)).into();
             let config = EdgeConfig { token_keys: vec![key], principals, ..EdgeConfig::default() };
-            Self { pkcs8: pair.to_pkcs8().expect("pkcs8").as_ref().to_vec(), config }
+            let pkcs8 = pair.to_pkcs8().expect("pkcs8").as_ref().to_vec();
+            Self { pkcs8, config, known: Signatures::default() }
         }
 
         fn token(&self, who: &str, by: Option<&str>, lasts_seconds: i64) -> String {
@@ -327,8 +378,12 @@ mod tests {
             issue(&claims, "t1", &self.pkcs8).expect("issued")
         }
 
+        /// Who has seen the token before says the same.
         fn verify(&self, token: &str, now: Timestamp) -> Result<VerifiedToken, TokenError> {
-            TokenVerifier::from(&self.config).verify(token, &edge("prod"), now)
+            let (verifier, asked) = (TokenVerifier::from(&self.config), edge("prod"));
+            let anew = verifier.verify(token, &asked, now);
+            assert_eq!(verifier.verify_known(token, &asked, now, &self.known), anew);
+            anew
         }
 
         /// As the control plane's log does it.
@@ -353,6 +408,7 @@ mod tests {
     fn what_nobody_signed_is_refused() {
         let mut world = World::new();
         let token = world.token("user:dana", None, 60);
+        assert!(world.verify(&token, NOW).is_ok(), "the control, and known from now on");
         let (head, rest) = token.split_once('.').expect("three parts");
         let (body, signature) = rest.split_once('.').expect("three parts");
         let swapped = format!("{head}.{}.{signature}", &body[..body.len() - 2]);
@@ -383,6 +439,7 @@ mod tests {
         let agents = world.token("agent:a", Some("user:dana"), 60);
         let issued = world.token("agent:a", Some("user:ada"), 60);
         let others = world.token("user:ada", None, 60);
+        assert!([&own, &agents, &issued].iter().all(|token| world.verify(token, NOW).is_ok()));
         world.disable_and_enable("user:dana");
         for token in [&own, &agents, &issued] {
             assert_eq!(world.verify(token, NOW), Err(TokenError::Ended));
