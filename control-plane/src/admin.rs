@@ -80,7 +80,7 @@ fn is_member(state: &State, id: &PrincipalId, groups: &[&str]) -> Result<(), Sta
 
 impl Admin {
     fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
-        Caller::of(metadata, &self.leader.state(), self.leader.now())
+        Caller::of(metadata, &self.leader.state(), &self.leader)
     }
 
     fn member(&self, metadata: &MetadataMap, groups: &[&str]) -> Result<Caller, Status> {

@@ -56,7 +56,7 @@ impl Cluster {
     /// Who asks for `command`, if they may. That they may not is in the log.
     async fn administrator(&self, metadata: &MetadataMap, command: &str) -> Result<Caller, Status> {
         let state = self.leader.state();
-        let caller = Caller::of(metadata, &state, self.leader.now())?;
+        let caller = Caller::of(metadata, &state, &self.leader)?;
         if state.is_member(caller.id(), &[GROUP_ADMINS]) {
             return Ok(caller);
         }

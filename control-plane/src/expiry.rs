@@ -13,10 +13,17 @@ const EXPIRY_LOOK_MAX: Duration = Duration::from_secs(5);
 /// Ends approvals when their time is up (C4).
 pub(crate) async fn expire(leader: Arc<Leader>) {
     let mut state = leader.watch();
+    let mut looked_at = Arc::clone(&state.borrow());
+    let mut next = looked_at.next_expiry();
     loop {
         // One node is enough.
         leader.leads().await;
-        let next = state.borrow_and_update().next_expiry();
+        let newest = Arc::clone(&state.borrow_and_update());
+        // Most events are about something else, and there may be thousands of approvals.
+        if !newest.approvals.is_same(&looked_at.approvals) {
+            next = newest.next_expiry();
+        }
+        looked_at = newest;
         let now = leader.log_time();
         match next {
             None => {

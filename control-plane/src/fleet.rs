@@ -1,6 +1,6 @@
 //! How the nodes are right now, as they tell it; in memory only, because it says itself again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::Mutex;
 use writ_control_core::State;
@@ -96,7 +96,7 @@ impl Live {
 /// What is known of every node that was heard since this process started.
 #[derive(Debug, Default)]
 pub(crate) struct Fleet {
-    live: Mutex<BTreeMap<EdgeId, Live>>,
+    live: Mutex<HashMap<EdgeId, Live>>,
     /// What is used of budgets, over all edges of an environment: others do not serve its databases.
     usage: Mutex<BTreeMap<EnvironmentName, UsageTable>>,
 }

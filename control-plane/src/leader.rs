@@ -13,6 +13,7 @@ use writ_control_core::{
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
 use writ_proto::node::Clock;
+use writ_proto::token::Signatures;
 
 use crate::leading::{self, Standing, until};
 use crate::raft::{Contact, Node, Raft};
@@ -130,6 +131,7 @@ pub struct Leader {
     compiles: tokio::sync::Mutex<()>,
     queue: mpsc::Sender<Waiting>,
     refused: RefusedCommands,
+    signatures: Signatures,
 }
 
 impl Leader {
@@ -163,12 +165,18 @@ impl Leader {
             compiles,
             queue,
             refused,
+            signatures: Signatures::default(),
         }
     }
 
     /// What this node hears of the others.
     pub(crate) fn contact(&self) -> &Contact {
         &self.contact
+    }
+
+    /// Those of the tokens that callers have shown lately.
+    pub(crate) fn signatures(&self) -> &Signatures {
+        &self.signatures
     }
 
     /// Who leads.

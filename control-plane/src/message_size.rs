@@ -131,7 +131,7 @@ pub(crate) fn of_people(
         }
         let metadata = MetadataMap::from_headers(request.headers().clone());
         let state = leader.state();
-        let caller = Caller::of(&metadata, &state, leader.now());
+        let caller = Caller::of(&metadata, &state, &leader);
         // A backup takes longer than strangers may stay.
         let is_backup = path == BACKUP && makes_backup(&metadata, &keys, leader.now());
         if let Some(address) = stranger.filter(|_| caller.is_ok() || is_backup) {

@@ -81,7 +81,7 @@ impl Admin {
         if proof::verify(text, Purpose::ControlPlaneMachine, invited, &keys, now).is_ok() {
             return Ok(ActorName::System);
         }
-        Ok(Caller::of(metadata, &self.leader.state(), now)?.name())
+        Ok(Caller::of(metadata, &self.leader.state(), &self.leader)?.name())
     }
 
     pub(crate) async fn invite_person(

@@ -52,6 +52,8 @@ pub(crate) fn tls(
         .with_client_cert_verifier(clients)
         .with_cert_resolver(presented);
     config.alpn_protocols = vec![b"h2".to_vec()];
+    // Nodes and commands connect once and stay, or end: nobody resumes, and a fleet that comes back would pay for each ticket.
+    config.send_tls13_tickets = 0;
     Ok(config)
 }
 

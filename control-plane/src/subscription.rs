@@ -1,11 +1,13 @@
 //! One node that listens: what it says, and what it is told until it knows the newest.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
 use writ_control_core::fleet::known::missing;
 use writ_control_core::{
@@ -26,8 +28,14 @@ use crate::lines::Lines;
 use crate::push::{Feed, Mark, Publisher, frames};
 use crate::raft::Store;
 
-/// How often a subscriber hears that the control plane is there; the contract is 5 seconds.
+/// How often a subscriber hears that the control plane is there; the contract is 5 seconds. It is said in answer to the node's heartbeat, which
+/// comes as often: then each end wakes once for both.
 const ALIVE_EVERY: Duration = Duration::from_secs(2);
+/// The same where there are more than [`SMALL_FLEET_NODES_MAX`]: saying it is most of what a large fleet costs.
+const ALIVE_IN_LARGE_FLEET_EVERY: Duration = Duration::from_secs(4);
+const SMALL_FLEET_NODES_MAX: usize = 1_000;
+/// It is said so much earlier where a heartbeat comes then, and so much later where none does.
+const ALIVE_LEEWAY: Duration = Duration::from_millis(500);
 /// How long after it refused a set a node is offered the newest one again: what was in its way may be gone, and what it does not
 /// obey makes it stale.
 const OFFER_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
@@ -102,18 +110,20 @@ impl Subscription {
         let (fleet, name) = (Arc::clone(&self.fleet), self.who.name.clone());
         let connected = fleet.connected(&name, self.leader.now());
         let (_line, mut messages) = self.lines.open(&name);
-        let mut alive = tokio::time::interval(ALIVE_EVERY);
+        let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
         self.feed.mark_changed();
         loop {
             let done = tokio::select! {
                 message = incoming.next() => match message {
-                    Some(Ok(v1::EdgeToControl { message })) => {
-                        // None: a message of a newer version, not for us.
-                        match message {
-                            Some(message) => self.receive(message, &connected).await,
-                            None => Some(()),
+                    Some(Ok(v1::EdgeToControl { message: Some(message) })) => {
+                        let is_beat = matches!(message, FromEdge::Heartbeat(_));
+                        match self.receive(message, &connected).await {
+                            Some(()) if is_beat => self.keep_up(silence.as_mut()).await,
+                            done => done,
                         }
                     }
+                    // A message of a newer version, not for us.
+                    Some(Ok(v1::EdgeToControl { message: None })) => Some(()),
                     Some(Err(_)) | None => None,
                 },
                 changed = self.feed.changed() => {
@@ -121,9 +131,7 @@ impl Subscription {
                     self.push().await
                 },
                 Some(message) = messages.recv() => self.tell(*message).await,
-                _ = alive.tick() => {
-                    self.say_alive().await
-                },
+                () = &mut silence => self.keep_up(silence.as_mut()).await,
                 () = self.sender.closed() => None,
             };
             if done.is_none() {
@@ -271,10 +279,17 @@ impl Subscription {
         }
     }
 
-    /// Says that the control plane is there, and to edges what was counted at others.
-    async fn say_alive(&mut self) -> Option<()> {
-        let epoch = self.leader.state().epoch.0;
-        self.tell(ToEdge::Alive(v1::Alive { epoch, nodes: self.leader.urls() })).await?;
+    /// Says that the control plane is there, where `silence` is about to end, and to edges what was counted at others.
+    async fn keep_up(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
+        let now = Instant::now();
+        if silence.deadline() <= now + 2 * ALIVE_LEEWAY {
+            let state = self.leader.state();
+            let is_small = state.nodes.len() <= SMALL_FLEET_NODES_MAX;
+            let every = if is_small { ALIVE_EVERY } else { ALIVE_IN_LARGE_FLEET_EVERY };
+            silence.reset(now + every + ALIVE_LEEWAY);
+            let alive = v1::Alive { epoch: state.epoch.0, nodes: self.leader.urls() };
+            self.tell(ToEdge::Alive(alive)).await?;
+        }
         if self.told.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
             self.told.offer_again_at = None;
             self.push().await?;
@@ -290,11 +305,13 @@ impl Subscription {
     /// L1: that the lake has other records than the node goes into the log, and with it into the lake itself.
     async fn note_divergence(&self, message: &FromEdge) {
         let FromEdge::Heartbeat(v1::EdgeHeartbeat { diverged, .. }) = message else { return };
+        if diverged.is_empty() {
+            return;
+        }
         let state = self.leader.state();
         let is_edge = |node: &&Node| node.kind == NodeKind::Edge;
         let node = state.nodes.get(&self.who.name).filter(is_edge);
-        let is_news = node.is_some_and(|node| !node.diverged);
-        if diverged.is_empty() || !is_news {
+        if node.is_none_or(|node| node.diverged) {
             return;
         }
         let reason = shortened(diverged);

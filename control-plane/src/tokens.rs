@@ -13,6 +13,7 @@ use crate::admin::{Admin, READERS};
 use crate::app::Ids;
 use crate::convert::{id, invalid, status};
 use crate::keys::Keys;
+use crate::leader::Leader;
 
 /// The longest life of a token.
 pub const TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
@@ -35,12 +36,12 @@ impl Caller {
     pub(crate) fn of(
         metadata: &MetadataMap,
         state: &State,
-        now: Timestamp,
+        leader: &Leader,
     ) -> Result<Self, Status> {
         let text = bearer(metadata)?;
         let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
         let token = verifier
-            .verify(text, &Audience::ControlPlane, now)
+            .verify_known(text, &Audience::ControlPlane, leader.now(), leader.signatures())
             .map_err(|e| Status::unauthenticated(e.to_string()))?;
         Ok(Self { token })
     }

@@ -2,13 +2,14 @@
 //! with one fsync (C2, C3).
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
-    ActorName, Event, EventEnvelope, Refusal, State, Submission, decide, seal,
+    ActorName, Command, Event, EventEnvelope, Refusal, State, Submission, decide, identity, seal,
 };
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
@@ -36,6 +37,21 @@ pub(crate) struct Waiting {
     /// Names the request that it came with, where that may be repeated.
     pub(crate) request: Option<String>,
     pub(crate) answer: oneshot::Sender<Reply>,
+}
+
+impl Waiting {
+    /// Whether it is decided sooner than another thread is woken for it: it is about one person.
+    fn is_quick(&self) -> bool {
+        use identity::Command::{AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups};
+        let Command::Identity(command) = &self.submission.command else { return false };
+        matches!(
+            command,
+            AddPrincipal { .. }
+                | SetGroups { .. }
+                | DisablePrincipal { .. }
+                | EnablePrincipal { .. }
+        )
+    }
 }
 
 /// What was decided, and nobody may know yet.
@@ -179,14 +195,19 @@ impl Writer {
             }
             let (state, clock) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.clock));
             let (remembered, known_to_all) = (self.answered.clone(), self.known_to_all.clone());
-            // A hundred thousand columns take a while, and Raft needs the runtime's threads.
+            let is_quick = waiting.len() == 1 && waiting.iter().all(Waiting::is_quick);
             let work = move || {
                 (
                     decide_together(state, (&clock, &remembered, &known_to_all), &mut waiting),
                     waiting,
                 )
             };
-            let Ok((decided, left)) = tokio::task::spawn_blocking(work).await else {
+            // A hundred thousand columns take a while, and Raft needs the runtime's threads.
+            let done = match is_quick {
+                true => catch_unwind(AssertUnwindSafe(work)).ok(),
+                false => tokio::task::spawn_blocking(work).await.ok(),
+            };
+            let Some((decided, left)) = done else {
                 tracing::error!("commands could not be decided; who sent them is told to look");
                 waiting = VecDeque::new();
                 continue;

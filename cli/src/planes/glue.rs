@@ -1,6 +1,7 @@
 //! The one place that knows the planes' own configuration types and composition roots.
 
 use std::path::Path;
+#[cfg(any(feature = "edge", feature = "lake"))]
 use std::sync::Arc;
 
 use writ_model::config::PolicyFile;

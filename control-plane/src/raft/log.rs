@@ -1,12 +1,14 @@
 //! openraft's log storage on our store.
 
+use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
 use super::store::{LOG, META, Store};
@@ -17,18 +19,48 @@ const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
 /// So many bytes of entries go to another node at one time, and the rest of the last one.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// So many of the newest entries are in memory too, unless one has more than [`TAIL_ENTRY_BYTES_MAX`].
+const TAIL_ENTRIES_MAX: usize = 16;
+const TAIL_ENTRY_BYTES_MAX: usize = 16 * 1024;
+
+/// The newest entries, one behind the other, as the store has them. Each is read at once by who sends it on and by who applies it.
+#[derive(Debug, Default)]
+struct Tail(VecDeque<Entry>);
+
+impl Tail {
+    /// The store has this entry now, in so many `bytes`.
+    fn push(&mut self, entry: Entry, bytes: usize) {
+        let follows = |last: &Entry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
+        if bytes > TAIL_ENTRY_BYTES_MAX || !self.0.back().is_some_and(follows) {
+            self.0.clear();
+        }
+        if self.0.len() == TAIL_ENTRIES_MAX {
+            self.0.pop_front();
+        }
+        self.0.extend((bytes <= TAIL_ENTRY_BYTES_MAX).then_some(entry));
+    }
+
+    /// `None`: not all of them are here.
+    fn get(&self, wanted: Range<u64>) -> Option<Vec<Entry>> {
+        let (first, last) = (self.0.front()?.log_id.index, self.0.back()?.log_id.index);
+        let entries = self.0.iter().filter(|entry| wanted.contains(&entry.log_id.index));
+        (first <= wanted.start && wanted.end <= last.saturating_add(1))
+            .then(|| entries.cloned().collect())
+    }
+}
 
 /// The Raft log and vote. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LogStore {
     store: Arc<Store>,
+    tail: Arc<Mutex<Tail>>,
 }
 
 impl LogStore {
     /// The log in `store`.
     #[must_use]
     pub fn new(store: Arc<Store>) -> Self {
-        Self { store }
+        Self { store, tail: Arc::default() }
     }
 
     fn log_id(&self, key: &str) -> io::Result<Option<LogId>> {
@@ -44,6 +76,9 @@ impl LogStore {
 
 impl RaftLogReader<Types> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        if let Some(entries) = self.tail.lock().get(start..end) {
+            return Ok(entries);
+        }
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for row in self.store.rows(LOG, start)? {
             let (index, encoded) = row?;
@@ -65,6 +100,11 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Excluded(before) => before.saturating_add(1),
             Bound::Unbounded => 0,
         };
+        if let Bound::Excluded(end) = range.end_bound()
+            && let Some(entries) = self.tail.lock().get(start..*end)
+        {
+            return Ok(entries);
+        }
         let mut entries = Vec::new();
         for row in self.store.rows(LOG, start)? {
             let (index, bytes) = row?;
@@ -119,12 +159,14 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut batch = WriteBatch::default();
+        let (mut batch, mut written) = (WriteBatch::default(), Vec::new());
         for entry in entries {
             let bytes = codec::encode_entry(&entry)?;
-            batch.put_cf(self.store.family(LOG)?, entry.log_id.index.to_be_bytes(), bytes);
+            batch.put_cf(self.store.family(LOG)?, entry.log_id.index.to_be_bytes(), &bytes);
+            written.push((entry, bytes.len()));
         }
         self.store.write(batch)?;
+        written.into_iter().for_each(|(entry, bytes)| self.tail.lock().push(entry, bytes));
         // C3: acknowledged only once it is on the disk. Appends that wait together share one fsync.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || callback.io_completed(store.sync()));
@@ -132,6 +174,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        *self.tail.lock() = Tail::default();
         let from = last_log_id.map_or(0, |id| id.index.saturating_add(1));
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(self.store.family(LOG)?, from.to_be_bytes(), u64::MAX.to_be_bytes());
@@ -140,6 +183,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        *self.tail.lock() = Tail::default();
         let upto = log_id.index.saturating_add(1);
         let mut batch = WriteBatch::default();
         // One write: a crash leaves either both or none, so there is never a hole without a reason.

@@ -35,6 +35,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a machine may take to refuse a connection.
 const REFUSED_WITHIN: Duration = Duration::from_millis(250);
+/// How long the news that entries are committed waits for the next entries, which say it too: a client that writes one thing after the other
+/// then makes half the calls. Nobody is answered by what a follower has applied.
+const NOTICE_WAITS: Duration = Duration::from_millis(10);
 /// So much of the event log goes into one message, in bytes, and the rest of the last event.
 const PART_BYTES: usize = 1024 * 1024;
 
@@ -163,6 +166,11 @@ impl ToNode {
             let previous = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(previous);
             let reply = if request.entries.is_empty() {
+                // A heartbeat is the last of its stream, and does not wait.
+                if let Ok(Some(next)) = tokio::time::timeout(NOTICE_WAITS, requests.next()).await {
+                    request = next;
+                    continue;
+                }
                 let (node, option) = (self.clone(), option.clone());
                 let notice = tokio::spawn(async move { node.append(request, &option).await });
                 tokio::select! {

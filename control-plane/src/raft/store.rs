@@ -110,6 +110,7 @@ fn options(recovery: DBRecoveryMode) -> Options {
     options.set_manual_wal_flush(true);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
     options.enable_statistics();
+    options.set_statistics_level(rocksdb::statistics::StatsLevel::ExceptHistogramOrTimers);
     // All families of one write stand or fall together.
     options.set_atomic_flush(true);
     options.set_wal_recovery_mode(recovery);
