@@ -4,36 +4,24 @@
     python3 verify-evidence.py DIR [--key checkpoint.pub] [--anchor 'writ-anchor ...'] [--seed 'your words' --size 25]
 
 It looks whether the files are those of the list and the records those that the lake signed. It puts the records into SQLite, makes each table again
-by the pack's tables/*.sql, runs queries/*.sql, and holds the report against them. It ends with 0 where all is so, and names what is not (1).
+by the pack's tables/*.sql, runs queries/*.sql, and writes every document again by documents/*.sql. It ends with 0, or names what differs (1).
 """
-import argparse, base64, collections, datetime, functools, gzip, hashlib, json, pathlib, re, sqlite3, zipfile, zlib
+import argparse, base64, collections, datetime, functools, gzip, hashlib, itertools, json, os, pathlib, re, sqlite3, uuid, zipfile, zlib
 
-# The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z queries/* tables/* | sha256sum`.
-KNOWN_SQL = "8522c9169955d82a61e969d5b194ce3500463af4296b6fbf145cd8c9bd17898d"
+# The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
+KNOWN_SQL = "35e66c58677b560aef02c15bb07b38b1dc9ca82f08683be273832be9c9ad1170"
 DAY_US, BEFORE_US = 86_400_000_000, 3_600_000_000  # the first checkpoint is an hour before the period
 EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
 DECISIONS, EFFECTS = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld")
 ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
-found, database = [], sqlite3.connect(":memory:")
+found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")
 lines = functools.partial(gzip.open, mode="rt", encoding="utf-8", newline="\n")
-
-
-def wrong(file, what):
-    found.append(f"{file}: {what}")
-
-
-def sha256(*parts):
-    return hashlib.sha256(b"".join(parts)).digest()
-
-
-def moment(micros):
-    return (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
-
-
-def us(time):
-    return (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)
+wrong = lambda file, what: found.append(f"{file}: {what}")
+sha256 = lambda *parts: hashlib.sha256(b"".join(parts)).digest()
+moment = lambda micros: (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
+us = lambda time: (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)
 
 
 def insert(table, *values):
@@ -52,7 +40,7 @@ def point(data):
     if (x * x - square) % P:
         x = x * pow(2, (P - 1) // 4, P) % P
     if y >= P or (x * x - square) % P or (x == 0 and sign):
-        raise ValueError("no point of the curve")
+        raise ValueError("the key or a signature is none, for it is no point of the curve")
     return P - x if x & 1 != sign else x, y
 
 
@@ -113,13 +101,13 @@ repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape
 
 
 def checkpoint(text):
-    """What a signed checkpoint says, the bytes that are signed, the key's name and the signature."""
+    """What a signed checkpoint says, with the bytes that are signed, the key's name and the signature."""
     signed, key, signature = Reader(bytes.fromhex(text)).read("blob text blob")
     r = Reader(signed)
     if r.bytes(19) != b"writ checkpoint v1\n":
         raise ValueError("no checkpoint")
     content = dict(zip(("lake", "number", "size", "root", "heads", "at"), r.read("text number number hash *head time")))
-    return {**content, "heads": {source: seq for source, seq, _ in content["heads"]}}, signed, key, signature
+    return {**content, "heads": {source: seq for source, seq, _ in content["heads"]}, "signed": signed, "key": key, "signature": signature}
 
 
 class Tree:
@@ -156,15 +144,14 @@ def unproven(data, with_text):
     if (kind, writer, with_text) == (6, "edge", False):
         profile = r.read("text blob blob")[2]
         is_left_out = profile[0] == 2 and not any(detail for _, detail in repeated(profile, "byte *byte *relation *relation *text *pair")[5])
-        return "statements (who, for whom, when, where, what was used, the decision, the approval)" if (
-            is_left_out and r.read("byte byte ?text byte")[3] in (1, 3)) else None
+        return "statement" if is_left_out and r.read("byte byte ?text byte")[3] in (1, 3) else None
     if (kind, writer, with_text) == (10, "lake", False):
-        return "questions to the lake (who, when)" if r.read("text *text text text byte byte")[4:] in ([2, 1], [2, 3]) else None
+        return "question" if r.read("text *text text text byte byte")[4:] in ([2, 1], [2, 3]) else None
     if (kind, writer) == (8, "control-plane"):
         _, name, _, payload = r.read("number text text text")
-        for part, fields, always, called in database.execute("SELECT part, fields, always, called FROM left_out WHERE kind = ?", [name]):
+        for part, fields, always in database.execute("SELECT part, fields, always FROM left_out WHERE kind = ?", [name]):
             rest = json.loads(payload) if part is None else json.loads(payload).get(part)
-            return called if (always or not with_text) and isinstance(rest, dict) and not set(fields.split()) & set(rest) else None
+            return name if (always or not with_text) and isinstance(rest, dict) and not set(fields.split()) & set(rest) else None
 
 
 def take_statement(r, index, at, source, seq, leaf, quoted):
@@ -189,6 +176,8 @@ def take(index, data, leaf, beside, sources, settings, shapes):
         first_index, first_seq, last_seq, earliest, latest = sources.get(source, (index, seq, seq - 1, at, at))
         if seq != last_seq + 1:
             raise ValueError(f"record {index} is not the next that {source} wrote")
+        if seq == first_seq or at[:10] > latest[:10]:
+            insert("source_days", source, at[:10], index)
         sources[source] = first_index, first_seq, seq, min(earliest, at), max(latest, at)
     if kind == 6 and in_period:
         take_statement(r, index, at, source, seq, leaf, quoted)
@@ -201,10 +190,9 @@ def take(index, data, leaf, beside, sources, settings, shapes):
 
 
 def read_records(directory, setup, first, last, anchors):
-    """Puts the lake's tree together and compares its roots with those that are signed. Returns how many records of each kind are not proven."""
+    """Puts the lake's tree together and compares its roots with those that are signed."""
     begin, with_text, settings = first["size"] if first else 0, setup["with_text"], setup["settings"]
-    tree, roots, sources, not_proven = Tree(), {}, {}, collections.Counter()
-    shapes = {kind: (table, shape) for kind, table, shape in database.execute("SELECT * FROM shapes")}
+    tree, roots, sources, shapes = Tree(), {}, {}, {kind: shape for kind, *shape in database.execute("SELECT * FROM shapes")}
     if first and us(first["at"]) + BEFORE_US > us(settings["period_start"]) or last["at"] < settings["period_end"]:
         wrong("records.jsonl.gz", "its checkpoints are not around the period: records of it may be hidden")
     wanted = {begin, last["size"], *(anchor["records"] for anchor in anchors)}
@@ -213,13 +201,12 @@ def read_records(directory, setup, first, last, anchors):
             raise ValueError(f"record {tree.size} should come, and record {index} does: what is between was removed, or something was put in")
         if "record" in line:
             hashed, data, beside = apart(base64.b64decode(line["record"], validate=True))
-            if with_text and hashed != data and not beside:
-                not_proven["that it was the lake that erased texts and values (see its table `erasures`), of records"] += 1
-            leaf = bytes.fromhex(line["hash"]) if "hash" in line else sha256(b"\0", hashed)
+            leaf, form = sha256(b"\0", hashed), "whole" if beside or hashed == data else "bare"
             if "hash" in line:
-                if hashed != data or not (called := unproven(data, with_text)):
+                leaf, form = bytes.fromhex(line["hash"]), hashed == data and unproven(data, with_text)
+                if not form:
                     raise ValueError(f"record {index} stands beside a hash that it does not have, and is none that this pack leaves a part out of")
-                not_proven[called] += 1
+            counts[form] += 1
             take(index, data, leaf, beside, sources if index >= begin else None, settings, shapes)
         elif index >= begin:
             raise ValueError(f"the records from {index} on are not shown, although they are of the period's time")
@@ -242,7 +229,6 @@ def read_records(directory, setup, first, last, anchors):
         if anchor["lake"] != last["lake"] or (anchor["records"] and roots.get(anchor["records"]) != anchor["root"]):
             wrong("records.jsonl.gz", f"the lake did not grow out of your anchor of {anchor['records']} records, or the pack cannot tell")
     database.executemany("INSERT INTO sources VALUES (?, ?, ?, ?, ?, ?, ?)", ((source, *wrote, not first) for source, wrote in sources.items()))
-    return not_proven
 
 
 # --- Tables and tests ---
@@ -255,16 +241,33 @@ def said(value, *path):
     return "" if path or value is None else value
 
 
-def prepare(sql, tables, setup):
-    """The empty tables, what the manifest says, and the functions that the SQL needs: three for tables/, and three of DuckDB for queries/."""
+def plain(text, others=r"[^\0-\x7f\u202a-\u202e\u2066-\u2069]"):
+    """Letters by their numbers: versions of Unicode differ in which can be seen. What turns a text around is never taken for its number."""
+    return re.sub(others, lambda letter: f"\\u{{{ord(letter[0]):x}}}", text)
+
+
+def shown(text, most):
+    text = (text := text.decode() if isinstance(text, bytes) else text) and plain(text[:most] + "…" * (text[:most] != text), "[^ -~]")
+    return text and text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace('"', "&quot;")
+
+
+def prepare(sql, tables, setup, last):
+    """The empty tables, what the manifest says, and the functions that the SQL needs: the first file of each directory names them."""
     parsed, settings = functools.lru_cache(16)(json.loads), setup["settings"]
+    in_brackets = lambda digits: bytes.fromhex(digits).decode("cp1252").replace("\\", "\\\\")
+    pack = f"https://writ.example/ns/evidence {last['lake']} {last['root'].hex()} {settings['period_start']} {settings['period_end']} "
     for name, function in {
         "said": lambda payload, *path: said(parsed(payload), *path), "us": us, "person": lambda name: name.strip().lower().removeprefix("user:"),
-        "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13],
+        "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13],  # these three are DuckDB's, for queries/
         "array_has_any": functools.lru_cache(4096)(lambda a, b: None not in (a, b) and bool(set(a.split(",")) & set(b.split(",")))),
+        "shown": functools.lru_cache(4096)(shown), "short": lambda time: time and re.sub(r"(T00:00)?:00\.0+$|\.\d+$", "", time).replace("T", " "),
+        "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "digest": lambda text: sha256(text.encode()).hex(),
+        "letters": lambda drawn: re.sub(r"(?m)^<(\w*)> Tj$", lambda it: f"({in_brackets(it[1])}) Tj", drawn),
+        "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n",
+        "id": lambda name: str(uuid.uuid5(uuid.uuid5(uuid.NAMESPACE_URL, pack + setup["made_at"]), name)),
     }.items():
         database.create_function(name, -1, function)
-    database.executescript(sql.pop("tables/0-records.sql"))
+    database.executescript(sql["tables/0-records.sql"])
     insert("settings", *(settings[name] for name, _ in tables["settings"]))
     for leaver in setup["leavers"] or ():
         insert("leavers", leaver["person"], leaver["left"], leaver.get("returned"))
@@ -273,50 +276,49 @@ def prepare(sql, tables, setup):
         wrong("manifest.json", "its period is not written as times of records are, or its `outcome_before` is not a day before the period ends")
 
 
-def compare(directory, table, columns):
-    """Each line of a population is, byte for byte, a row that the records give, and each such row is there."""
+def compare(file, due, there):
+    """Names the first lines of a file that are not those that the records give, but for those that have only moved."""
+    differ = [*itertools.islice((its for its in enumerate(itertools.zip_longest(due, there, fillvalue=""), 1) if its[1][0] != its[1][1]), 10_000)]
+    dues, theres = ({"", *(pair[side] for _, pair in differ)} for side in (0, 1))
+    for number, pair in differ[:1] + [(number, pair) for number, pair in differ[1:25] if pair[0] not in theres or pair[1] not in dues]:
+        due, there = (line[max(len(os.path.commonprefix(pair)) - 100, 0):][:200].strip() for line in pair)
+        wrong(file, f"line {number} is not what the records give: it has {there!a}, and they give {due!a}")
+
+
+def compare_table(directory, table, columns):
     flag = "json(CASE WHEN [{0}] THEN 'true' WHEN NOT [{0}] THEN 'false' END)"
     fields = ", ".join(f"'{name}', " + (flag if kind == "BOOLEAN" else "[{0}]").format(name) for name, kind in columns)
-    file, rows = f"populations/{table}.jsonl.gz", f"SELECT json_object({fields}) || char(10) FROM {table}"
-    due = collections.Counter(sha256(row.encode()) for row, in database.execute(rows))  # by digest: a million fit into memory
-    for number, line in enumerate(lines(directory / file), 1):
-        due[digest := sha256(line.encode())] -= 1
-        if due[digest] < 0:
-            wrong(file, f"row {number} is not what the records say: {line.strip()[:160]!a}")
-    if missing := +due:
-        first = next(row for row, in database.execute(rows) if sha256(row.encode()) in missing)
-        wrong(file, f"{missing.total()} rows are missing, the first: {first.strip()[:160]!a}")
+    file, rows = f"populations/{table}.jsonl.gz", f"{table} ORDER BY {'time, lake_index, ' * (['lake_index', 'BIGINT'] in columns)} rowid"
+    compare(file, (row for row, in database.execute(f"SELECT json_object({fields}) || char(10) FROM {rows}")), lines(directory / file))
+    counts[f"rows of {table}"], = database.execute(f"SELECT count(*) FROM {table}").fetchone()
+    for place, (name, kind) in enumerate(columns, 1):
+        first = f"SELECT [{name}] FROM {rows} LIMIT 5000"
+        database.execute(f"INSERT INTO cells SELECT ?, row_number() OVER () + 1, ?, ?, * FROM ({first})", [table, place, kind])
 
 
-def run_tests(results, tests, setup):
-    for test in results["tests"]:
-        cases, items = tests.pop(f"queries/{test['id']}.sql").split(";\n")[:2]
-        cases, items = database.execute(cases).fetchone()[0], {item for item, in database.execute(items)}
-        insert("results", test["id"], cases, len(items))
-        if (cases, items) != (test["cases"], set(test["items"])):
-            wrong("results.json", f"{test['id']}: the rows give {len(items)} of {cases}, it says {len(test['items'])} of {test['cases']}")
-    if missing := [name for name in tests if setup["leavers"] is not None or not name.startswith("queries/leaver-")]:
-        wrong("results.json", f"the results of {', '.join(missing)} are missing")
-    if database.execute("SELECT count(*) FROM events_missing").fetchone()[0] and "control plane's events" not in str(results["incomplete"]):
-        wrong("results.json", "events of the control plane are missing, and it does not say so")
-    found.extend(f"results.json: the pack says itself: {doubt}" for doubt in results["doubts"])
+def run_tests(sql, day):
+    database.executescript(sql["tables/day.sql"] if day else "")
+    for test, text in ((name[8:-4], text) for name, text in sql.items() if name.startswith("queries/")):
+        for table, query in zip(("cases", "found"), text.split(";\n")):
+            database.execute(f"INSERT INTO {table} SELECT DISTINCT ?, ?, * FROM ({query})", [day, test])
+    database.executescript("PRAGMA temp_store = DEFAULT")
 
 
-def check_words(directory):
-    """What tables/words.sql makes of the records stands in each form of the report, word for word and in its order."""
-    read, sheet = lambda name: (directory / name).read_text("latin-1"), zipfile.ZipFile(directory / "report.xlsx").read
-    words = lambda text: " " + "  ".join(re.findall(r"\w[\w-]*(?:,\d{3})*", text, re.ASCII)) + " "
-    shown = re.findall(r"(?m)^(?:\((.*)\)|<(\w*)>) Tj$", read("report.pdf"))
-    forms = {"report.html": read("report.html"), "report.xlsx": "".join(sheet(f"xl/worksheets/sheet{n}.xml").decode() for n in (1, 2))}
-    forms = {file: re.sub("<[^>]*>", " ", text) for file, text in forms.items()} | {"results.json": read("results.json")}
-    for file, text in (forms | {"report.pdf": " ".join(text or bytes.fromhex(digits).decode("latin-1") for text, digits in shown)}).items():
-        rest, said = words(text) + ".", database.execute("SELECT words FROM words WHERE instr(files, ?) ORDER BY place", [file.split(".")[1]])
-        if missing := next((due for due, in said if not (rest := rest.partition(words(due))[2])), None):
-            wrong(file, f"it does not say what the records give: `{missing}`")
+def compare_documents(directory, names, sql):
+    """Each is what documents/*.sql makes of the tables and tests."""
+    read, parts = lambda name: (directory / name).read_bytes(), (workbook := zipfile.ZipFile(directory / "report.xlsx")).infolist()
+    files = [(name, read(name).decode("latin-1" if name.endswith(".pdf") else "utf-8")) for name in names if not name.endswith((".gz", ".xlsx"))]
+    files += [(f"report.xlsx/{part.filename}", workbook.read(part).decode()) for part in parts]
+    counts["bytes beside the parts"] = len(read("report.xlsx")) - 22 - sum(76 + 2 * len(part.filename) + part.compress_size for part in parts)
+    database.executemany("INSERT INTO files VALUES (?, ?)", files)
+    database.executemany("INSERT INTO counts VALUES (?, ?)", counts.items())
+    database.executescript("".join(text for name, text in sql.items() if re.fullmatch(r"documents/.*\.sql", name)))
+    for file, due, there in database.execute("SELECT * FROM documents"):
+        compare(file, plain(due).split("\n"), plain(dict(files).get(file, "") if there is None else there).split("\n"))
 
 
 def check_files(directory):
-    """Whether the files are those of the list. Returns the manifest, and the pack's SQL by name."""
+    """Whether the files are those of the list. Returns the manifest, and the names of the files."""
     text = (directory / "manifest.json").read_bytes()
     if (directory / "manifest.sha256").read_bytes().decode() != f"{sha256(text).hex()}  manifest.json\n":
         wrong("manifest.json", "it was changed: manifest.sha256 is of another one")
@@ -329,53 +331,51 @@ def check_files(directory):
         with open(directory / name, "rb") as file:
             if hashlib.file_digest(file, "sha256").hexdigest() != listed[name]:
                 wrong(name, "its bytes were changed since the list of files was written")
-    return manifest, {name: (directory / name).read_bytes().decode() for name in sorted(there) if name.startswith(("queries/", "tables/"))}
+    return manifest, sorted(there)
 
 
-def confirm(options, last, key, trusted, tests, not_proven):
+def confirm(options, last, trusted):
     whose = "is yours" if options.key else "is the one in the pack; with --key FILE it is one that you trust"
     whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
-    print(f"All {last['size']} records are in their places by checkpoint {last['number']} of {last['lake']}, which names key {key}. The key {whose}.")
-    print(f"Every table has its rows, and {len(tests)} tests give the results that the pack says; so do the report's first lines and its numbers.")
-    print("Its other words were not read. The tests found:", ", ".join(f"{t['id']} {len(t['items'])}" for t in tests if t["items"]) or "nothing")
-    if which := "; ".join(f"{called}: {count}" for called, count in not_proven.items()):
-        print("NOT proven, but the word of whoever exported it, is what these say, and that they are of this kind:", which)
+    print("All {size} records are in their places by checkpoint {number} of {lake}, which names key {key}.".format(**last), f"The key {whose}.")
+    print(*(line for line, in database.execute("SELECT * FROM summary")), sep="\n")
     if options.seed is not None:
-        leaves = database.execute("SELECT lake_index, leaf FROM statements")
-        drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), index) for index, leaf in leaves)
+        drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), at) for at, leaf in database.execute("SELECT lake_index, leaf FROM statements"))
         print("Sample of the statements, by lake_index:", *(index for _, index in drawn[:options.size]))
 
 
 def check(directory, options):
-    manifest, sql = check_files(directory)
+    manifest, names = check_files(directory)
     first, last = manifest["first_checkpoint"] and checkpoint(manifest["first_checkpoint"]), checkpoint(manifest["last_checkpoint"])
     trusted = options.key.read_text().strip() if options.key else manifest["key"]
-    for content, signed, key, signature in filter(None, (first, last)):
-        if trusted and not signed_by(bytes.fromhex(trusted), signed, signature):
-            wrong("manifest.json", f"checkpoint {content['number']} is not signed with this key; it says {key}")
     anchors = [dict(word.split("=", 1) for word in line.split()[1:]) for line in options.anchor]
     anchors = [{"lake": a["lake"], "records": int(a["records"]), "root": bytes.fromhex(a["root"])} for a in anchors]
+    sql = {name: (directory / name).read_bytes().decode() for name in names if name.startswith(("documents/", "queries/", "tables/"))}
     if sha256(*(f"{sha256(text.encode()).hex()}  {name}\0".encode() for name, text in sql.items())).hex() != KNOWN_SQL:
-        return wrong("queries/ or tables/", "this is not the SQL that this script knows, so none was run: it is of another version, or was changed")
+        return wrong("documents/, queries/ or tables/", "this is not the SQL that this script knows, so none was run: it is of another version")
     # Names of tables and columns come from the SQL that is known, never from the manifest.
     loaded = re.findall(r"TABLE (\w+) .* columns = {(.*)}", sql.pop("queries/load.sql"))
     tables = {table: [list(column) for column in re.findall(r'"(\w+)": .(\w+)', columns)] for table, columns in loaded}
-    if tables != manifest["tables"]:
+    if [*tables.items()] != [*manifest["tables"].items()]:
         wrong("manifest.json", "its tables are not those that the tests are for")
-    prepare(sql, tables, manifest["setup"])
+    prepare(sql, tables, manifest["setup"], last)
+    for place, its in (("first", first), ("last", last))[not first:]:
+        insert("checkpoints", place, its["lake"], its["number"], its["size"], its["root"].hex(), its["key"])
+        if trusted and not signed_by(bytes.fromhex(trusted), its["signed"], its["signature"]):
+            wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it says {its['key']}")
     try:
-        not_proven = read_records(directory, manifest["setup"], first and first[0], last[0], anchors)
+        read_records(directory, manifest["setup"], first, last, anchors)
     except ERRORS as error:
-        return wrong("records.jsonl.gz", f"it cannot be read on: {error}")
-    database.executescript("".join(sql.pop(name) for name in list(sql) if name.startswith("tables/")))
+        return wrong("records.jsonl.gz", f"it cannot be read to its end: {error}")
+    database.executescript("".join(text for name, text in sql.items() if re.match("tables/(?!0-|day)", name)))
     for table, columns in tables.items():
-        compare(directory, table, columns)
-    results = json.loads((directory / "results.json").read_bytes())
-    run_tests(results, sql, manifest["setup"])
+        compare_table(directory, table, columns)
+    for day, in [[None], *database.execute("SELECT day FROM days WHERE ?", [manifest["setup"]["framework"] == "fedramp"])]:
+        run_tests(sql, day)
     if not found:
-        check_words(directory)
+        compare_documents(directory, names, sql)
     if not found:
-        confirm(options, last[0], last[2], trusted, results["tests"], not_proven)
+        confirm(options, last, trusted)
 
 
 if __name__ == "__main__":
@@ -388,10 +388,13 @@ if __name__ == "__main__":
     options = parser.parse_args()
     if options.key and not (options.key.is_file() and re.fullmatch(rb"\s*[0-9a-fA-F]{64}\s*", options.key.read_bytes())):
         parser.error(f"{options.key} is no checkpoint.pub: that is one line of 64 hexadecimal digits")
+    for line in (" ".join(line.split()) for line in options.anchor):
+        if f"{line[:-15]} check={sha256(line[:-15].encode()).hex()[:8]}" != line:
+            parser.error("the anchor was not copied right: its last word does not fit the others")
     try:
         check(options.directory, options)
     except ERRORS as error:
-        wrong(options.directory, f"it cannot be read on: {error}")
+        wrong(options.directory, f"it cannot be read to its end: {error}")
     if found:
         print(*found, "This pack is NOT as it was made.", sep="\n")
         raise SystemExit(1)

@@ -51,6 +51,8 @@ fn records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
         take(&mut lake);
         lake.records.clear();
     }
+    // A pack whose lake ends before its period is refused early, and would be quick.
+    lake.go_on("2026-07-01T02:00");
     lake
 }
 

@@ -1,29 +1,40 @@
-//! How the tables follow from the records, as SQL for SQLite: the same as `fold` does, written a second time. Each pack has these files, and
-//! `deploy/verify-evidence.py` runs them if their digest is the one that it knows. `tests/packs/random.rs` holds both to the same rows.
+//! How tables and documents follow from the records, as SQL for SQLite: the same as `fold`, `report`, `oscal` and `fedramp` do, written a second
+//! time. Each pack has these files, and `deploy/verify-evidence.py` runs them if their digest is the one that it knows. `tests/packs/random.rs` holds
+//! both to the same bytes.
 
-/// The name in a pack and the text of a file in `data/tables`.
+/// The name in a pack and the text of a file in `data`.
 macro_rules! derivation {
     ($name:literal) => {
-        (concat!("tables/", $name), include_str!(concat!("../data/tables/", $name)))
+        ($name, include_str!(concat!("../data/", $name)))
     };
 }
 
-/// The name in a pack and the text of each, in the order in which they are run.
+/// The name in a pack and the text of each.
 pub const DERIVATIONS: &[(&str, &str)] = &[
-    derivation!("0-records.sql"),
-    derivation!("1-events.sql"),
-    derivation!("account_changes.sql"),
-    derivation!("accounts.sql"),
-    derivation!("approval_uses.sql"),
-    derivation!("approvals.sql"),
-    derivation!("connections_refused.sql"),
-    derivation!("record_reads.sql"),
-    derivation!("refused_commands.sql"),
-    derivation!("rule_changes.sql"),
-    derivation!("server_roles.sql"),
-    derivation!("server_sessions.sql"),
-    derivation!("sessions.sql"),
-    derivation!("statements.sql"),
-    derivation!("streams.sql"),
-    derivation!("words.sql"),
+    derivation!("tables/0-records.sql"),
+    derivation!("tables/1-events.sql"),
+    derivation!("tables/account_changes.sql"),
+    derivation!("tables/accounts.sql"),
+    derivation!("tables/approval_uses.sql"),
+    derivation!("tables/approvals.sql"),
+    derivation!("tables/connections_refused.sql"),
+    derivation!("tables/day.sql"),
+    derivation!("tables/record_reads.sql"),
+    derivation!("tables/refused_commands.sql"),
+    derivation!("tables/rule_changes.sql"),
+    derivation!("tables/server_roles.sql"),
+    derivation!("tables/server_sessions.sql"),
+    derivation!("tables/sessions.sql"),
+    derivation!("tables/statements.sql"),
+    derivation!("tables/streams.sql"),
+    derivation!("documents/0-results.sql"),
+    derivation!("documents/1-first-lines.sql"),
+    derivation!("documents/2-html.sql"),
+    derivation!("documents/3-pdf.sql"),
+    derivation!("documents/4-workbook.sql"),
+    derivation!("documents/5-oscal.sql"),
+    derivation!("documents/6-fedramp.sql"),
+    derivation!("documents/7-summary.sql"),
+    derivation!("documents/controls.json"),
+    derivation!("documents/report.css"),
 ];

@@ -72,7 +72,7 @@ fn indicator(evidence: &Evidence, control: &Control) -> Value {
     json!({
         "ksiId": control.id,
         "ksiImplementation": [
-            format!("{} Every connection to a database goes through Writ, which decides and records each statement, session, approval and change of accounts and rules.", control.question),
+            format!("{} Of each connection that goes through Writ it decides and records every statement, and it records each approval and change of accounts and rules.", control.question),
             format!("Limit: {limit}."),
         ],
         "ksiValidation": validation,

@@ -71,7 +71,7 @@ pub struct Elsewhere {
 
 static CONTROLS: LazyLock<BTreeMap<Framework, Controls>> = LazyLock::new(|| {
     // A test reads it, so it can be read.
-    serde_json::from_str(include_str!("../data/controls.json")).unwrap_or_default()
+    serde_json::from_str(include_str!("../data/documents/controls.json")).unwrap_or_default()
 });
 static NONE: Controls = Controls { title: String::new(), shown: Vec::new(), not_shown: Vec::new() };
 

@@ -112,7 +112,14 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
         return Ok(verdict);
     };
     verdict.report_made_again = manifest.setup.made_by == trusted.version;
-    for name in evidence.names() {
+    let names = evidence.names();
+    for Entry { name, .. } in &manifest.files {
+        if name != RECORDS && !names.contains(name) {
+            verdict
+                .add(name, "it does not belong to the pack, although it is in the list of files");
+        }
+    }
+    for name in names {
         if !Evidence::is_worded(&name) || verdict.report_made_again {
             compare(files, &evidence, &name, &manifest.files, &mut verdict)?;
         }

@@ -9,21 +9,40 @@
 
 -- From the manifest.
 CREATE TABLE settings (period_start, period_end, dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, outcome_before);
-CREATE TABLE leavers (person, left_at, returned_at);
+CREATE TABLE leavers (written, left_at, returned_at);
 
 -- What each source wrote since the first checkpoint, or since the lake began. The script has seen that its numbers go on one by one.
 CREATE TABLE sources (source, first_index, first_seq, last_seq, earliest, latest, is_from_the_begin);
 
--- How many cases each test in queries/ has looked at, and how many items it found.
-CREATE TABLE results (id, cases, items);
+-- With which record each source began each day.
+CREATE TABLE source_days (source, day, first_index, PRIMARY KEY (source, day));
 
--- What a pack leaves out of events: in which part, which fields, whether also where it has texts, and what such a record is called.
-CREATE TABLE left_out (kind, part, fields, always, called);
+-- The first and the last checkpoint; how many records there are in each form, and how many rows in each table.
+CREATE TABLE checkpoints (place, lake, number, size, root, key);
+CREATE TABLE counts (what, count);
+
+-- How many cases each test in queries/ has looked at, and what it found: on a day, or without one in the whole period.
+CREATE TABLE cases (day, id, cases);
+CREATE TABLE found (day, id, item);
+
+-- The whole days of the period.
+CREATE VIEW days AS
+WITH RECURSIVE midnights (day) AS (
+    SELECT substr(period_start, 1, 10) FROM settings
+    UNION ALL SELECT date(day, '+1 day') FROM midnights, settings WHERE day < substr(period_end, 1, 10)
+)
+SELECT day FROM midnights, settings WHERE day || 'T00:00:00.000000' >= period_start AND day < substr(period_end, 1, 10);
+
+-- For documents/: the texts of the pack's files, also of those within the workbook, and the first rows of each table.
+CREATE TABLE files (name, text);
+CREATE TABLE cells (sheet, row, place, kind, value);
+
+-- What a pack leaves out of events: in which part, which fields, and whether also where it has texts.
+CREATE TABLE left_out (kind, part, fields, always);
 INSERT INTO left_out VALUES
-    ('password_set', NULL, 'salt keys', TRUE, 'passwords that were set (whose, by whom, when)'),
-    ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles', TRUE,
-     'changes to databases (which, by whom, when)'),
-    ('approval_requested', 'request', 'statement_text bind_summary ahead', FALSE, 'requests for approval (who, for whom, when, the digest)');
+    ('password_set', NULL, 'salt keys', TRUE),
+    ('database_set', 'database', 'host port dbname username credential tls label client_certificate roles', TRUE),
+    ('approval_requested', 'request', 'statement_text bind_summary ahead', FALSE);
 
 -- A row for each record: its place, time, source and number there, whether it is of the period, and then its own fields as far as they are needed.
 CREATE TABLE starts          (lake_index INTEGER PRIMARY KEY, time, source, seq, in_period, version, environment, is_clean);

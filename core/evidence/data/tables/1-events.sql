@@ -16,6 +16,6 @@ CREATE INDEX events_by_id ON events (id, n);
 
 -- The control plane numbers its events from 1 on: a row for each that does not follow the one before it. A pack has to say that they are missing.
 CREATE TABLE events_missing AS
-SELECT event_seq
+SELECT event_seq, before
 FROM (SELECT event_seq, lag(event_seq, 1, 0) OVER (ORDER BY event_seq) AS before FROM (SELECT DISTINCT event_seq FROM events))
 WHERE event_seq <> before + 1;

@@ -21,4 +21,5 @@ SELECT time, event_seq, kind, id AS subject, actor,
     END AS "after"
 FROM events e, settings
 WHERE time >= period_start
-  AND kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed');
+  AND kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled', 'password_set', 'password_removed')
+ORDER BY n;

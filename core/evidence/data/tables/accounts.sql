@@ -22,7 +22,8 @@ SELECT said(account.value, 'id') AS id, e.n, e.time
 FROM events e, json_each(e.payload, '$.accounts') account
 WHERE e.kind = 'access_reviewed' AND account.type = 'object';
 
-UPDATE leavers SET person = person(person);
+ALTER TABLE leavers ADD COLUMN person;
+UPDATE leavers SET person = person(written);
 
 CREATE INDEX shut_by_id ON shut (id);
 CREATE INDEX reviews_by_id ON reviews (id);
@@ -32,7 +33,7 @@ CREATE INDEX opened_by_user ON sessions_opened (actor_user, time);
 CREATE TABLE accounts AS
 WITH people AS (
     -- Of somebody who left more than once the last time counts. Who came back was to be shut out until then.
-    SELECT lives.*, period_end, leaver.left_at, min(coalesce(leaver.returned_at, period_end), period_end) AS away_until
+    SELECT lives.*, period_end, leaver.left_at, leaver.returned_at, min(coalesce(leaver.returned_at, period_end), period_end) AS away_until
     FROM lives, settings
     LEFT JOIN leavers leaver ON lives.id GLOB 'user:*' AND leaver.rowid = (
         SELECT rowid FROM leavers WHERE person = person(lives.id) AND left_at < period_end ORDER BY left_at DESC, rowid LIMIT 1
@@ -58,9 +59,10 @@ SELECT
     disabled_at,
     (us(period_end) - us(idle_since)) / 86400000000 AS idle_days,
     left_at,
+    returned_at,
     -- An hour that has begun counts.
     CASE WHEN left_at IS NOT NULL AND disabled_at IS NOT NULL
         THEN (max(us(disabled_at) - us(left_at), 0) + 3599999999) / 3600000000 END AS hours_to_disable,
     (SELECT count(*) FROM sessions_opened WHERE actor_user = m.id AND time >= left_at AND time < away_until) AS sessions_after_leaving,
     (us(period_end) - us(reviewed_at)) / 86400000000 AS review_age_days
-FROM moments m;
+FROM moments m ORDER BY id;

@@ -26,4 +26,4 @@ FROM events used, settings
 LEFT JOIN waiting asked ON asked.rowid = (
     SELECT rowid FROM waiting WHERE name = coalesce(nullif(said(used.payload, 'key'), ''), used.id) AND n < used.n ORDER BY n DESC LIMIT 1
 )
-WHERE used.kind = 'approval_used' AND used.time >= period_start;
+WHERE used.kind = 'approval_used' AND used.time >= period_start ORDER BY used.n;

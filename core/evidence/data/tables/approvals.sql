@@ -25,4 +25,5 @@ SELECT
     (SELECT min(time) FROM approval_steps WHERE id = request.id AND step = 'granted') AS granted_at,
     (SELECT min(time) FROM approval_steps WHERE id = request.id AND step = 'used') AS used_at
 FROM approval_steps request, settings
-WHERE step = 'requested' AND (SELECT max(time) FROM approval_steps WHERE id = request.id) >= period_start;
+WHERE step = 'requested' AND (SELECT max(time) FROM approval_steps WHERE id = request.id) >= period_start
+ORDER BY id;

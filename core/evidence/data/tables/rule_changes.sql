@@ -16,4 +16,4 @@ SELECT time, event_seq, kind, actor,
             || '.' || said(payload, 'column', 'relation') || '.' || said(payload, 'column', 'column')
     END AS summary
 FROM events, settings
-WHERE time >= period_start AND summary IS NOT NULL;
+WHERE time >= period_start AND summary IS NOT NULL ORDER BY n;

@@ -7,4 +7,4 @@ WITH lists AS MATERIALIZED (
     WHERE lake_index IN (SELECT max(lake_index) FROM role_lists, settings WHERE time < period_end GROUP BY server)
 )
 SELECT database, role, TRUE AS can_login, superuser, (host, role) IN (SELECT host, own_role FROM lists) AS used_by_writ, valid_until
-FROM lists JOIN roles USING (lake_index);
+FROM lists JOIN roles USING (lake_index) ORDER BY server, roles.rowid;

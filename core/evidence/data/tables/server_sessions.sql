@@ -73,7 +73,7 @@ WITH RECURSIVE midnights (server, database, midnight) AS (
     WHERE begins < ends
 ), compared AS (
     -- A day lies between two readings, a and b: the first after each of its ends, or the last that there is.
-    SELECT database, begins, b.counted - a.counted AS counted, b.opened - a.opened AS opened,
+    SELECT d.server, database, begins, b.counted - a.counted AS counted, b.opened - a.opened AS opened,
         max(b.least - a.most, 0) AS around_least, b.most - a.least AS around_most,
         CASE
             WHEN a.at IS NULL OR (a.at = first_at AND a.at > begins + 300000000) OR a.at >= ends OR b.at < ends - 300000000 THEN 'not read'
@@ -91,4 +91,4 @@ SELECT database, date(begins / 1000000, 'unixepoch') AS day,
     CASE state WHEN 'told' THEN counted - around_least WHEN 'pooled' THEN opened END AS opened_by_edges,
     CASE state WHEN 'told' THEN min(max(around_most - around_least, 0), counted - around_least) ELSE 0 END AS unsure,
     CASE WHEN state = 'reset' THEN TRUE WHEN state = 'told' OR (state = 'pooled' AND counted < opened) THEN FALSE END AS counter_reset
-FROM compared;
+FROM compared ORDER BY day, database, server;

@@ -14,3 +14,6 @@ SELECT time, lake_index, session_id, actor_user, environment, database, authenti
 ) AS ended_at
 FROM sessions_opened s
 WHERE in_period;
+
+CREATE INDEX sessions_by_time ON sessions (time, lake_index);
+CREATE INDEX sessions_by_id ON sessions (session_id);

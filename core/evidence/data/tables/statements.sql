@@ -14,3 +14,7 @@ UPDATE statements AS s SET (rows, sqlstate, ended_at) = (
                       WHERE other.statement_id = s.statement_id AND other.lake_index > s.lake_index AND other.lake_index < o.lake_index)
     ORDER BY o.lake_index LIMIT 1
 );
+
+-- People read by time, and so do the tests of a day.
+CREATE INDEX statements_by_time ON statements (time);
+CREATE INDEX access_by_time ON access (time, lake_index);

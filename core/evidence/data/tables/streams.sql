@@ -2,30 +2,36 @@
 CREATE INDEX gaps_by_source ON gaps (source);
 CREATE INDEX starts_by_source ON starts (source);
 
-CREATE TABLE streams AS
+CREATE TABLE edges AS
 WITH enrolled AS MATERIALIZED (
-    SELECT said(payload, 'name') AS edge, max(n) AS n FROM events WHERE kind = 'node_enrolled' AND said(payload, 'kind') = 'edge' GROUP BY edge
+    SELECT said(payload, 'name') AS edge, max(n) AS n, time FROM events WHERE kind = 'node_enrolled' AND said(payload, 'kind') = 'edge' GROUP BY edge
 ), removed AS MATERIALIZED (
     SELECT said(payload, 'name') AS edge, n, time FROM events WHERE kind = 'node_removed'
-), edges AS MATERIALIZED (
-    SELECT enrolled.edge, max(removed.time) AS removed_at
-    FROM enrolled LEFT JOIN removed ON removed.edge = enrolled.edge AND removed.n > enrolled.n
-    GROUP BY enrolled.edge
-), written AS MATERIALIZED (
+), heard AS MATERIALIZED (
     -- An edge may have several streams: `edge-1#2`.
-    SELECT *, substr(source, 1, instr(source || '#', '#') - 1) AS edge, last_seq - first_seq + 1 AS records,
+    SELECT substr(source, 1, instr(source || '#', '#') - 1) AS edge, max(latest) AS latest FROM sources GROUP BY edge
+)
+SELECT enrolled.edge, enrolled.time AS enrolled_at, max(removed.time) AS removed_at, latest
+FROM enrolled LEFT JOIN heard USING (edge) LEFT JOIN removed ON removed.edge = enrolled.edge AND removed.n > enrolled.n
+GROUP BY enrolled.edge;
+
+CREATE TABLE streams AS
+WITH written AS MATERIALIZED (
+    SELECT source, first_seq, last_seq, substr(source, 1, instr(source || '#', '#') - 1) AS edge, last_seq - first_seq + 1 AS records,
         -- A gap without a first number says in the second how many were lost. Where nobody knows, it counts as one.
         (SELECT coalesce(sum(iif(first_lost = 0, max(last_lost, 1), max(last_lost - first_lost, 0) + 1)), 0) FROM gaps
          WHERE source = s.source AND lake_index >= first_index) AS lost,
         (SELECT count(*) FROM starts WHERE source = s.source AND lake_index >= first_index AND NOT is_clean AND seq > 1) AS unclean_starts
     FROM sources s
 )
-SELECT source, first_seq, last_seq, records, lost, unclean_starts,
-    -- Of a removed edge nothing more can come. Of sources that are no edges it cannot be told.
-    CASE WHEN edges.edge IS NOT NULL
-        THEN removed_at IS NOT NULL OR max(latest) OVER (PARTITION BY written.edge) >= period_end END AS reaches_period_end
-FROM written LEFT JOIN edges USING (edge), settings
-UNION ALL
-SELECT edge, 1, 0, 0, 0, 0, removed_at IS NOT NULL
-FROM edges, settings
-WHERE edge NOT IN (SELECT edge FROM written) AND (removed_at IS NULL OR removed_at >= period_start);
+SELECT * FROM (
+    SELECT source, first_seq, last_seq, records, lost, unclean_starts,
+        -- Of a removed edge nothing more can come. Of sources that are no edges it cannot be told.
+        CASE WHEN edges.edge IS NOT NULL THEN removed_at IS NOT NULL OR latest >= period_end END AS reaches_period_end
+    FROM written LEFT JOIN edges USING (edge), settings
+    UNION ALL
+    SELECT edge, 1, 0, 0, 0, 0, removed_at IS NOT NULL
+    FROM edges, settings
+    WHERE latest IS NULL AND (removed_at IS NULL OR removed_at >= period_start)
+)
+ORDER BY records = 0, source;

@@ -1,6 +1,6 @@
 //! Sessions, and when each principal had its last one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use writ_audit::SessionOpened;
 use writ_model::SessionId;
@@ -15,7 +15,7 @@ pub(super) struct Sessions<'s> {
     rows: Vec<Session>,
     open: HashMap<Text, usize>,
     /// The last session of each day, by principal.
-    used: HashMap<Text, Vec<Moment>>,
+    used: HashMap<Text, BTreeMap<Moment, Moment>>,
     gone: Gone<'s>,
     /// When leavers connected.
     of_leavers: HashMap<Text, Vec<Moment>>,
@@ -37,10 +37,9 @@ impl<'s> Sessions<'s> {
         let session = &opened.session;
         let actor_user = names.get(&session.principal.to_string());
         let used = self.used.entry(actor_user.clone()).or_default();
-        match used.last_mut().filter(|last| at.day() <= last.day()) {
-            Some(last) => *last = at.max(*last),
-            None => used.push(at),
-        }
+        // By its own day: the records of an edge that was away come after later ones.
+        let last = used.entry(at.day()).or_insert(at);
+        *last = at.max(*last);
         if self.gone.find(&actor_user).is_some() {
             self.of_leavers.entry(actor_user.clone()).or_default().push(at);
         }
@@ -71,7 +70,7 @@ impl<'s> Sessions<'s> {
 
     /// When this principal had its last session before the end of a day, as far as the pack goes back.
     pub(super) fn last(&self, principal: &str, end: Moment) -> Option<Moment> {
-        self.used.get(principal)?.iter().rfind(|at| **at < end).copied()
+        self.used.get(principal)?.values().rfind(|at| **at < end).copied()
     }
 
     pub(super) fn gone(&self) -> &Gone<'s> {

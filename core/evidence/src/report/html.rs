@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::letters::visible;
 use super::{Block, Cell, Line, Piece, Report, Row, Table, Tone};
 
-const STYLE: &str = include_str!("../../data/report.css");
+const STYLE: &str = include_str!("../../data/documents/report.css");
 
 fn esc(text: &str) -> String {
     let text = visible(text);

@@ -21,8 +21,7 @@ fn text(text: impl Into<String>) -> Cell {
 }
 
 fn number(number: u64) -> Cell {
-    #[allow(clippy::cast_precision_loss)] // no spreadsheet has more
-    Cell::Number(number as f64)
+    Cell::Number(number.into())
 }
 
 fn words(line: &Line) -> String {
@@ -122,7 +121,7 @@ fn table(evidence: &Evidence, TableShape { name, columns }: &TableShape) -> io::
 fn cell(value: Option<&Value>, kind: &str) -> Cell {
     match value {
         Some(Value::Bool(is)) => Cell::Flag(*is),
-        Some(Value::Number(number)) => Cell::Number(number.as_f64().unwrap_or_default()),
+        Some(Value::Number(number)) => Cell::Number(number.clone()),
         Some(Value::String(value)) => match value.parse() {
             Ok(at) if kind == "TIMESTAMP" => Cell::Time(at),
             _ => text(value),

@@ -26,7 +26,7 @@ const OF_SHEETS: &str = "application/vnd.openxmlformats-officedocument.spreadshe
 pub(super) enum Cell {
     Empty,
     Text(String),
-    Number(f64),
+    Number(serde_json::Number),
     Flag(bool),
     Time(Moment),
     /// The name of a column.
@@ -102,11 +102,10 @@ impl Sheet {
                     write!(self.rows, "<c {place} t=\"b\"><v>{}</v></c>", u8::from(*is))
                 }
                 Cell::Time(at) => {
-                    let (days, rest) = (at.micros() / DAY_US, at.micros() % DAY_US);
-                    #[allow(clippy::cast_precision_loss)] // less than a day
-                    let part = format!("{:.9}", rest as f64 / DAY_US as f64);
-                    let part = part.trim_start_matches('0');
-                    write!(self.rows, "<c {place}><v>{}{part}</v></c>", days + DAYS_BEFORE_1970)
+                    // In whole numbers, which every program reckons alike: a billionth of a day is 86.4 µs.
+                    let (days, billionths) = (at.micros() / DAY_US, at.micros() % DAY_US * 5 / 432);
+                    let days = days + DAYS_BEFORE_1970;
+                    write!(self.rows, "<c {place}><v>{days}.{billionths:09}</v></c>")
                 }
             };
         }
@@ -278,6 +277,8 @@ mod tests {
         let noon: Moment = "2026-07-01T12:00".parse().expect("a time");
         sheet.row([Cell::Time(noon), Cell::Text("=1+1".to_owned())]);
         assert!(sheet.rows.contains("<v>46204.500000000</v>"), "{}", sheet.rows);
+        sheet.row([Cell::Time(noon.plus(DAY_US / 2 - 1))]);
+        assert!(sheet.rows.contains("<v>46204.999999999</v>"), "the end of a day: {}", sheet.rows);
         assert!(sheet.rows.contains("t=\"inlineStr\"><is><t xml:space=\"preserve\">=1+1</t>"));
     }
 }

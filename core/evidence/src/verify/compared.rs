@@ -65,7 +65,11 @@ impl<'f> Compared<'f> {
     pub(super) fn finish(mut self) -> Vec<String> {
         match (self.next(), self.missing.take()) {
             (Some(line), Some((first, _))) => {
-                let (line, first) = (shown(&line), shown(&first));
+                // From a little before the place at which they part.
+                let same = line.iter().zip(&first).take_while(|(one, other)| one == other).count();
+                let from = same.saturating_sub(SHOWN_CHARS_MAX * 3 / 4);
+                let [line, first] =
+                    [line, first].map(|its| shown(its.get(from..).unwrap_or_default()));
                 self.found.push(format!(
                     "line {} is {line}, and by the records it is {first}",
                     self.number

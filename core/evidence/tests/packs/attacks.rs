@@ -496,9 +496,7 @@ fn an_event_from_before_the_period_is_not_hidden_without_a_word() {
     let mut results: Value = serde_json::from_str(&pack.text("results.json")).expect("JSON");
     assert!(results["incomplete"][0].as_str().is_some_and(|said| said.contains("events 2 to 2")));
     results["incomplete"] = json!([]);
-    pack.put("results.json", &results.to_string());
+    pack.put("results.json", &format!("{results:#}\n"));
     pack.list_anew();
-    assert!(
-        found("a hidden event", &pack, "results.json", "").contains("events of the control plane")
-    );
+    assert!(found("a hidden event", &pack, "results.json", "").contains("events 2 to 2"));
 }

@@ -78,7 +78,8 @@ fn databases_are_told_of_the_columns_that_there_are() {
 #[test]
 fn the_script_knows_the_sql_of_a_pack() {
     let (pack, _) = Pack::quarter(false);
-    let is_sql = |name: &str| name.starts_with("queries/") || name.starts_with("tables/");
+    let is_sql =
+        |name: &str| ["documents/", "queries/", "tables/"].iter().any(|its| name.starts_with(its));
     let mut listed = Sha256::new();
     for (name, text) in pack.0.iter().filter(|(name, _)| is_sql(name)) {
         listed.update(format!("{}  {name}\0", hex::encode(Sha256::digest(text))));

@@ -36,7 +36,7 @@ pub(crate) struct Lake {
     pub(crate) apart: bool,
     /// The first records, which went by rule.
     pub(crate) gone: Option<Frontier>,
-    now: i64,
+    pub(crate) now: i64,
     chains: BTreeMap<String, ChainState>,
     tree: Frontier,
     events: u64,

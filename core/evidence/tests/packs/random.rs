@@ -8,7 +8,7 @@ use writ_audit::{
     SourceStarted, TextValue,
 };
 use writ_evidence::leavers::Leaver;
-use writ_evidence::{Evidence, Limits, Moment};
+use writ_evidence::{Evidence, Framework, Limits, Moment};
 use writ_model::Timestamp;
 
 use crate::attacks::script;
@@ -248,6 +248,8 @@ fn drawn(seed: u64) -> (Pack, Evidence) {
     let limits =
         Limits { dormant_days: 1, leaver_hours: 4, review_days: 1, refused_burst: 2, bulk_rows: 9 };
     setup.settings = limits.settings(start, end);
+    setup.framework =
+        dice.pick(&[Framework::Soc2, Framework::Nist80053, Framework::Fedramp, Framework::Fedramp]);
     setup.leavers = (!dice.one_in(6)).then(|| leavers(dice));
     Pack::export(&lake, (&first, &last), &setup, [].into())
 }
@@ -271,7 +273,7 @@ fn cases(evidence: &Evidence) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn the_script_makes_the_rows_that_the_exporter_makes() {
+fn the_script_makes_the_rows_and_documents_that_the_exporter_makes() {
     let lakes = std::env::var("WRIT_LAKES").map_or(LAKES, |count| count.parse().expect("a number"));
     let mut seen = BTreeSet::new();
     for seed in 0..lakes {

@@ -2,6 +2,7 @@
 
 use writ_audit::Frontier;
 
+use crate::attacks::script;
 use crate::lake::Lake;
 use crate::pack::{Pack, setup};
 
@@ -15,6 +16,7 @@ fn records_that_went_by_rule_leave_a_pack_that_can_be_checked() {
     assert_eq!(pack.verify().findings, []);
     // Who there was is known by events, and the first of them went too.
     assert!(evidence.incomplete()[0].contains("events 1 to 5 are not known"));
+    assert_eq!(script(&pack, &[]).0, 0);
     assert!(pack.text("report.html").contains("events 1 to 5 are not known"));
 }
 

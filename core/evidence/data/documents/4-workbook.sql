@@ -1,0 +1,75 @@
+-- report.xlsx, each of its parts byte for byte. The script has put the first rows of each table into `cells`; these are the other cells.
+CREATE TABLE sheets (name, has_head);
+INSERT INTO sheets VALUES ('report', FALSE), ('tests', TRUE), ('found', TRUE), ('not shown', TRUE);
+INSERT INTO sheets SELECT key, TRUE FROM files, json_each(text, '$.tables') WHERE name = 'manifest.json';
+
+CREATE TABLE heads (sheet, name, width);
+INSERT INTO heads VALUES
+    ('report', NULL, 14), ('report', NULL, 120),
+    ('tests', 'test', 24), ('tests', 'kind', 14), ('tests', 'question', 60), ('tests', 'table', 24), ('tests', 'looked_at', 14),
+    ('tests', 'found', 14), ('tests', 'result', 24),
+    ('found', 'test', 24), ('found', 'item', 120),
+    ('not shown', 'what', 60), ('not shown', 'why', 60), ('not shown', 'evidence_is_in', 60);
+INSERT INTO heads
+SELECT its.key, heads.value ->> 0, 24 FROM files, json_each(text, '$.tables') its, json_each(its.value) heads WHERE name = 'manifest.json';
+
+CREATE TABLE columns AS SELECT *, row_number() OVER (PARTITION BY sheet ORDER BY rowid) AS place FROM heads;
+
+WITH found AS MATERIALIZED (
+    SELECT row_number() OVER (ORDER BY tests.n, items.n) + 1 AS row, id, item FROM tests CROSS JOIN items USING (id) WHERE items.n <= 5000
+), not_shown AS (
+    SELECT row_number() OVER () + 1 AS row, json_array(question, why, elsewhere) AS json
+    FROM (SELECT question, why, elsewhere FROM tests_not_run UNION ALL SELECT * FROM other_controls)
+), left_out (sheet, row, more, file) AS (
+    SELECT 'found', (SELECT count(*) + 2 FROM found), sum(max(items - 5000, 0)), 'results.json' FROM tests
+    UNION ALL SELECT name, 5002, count - 5000, 'populations/' || name || '.jsonl.gz' FROM sheets JOIN counts ON what = 'rows of ' || name
+)
+INSERT INTO cells
+SELECT sheet, 1, place, 'head', name FROM columns WHERE name IS NOT NULL
+UNION ALL SELECT 'report', 1, 1, 'title', title FROM title
+UNION ALL SELECT 'report', 2, 1, NULL, NULL
+UNION ALL SELECT 'report', rowid + 2, 1, 'VARCHAR', word FROM first_lines
+UNION ALL SELECT 'report', rowid + 2, 2, 'VARCHAR', text FROM first_lines
+UNION ALL SELECT 'tests', tests.rowid + 1, key + 1, iif(type = 'text', 'VARCHAR', 'BIGINT'), value
+FROM tests, json_each(json_array(tests.id, kind, question, population, cases, items, result))
+UNION ALL SELECT 'found', row, 1, 'VARCHAR', id FROM found
+UNION ALL SELECT 'found', row, 2, 'VARCHAR', item FROM found
+UNION ALL SELECT 'not shown', row, key + 1, 'VARCHAR', value FROM not_shown, json_each(not_shown.json)
+UNION ALL SELECT sheet, row, 1, 'VARCHAR', more || ' more rows are in ' || file FROM left_out WHERE more > 0;
+
+CREATE TABLE sheet_rows AS
+SELECT sheet, printf('<row r="%d">%s</row>', row, group_concat(xml, '')) AS xml
+FROM (
+    SELECT sheet, row, CASE WHEN value IS NOT NULL THEN printf('<c r="%s%d" s=%s</c>', char(64 + place), row, CASE kind
+        WHEN 'BIGINT' THEN '"0"><v>' || value || '</v>'
+        WHEN 'BOOLEAN' THEN '"0" t="b"><v>' || (value <> 0) || '</v>'
+        -- Days since 1900, and billionths of one.
+        WHEN 'TIMESTAMP' THEN printf('"2"><v>%d.%09d</v>', us(value) / 86400000000 + 25569, (us(value) % 86400000000 * 5) / 432)
+        ELSE printf('"%d" t="inlineStr"><is><t xml:space="preserve">%s</t></is>', CASE kind WHEN 'head' THEN 3 WHEN 'title' THEN 4 ELSE 1 END,
+                    replace(shown(CAST(value AS BLOB), 1000), '_x', '_x005F_x')) END) END AS xml
+    FROM cells ORDER BY sheet, row, place
+)
+GROUP BY sheet, row ORDER BY sheet, row;
+
+INSERT INTO documents
+SELECT 'report.xlsx/xl/worksheets/sheet' || rowid || '.xml', '<?xml version="1.0" encoding="UTF-8" standalone="yes"?>
+<worksheet xmlns="http://schemas.openxmlformats.org/spreadsheetml/2006/main"><sheetViews><sheetView workbookViewId="0">'
+    || iif(has_head, '<pane ySplit="1" topLeftCell="A2" activePane="bottomLeft" state="frozen"/>', '') || '</sheetView></sheetViews><cols>'
+    || (SELECT group_concat(printf('<col min="%d" max="%d" width="%d" customWidth="1"/>', place, place, width), '')
+        FROM columns WHERE sheet = sheets.name)
+    || '</cols><sheetData>' || (SELECT group_concat(xml, '') FROM sheet_rows WHERE sheet = sheets.name) || '</sheetData>'
+    || iif(has_head, printf('<autoFilter ref="A1:%s%d"/>', (SELECT char(64 + max(place)) FROM columns WHERE sheet = sheets.name),
+                            (SELECT count(*) FROM sheet_rows WHERE sheet = sheets.name)), '')
+    || '</worksheet>', NULL
+FROM sheets;
+
+-- Which parts it has, and those that are the same in each workbook but for its title and time: the names of the sheets, and how cells look.
+INSERT INTO documents
+SELECT 'report.xlsx', '34584b31370c862417fc8cd5048880ab96357c63927ce2f79632e35ef6463e1f',
+    digest(group_concat(name || ' ' || iif(name GLOB '*/xl/worksheets/sheet*', '',
+                                           replace(replace(text, '>' || title || '<', '>title<'),
+                                                   '>' || substr(made_at, 1, 19) || 'Z<', '>time<')), char(10)))
+FROM files, title, pack WHERE name GLOB 'report.xlsx/*';
+
+-- Beside them and the list of them there is nothing in it that another program could take for the workbook.
+INSERT INTO documents SELECT 'report.xlsx', '0 ' || what, count || ' ' || what FROM counts WHERE what = 'bytes beside the parts';
