@@ -66,11 +66,12 @@ def erase(*options):
     return writ("lake", "erase", "--config", DATA / "lake.toml", "--reason", "ticket 7", *options, check=False)
 
 
-def ask(url, sql):
+def ask(url, *statements):
     with contextlib.closing(psycopg2.connect(dev[url])) as connection:
         connection.autocommit = True
         cursor = connection.cursor()
-        cursor.execute(sql)
+        for sql in statements:
+            cursor.execute(sql)
         return cursor.fetchall()
 
 
@@ -106,6 +107,23 @@ def bytes_read(process):
     return int(pathlib.Path(f"/proc/{process.pid}/io").read_text().split()[1])
 
 
+def busy(processes):
+    """Their processor time so far, in hundredths of a second."""
+    return sum(sum(map(int, pathlib.Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13])) for it in processes)
+
+
+def what_nobody_waits_for_ends_at(workers):
+    endless = "SELECT a.source, count(*) FROM records a, records b, records c, records d, records e, records f " \
+              "WHERE a.seq + b.seq + c.seq + d.seq + e.seq + f.seq = -1 GROUP BY 1"
+    before = busy(workers)
+    with contextlib.suppress(psycopg2.errors.QueryCanceled):
+        sys.exit(f"lake-test: an answer that takes days came: {ask('WRIT_LAKE_URL', 'SET statement_timeout = 5000', endless)}")
+    seen, ended = [busy(workers)], time.monotonic()
+    assert seen[0] > before + 20, "the control: they have worked on it"
+    until("the workers rest", lambda: seen.append(busy(workers)) or (len(seen) > 3 and seen[-1] - seen[-3] < 4))
+    print(f"lake-test: the workers rest {time.monotonic() - ended - 0.4:.1f} s after a timeout")
+
+
 def workers_answer_as_the_lake_does():
     alone = ask("WRIT_LAKE_URL", BY_PERSON)
     workers = [start_worker(f"worker-{number}", port) for number, port in enumerate(WORKER_PORTS, 1)]
@@ -119,6 +137,7 @@ def workers_answer_as_the_lake_does():
         return all(bytes_read(worker) > then + 10_000 for worker, then in zip(these, before))
 
     until("all three work", lambda: answered_by(workers))
+    what_nobody_waits_for_ends_at(workers)
     workers.pop().kill()
     until("two work", lambda: answered_by(workers) and f"localhost:{WORKER_PORTS[2]}" in log.read_text())
     writ("edges", "remove", "worker-2", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])

@@ -35,7 +35,9 @@ def send_long():
 def ask_worst():
     for sql in itertools.takewhile(lambda _: not done.is_set(), itertools.cycle(WORST)):
         try:
-            connect("WRIT_LAKE_URL").execute(f"SET statement_timeout = 10000; {sql}")
+            lake = connect("WRIT_LAKE_URL")
+            lake.execute("SET statement_timeout = 10000")
+            lake.execute(sql)
             ends["answered"] += 1
         except psycopg2.Error as error:
             ends[error.pgcode] += 1

@@ -14,6 +14,8 @@ use crate::table::{DataFile, Position};
 pub(crate) const SHA256_TAG: &str = "writ.sha256";
 /// The tag of an add action that says how long the canonical bytes of the file's records are together.
 pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
+/// The one that says how long its long values are, where it has any.
+const LONG_TAG: &str = "writ.long_bytes";
 
 /// The action that makes a file visible.
 pub(crate) fn add(listed: &Listed, millis: i64, data_change: bool) -> Value {
@@ -21,6 +23,9 @@ pub(crate) fn add(listed: &Listed, millis: i64, data_change: bool) -> Value {
     let mut tags = json!({ SHA256_TAG: sha256 });
     if let Some(bytes) = file.record_bytes {
         tags[RECORD_BYTES_TAG] = bytes.to_string().into();
+    }
+    if !file.long.is_none() {
+        tags[LONG_TAG] = file.long.to_string().into();
     }
     json!({ "add": {
         "path": file.path,
@@ -183,6 +188,8 @@ pub(crate) fn data_file(add: &Value, schema: u32) -> Result<Listed, String> {
     let tag = |name: &str| add.get("tags")?.get(name)?.as_str();
     let sha256 = tag(SHA256_TAG).ok_or("its file has no SHA-256")?.to_owned();
     let record_bytes = tag(RECORD_BYTES_TAG).and_then(|bytes| bytes.parse().ok());
-    let file = DataFile { first, count, path: path.to_owned(), size_bytes, record_bytes, schema };
+    let long = tag(LONG_TAG).and_then(|long| long.parse().ok()).unwrap_or_default();
+    let file =
+        DataFile { first, count, path: path.to_owned(), size_bytes, record_bytes, long, schema };
     Ok(Listed { file, sha256 })
 }

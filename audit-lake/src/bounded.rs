@@ -63,6 +63,7 @@ const SHORT: &[&str] = &[
     "nullif",
     "nvl",
     "nvl2",
+    "pg_size_pretty",
     "regexp_match",
     "reverse",
     "right",
@@ -160,6 +161,10 @@ impl Bounds {
         };
         plan.apply_with_subqueries(|node| node.apply_expressions(|expr| expr.apply(&mut note)))?;
         Ok(bounds)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// These functions as that plan has them.
@@ -335,7 +340,8 @@ impl ScalarUDFImpl for Bounded {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let rows = args.config_options.execution.batch_size.get();
+        // Files without long values are read in larger parts than the others.
+        let rows = args.config_options.execution.batch_size.get().max(args.number_rows);
         self.check(self.expected(&args.args, rows)?)?;
         let result = self.call.invoke_with_args(args)?;
         self.check(bytes(&result, rows))?;

@@ -93,6 +93,12 @@ fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static Column)> 
     LATER.iter().filter(is_there).map(|(_, name, column)| (*name, column))
 }
 
+/// How many columns files of a version have.
+pub(crate) fn count_of(version: u32) -> usize {
+    // The nested one is in no list.
+    COLUMNS.len() + 1 + later(version).count()
+}
+
 fn access_fields() -> Fields {
     let text = |name| Field::new(name, DataType::Utf8, true);
     Fields::from(vec![

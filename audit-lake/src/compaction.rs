@@ -85,6 +85,7 @@ mod tests {
                 path: String::new(),
                 size_bytes: bytes / 5,
                 record_bytes: Some(bytes),
+                long: crate::long::Long::default(),
                 schema: columns::VERSION,
             };
             let bytes = |file: &DataFile| file.record_bytes.expect("known");
@@ -145,6 +146,7 @@ mod tests {
                 path: String::new(),
                 size_bytes: 1,
                 record_bytes,
+                long: crate::long::Long::default(),
                 schema,
             };
             (0..40).map(file).collect::<Vec<_>>()

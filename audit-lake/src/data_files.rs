@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use crate::columns;
 use crate::error::StoreError;
 use crate::log::Listed;
+use crate::long::Long;
 use crate::table::{DataFile, file_error, sync};
 
 /// How many bytes of records are read at once.
@@ -60,10 +61,11 @@ pub(crate) fn write(
         Ok(written)
     });
     match written {
-        Ok(Written { sha256, size_bytes, record_bytes }) => {
+        Ok(Written { sha256, size_bytes, record_bytes, long }) => {
             let record_bytes = Some(record_bytes);
             let schema = columns::VERSION;
-            let file = DataFile { first, count, path: name, size_bytes, record_bytes, schema };
+            let file =
+                DataFile { first, count, path: name, size_bytes, record_bytes, long, schema };
             Ok(Listed { file, sha256 })
         }
         Err(error) => {
@@ -78,7 +80,28 @@ pub(crate) fn write(
 pub(crate) struct Written {
     pub(crate) sha256: String,
     pub(crate) size_bytes: u64,
+    pub(crate) long: Long,
     record_bytes: u64,
+}
+
+/// How files are written. Nothing is tried on a column that can come to nothing there.
+fn properties() -> Result<WriterProperties, StoreError> {
+    let mut all =
+        WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?));
+    // No value comes again.
+    for name in [
+        "lake_index",
+        "seq",
+        "at",
+        "time",
+        "ended_at",
+        "statement_id",
+        "chain",
+        columns::RECORD_COLUMN,
+    ] {
+        all = all.set_column_dictionary_enabled(name.into(), false);
+    }
+    Ok(all.set_column_compression("chain".into(), Compression::UNCOMPRESSED).build())
 }
 
 /// Writes rows of `schema` into a new file, which may be there in part after an error.
@@ -87,16 +110,14 @@ pub(crate) fn write_parts(
     schema: SchemaRef,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<Written, StoreError> {
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
-        .build();
     let file = File::create_new(path).map_err(file_error(path))?;
     let hashing = Hashing { file, sha256: Sha256::new(), bytes: 0 };
-    let mut writer = ArrowWriter::try_new(hashing, schema, Some(properties))?;
-    let mut record_bytes = 0;
+    let mut writer = ArrowWriter::try_new(hashing, schema, Some(properties()?))?;
+    let (mut record_bytes, mut long) = (0, Long::default());
     for part in parts {
         let part = part?;
         record_bytes += bytes_of_records(&part);
+        long = long.and(Long::of(&part));
         writer.write(&part)?;
         if writer.memory_size() > GROUP_BYTES_MAX {
             writer.flush()?;
@@ -104,7 +125,7 @@ pub(crate) fn write_parts(
     }
     let Hashing { file, sha256, bytes } = writer.into_inner()?;
     file.sync_all().map_err(file_error(path))?;
-    Ok(Written { sha256: hex::encode(sha256.finalize()), size_bytes: bytes, record_bytes })
+    Ok(Written { sha256: hex::encode(sha256.finalize()), size_bytes: bytes, long, record_bytes })
 }
 
 /// How long the canonical bytes of a batch's records are together.
@@ -141,7 +162,7 @@ pub(crate) fn read<'a>(
 pub(crate) fn part_records(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
     let records = (PART_BYTES / each.max(1)).clamp(1, PART_RECORDS_MAX);
-    usize::try_from(records).unwrap_or(1)
+    usize::try_from(records).unwrap_or(1).min(file.long.rows_at_once())
 }
 
 /// The random part keeps a retry from meeting a file that an interrupted commit left behind.

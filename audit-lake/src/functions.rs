@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::arrow::array::{BinaryArray, StringArray};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
-use datafusion::common::cast::{as_binary_array, as_string_array};
+use datafusion::common::cast::{as_binary_array, as_int64_array, as_string_array};
 use datafusion::error::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::{
@@ -62,6 +62,7 @@ pub(crate) fn register(context: &SessionContext) -> Result<()> {
     ));
     context.register_udf(BuildObject::new().into());
     context.register_udf(ToChar::new().into());
+    context.register_udf(SizePretty(Signature::any(1, Volatility::Immutable)).into());
     for kind in ["collation", "function", "operator", "opclass", "opfamily", "conversion", "type"] {
         let name = format!("pg_{kind}_is_visible");
         if context.udf(&name).is_err() {
@@ -105,7 +106,7 @@ pub(crate) fn of_session(name: &str, value: Option<&str>) -> ScalarUDF {
 }
 
 /// Functions that write out definitions, descriptions and sizes, of which the lake has none for tools.
-const NOTHING: [&str; 19] = [
+const NOTHING: [&str; 18] = [
     "col_description",
     "obj_description",
     "pg_database_size",
@@ -121,11 +122,52 @@ const NOTHING: [&str; 19] = [
     "pg_get_statisticsobjdef_columns",
     "pg_get_triggerdef",
     "pg_relation_size",
-    "pg_size_pretty",
     "pg_table_size",
     "pg_total_relation_size",
     "shobj_description",
 ];
+
+/// `pg_size_pretty`. It takes any type: the sizes that tools give it are NULL of none.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct SizePretty(Signature);
+
+/// In the smallest unit of which it has less than 10,240, rounded away from zero.
+fn size_pretty(bytes: i64) -> String {
+    if bytes.unsigned_abs() < 10_240 {
+        return format!("{bytes} bytes");
+    }
+    let (mut halves, mut units) = (bytes / 512, &["kB", "MB", "GB", "TB", "PB"][..]);
+    while let [_, larger @ ..] = units
+        && !larger.is_empty()
+        && halves.unsigned_abs() >= 2 * 10_240 - 1
+    {
+        (halves, units) = (halves / 1_024, larger);
+    }
+    format!("{} {}", (halves + halves.signum()) / 2, units.first().unwrap_or(&""))
+}
+
+impl ScalarUDFImpl for SizePretty {
+    fn name(&self) -> &str {
+        "pg_size_pretty"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Utf8)
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let sizes =
+            args.args.into_iter().next().unwrap_or(ColumnarValue::Scalar(ScalarValue::Null));
+        let sizes = sizes.cast_to(&DataType::Int64, None)?.into_array(args.number_rows)?;
+        let texts: StringArray =
+            as_int64_array(&sizes)?.iter().map(|size| size.map(size_pretty)).collect();
+        Ok(ColumnarValue::Array(Arc::new(texts)))
+    }
+}
 
 /// Answers NULL, whatever it is asked.
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -2,7 +2,6 @@
 //! thread meanwhile, a request to cancel neither. So the rows of its larger side come in small parts where the join is
 //! slow with them, and its thread is free for others between two parts.
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -11,16 +10,14 @@ use std::time::{Duration, Instant};
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
 use datafusion::execution::{RecordBatchStream, SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
-use datafusion::physical_plan::{
-    ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
-    ReplaceChildrenOptions,
-};
+use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use futures::{Stream, StreamExt};
+
+use crate::around::Way;
 
 /// How long a join may be busy with one part before the next ones get smaller.
 const PART_MAX: Duration = Duration::from_millis(50);
@@ -56,7 +53,7 @@ fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPla
     match <[_; 2]>::try_from(children) {
         // The first side is gathered before the join begins, the other one streams through it.
         Ok([gathered, streamed]) if plan.name().ends_with("JoinExec") => {
-            let children = vec![gathered, Arc::new(Paced { input: streamed }) as _];
+            let children = vec![gathered, Paced.around(streamed)];
             let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
             plan.replace_children(children, same).map(Transformed::yes)
         }
@@ -65,68 +62,19 @@ fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPla
 }
 
 /// Hands on the rows of its input, in parts.
-#[derive(Debug)]
-pub(crate) struct Paced {
-    pub(crate) input: Arc<dyn ExecutionPlan>,
-}
+#[derive(Debug, Clone)]
+pub(crate) struct Paced;
 
-impl DisplayAs for Paced {
-    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("PacedExec")
-    }
-}
+impl Way for Paced {
+    const NAME: &'static str = "PacedExec";
 
-impl ExecutionPlan for Paced {
-    fn name(&self) -> &'static str {
-        "PacedExec"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
-    }
-
-    fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![&self.input]
-    }
-
-    fn apply_expressions(
+    fn run(
         &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn replace_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-        _: ReplaceChildrenOptions,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(match children.into_iter().next() {
-            Some(input) => Arc::new(Self { input }),
-            None => self,
-        })
-    }
-
-    fn with_new_children(
-        self: Arc<Self>,
-        children: Vec<Arc<dyn ExecutionPlan>>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        self.replace_children(
-            children,
-            ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute),
-        )
-    }
-
-    fn execute(
-        &self,
+        input: &dyn ExecutionPlan,
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let input = self.input.execute(partition, context)?;
+        let input = input.execute(partition, context)?;
         let (rest, handed_on) = (None, None);
         Ok(Box::pin(Parts { input, rest, rows: FIRST_ROWS, handed_on, turn: Instant::now() }))
     }

@@ -8,14 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::datasource::TableType;
-use datafusion::datasource::listing::PartitionedFile;
-use datafusion::datasource::physical_plan::parquet::CachedParquetFileReaderFactory;
-use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder, ParquetSource};
-use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::runtime_env::RuntimeEnv;
 use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{
@@ -23,14 +18,19 @@ use datafusion::logical_expr::{
 };
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
-use datafusion::physical_plan::filter::FilterExecBuilder;
+use datafusion::physical_plan::union::UnionExec;
 use datafusion::prelude::{ident, lit};
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 
+use crate::around::Way;
 use crate::asking::Asking;
+use crate::at_once::AtOnce;
+use crate::columns;
 use crate::derived::{self, Derived, Stored, Table};
+use crate::long::Long;
 use crate::row::bigint;
+use crate::scan::{Scan, Scanned, may_be_long};
 use crate::table::{self, DataFile};
 use crate::visible::{Snapshot, Visible};
 
@@ -73,7 +73,7 @@ pub(crate) enum Selection {
 /// The files of a scan.
 struct Selected {
     url: &'static str,
-    files: Vec<PartitionedFile>,
+    files: Vec<Scanned>,
     /// The records that are wanted, where the files have others too.
     within: Option<Range<u64>>,
 }
@@ -115,33 +115,27 @@ impl Selected {
         let is_wanted = |f: &&DataFile| f.end() > range.start.max(least) && f.first < range.end;
         let files: Vec<&DataFile> = files.iter().filter(is_wanted).collect();
         let is_whole = files.iter().all(|f| f.first >= range.start && f.end() <= range.end);
-        Self {
-            url: RECORDS_URL,
-            files: files
-                .iter()
-                .map(|f| PartitionedFile::new(f.path.clone(), f.size_bytes))
-                .collect(),
-            within: (!is_whole).then_some(range),
-        }
+        let scanned = |file: &DataFile| Scanned {
+            path: file.path.clone(),
+            size_bytes: file.size_bytes,
+            rows: file.count,
+            long: file.long,
+            columns: columns::count_of(file.schema),
+        };
+        let files = files.into_iter().map(scanned).collect();
+        Self { url: RECORDS_URL, files, within: (!is_whole).then_some(range) }
     }
 
     fn derived(derived: &Derived, table: Table, least: u64) -> Self {
-        let files: Vec<&Stored> =
-            derived.files(table, least).into_iter().filter(|file| file.rows > 0).collect();
-        Self {
-            url: DERIVED_URL,
-            files: files
-                .iter()
-                .map(|f| PartitionedFile::new(f.path.clone(), f.size_bytes))
-                .collect(),
-            within: None,
-        }
-    }
-
-    /// The files in as many groups as there are cores to read them, in their order.
-    fn groups(&self, partitions: usize) -> Vec<FileGroup> {
-        let per_group = self.files.len().div_ceil(partitions.max(1)).max(1);
-        self.files.chunks(per_group).map(|chunk| chunk.iter().cloned().collect()).collect()
+        let files = derived.files(table, least).into_iter().filter(|file| file.rows > 0);
+        let scanned = |&Stored { ref path, size_bytes, rows, long, sha256: _ }| Scanned {
+            path: path.clone(),
+            size_bytes,
+            rows,
+            long,
+            columns: usize::MAX,
+        };
+        Self { url: DERIVED_URL, files: files.map(scanned).collect(), within: None }
     }
 }
 
@@ -177,6 +171,36 @@ impl Files {
         Self { seen: Seen::At(snapshot), ..self.clone() }
     }
 
+    fn selected(&self, filters: &[Expr]) -> Result<Selected> {
+        let least = least_index(filters);
+        Ok(match &self.seen {
+            Seen::Now(lake) => self.selection.of(&lake.snapshot()?, least),
+            Seen::At(snapshot) => self.selection.of(snapshot, least),
+        })
+    }
+
+    /// The long values that a scan of these columns with these filters may come across.
+    pub(crate) fn long_values(
+        &self,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+    ) -> Result<Long> {
+        let is_read = |at: usize, name: &String| {
+            let is_asked = |filter: &Expr| filter.column_refs().iter().any(|it| it.name == *name);
+            projection.is_none_or(|wanted| wanted.contains(&at)) || filters.iter().any(is_asked)
+        };
+        let mut columns = self.schema.fields().iter().enumerate();
+        if !columns.any(|(at, column)| may_be_long(column) && is_read(at, column.name())) {
+            return Ok(Long::default());
+        }
+        Ok(self
+            .selected(filters)?
+            .files
+            .iter()
+            .map(|file| file.long)
+            .fold(Long::default(), Long::and))
+    }
+
     /// The lake, where the table shows it as it is when it is read.
     pub(crate) fn lake(&self) -> Option<&Arc<dyn Visible>> {
         match &self.seen {
@@ -200,8 +224,7 @@ impl TableProvider for Files {
         &self,
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
-        // Used to skip row groups; the rows are filtered again above.
-        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+        Ok(vec![TableProviderFilterPushDown::Exact; filters.len()])
     }
 
     async fn scan(
@@ -212,60 +235,35 @@ impl TableProvider for Files {
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         Asking::note(state.config());
-        let least = least_index(filters);
-        let selected = match &self.seen {
-            Seen::Now(lake) => self.selection.of(&lake.snapshot()?, least),
-            Seen::At(snapshot) => self.selection.of(snapshot, least),
-        };
+        let Selected { url, files, within } = self.selected(filters)?;
         let wanted =
             projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
-        if selected.files.is_empty() {
+        if files.is_empty() {
             return Ok(Arc::new(EmptyExec::new(Arc::new(self.schema.project(&wanted)?))));
         }
-        let Some(range) = selected.within.clone() else {
-            return self.read(state, &selected, wanted, filters.to_vec(), limit);
+        let inside = within.map(|Range { start, end }| {
+            let index = || ident(INDEX_COLUMN);
+            index().gt_eq(lit(bigint(start))).and(index().lt(lit(bigint(end))))
+        });
+        let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
+        let scan =
+            Scan { url, schema: &self.schema, columns: &wanted, filter: filter.as_ref(), limit };
+        // Where the statement takes few rows at once for the sake of some files, the others need not be read so.
+        let Some(more) = state.config().get_extension::<AtOnce>() else {
+            return scan.of(state, &files);
         };
-        let (columns, mut read) = (wanted.len(), wanted);
-        let index = self.schema.index_of(INDEX_COLUMN)?;
-        if !read.contains(&index) {
-            read.push(index);
+        let is_narrow = self.long_values(projection, filters)?.is_none();
+        let (short, long): (Vec<_>, Vec<_>) = files
+            .into_iter()
+            .partition(|file| is_narrow || file.long.rows_at_once() >= more.rows());
+        let mut scans = Vec::new();
+        if !short.is_empty() {
+            scans.push(AtOnce::clone(&more).around(scan.of(state, &short)?));
         }
-        let inside = ident(INDEX_COLUMN)
-            .gt_eq(lit(bigint(range.start)))
-            .and(ident(INDEX_COLUMN).lt(lit(bigint(range.end))));
-        let filters = [filters, std::slice::from_ref(&inside)].concat();
-        let all = self.read(state, &selected, read, filters, None)?;
-        let inside = state.create_physical_expr(inside, &DFSchema::try_from(all.schema())?)?;
-        let columns = Some((0..columns).collect());
-        Ok(Arc::new(FilterExecBuilder::new(inside, all).apply_projection(columns)?.build()?))
-    }
-}
-
-impl Files {
-    fn read(
-        &self,
-        state: &dyn Session,
-        selected: &Selected,
-        columns: Vec<usize>,
-        filters: Vec<Expr>,
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (runtime, url) = (state.runtime_env(), ObjectStoreUrl::parse(selected.url)?);
-        // Files never change, so what is known of their inside is kept from query to query.
-        let known = runtime.cache_manager.get_file_metadata_cache();
-        let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);
-        let mut source =
-            ParquetSource::new(self.schema()).with_parquet_file_reader_factory(Arc::new(reader));
-        if let Some(filter) = conjunction(filters) {
-            let schema = DFSchema::try_from(self.schema())?;
-            source = source.with_predicate(state.create_physical_expr(filter, &schema)?);
+        if !long.is_empty() {
+            scans.push(scan.of(state, &long)?);
         }
-        let config = FileScanConfigBuilder::new(url, Arc::new(source))
-            .with_file_groups(selected.groups(state.config().target_partitions()))
-            .with_projection_indices(Some(columns))?
-            .with_limit(limit)
-            .build();
-        Ok(DataSourceExec::from_data_source(config))
+        UnionExec::try_new(scans)
     }
 }
 

@@ -37,8 +37,18 @@ pub(crate) fn versions(table: &Path) -> io::Result<Vec<u64>> {
 /// The snapshot's text: what it says, and the SHA-256 of that.
 pub(crate) fn render(log: &Log) -> String {
     let file = |listed: &Listed| {
-        let DataFile { first, count, path, size_bytes, record_bytes, schema } = &listed.file;
-        json!([first, count, path, size_bytes, record_bytes, schema, listed.sha256])
+        let DataFile { first, count, path, size_bytes, record_bytes, long, schema } = &listed.file;
+        let all = [
+            json!(first),
+            json!(count),
+            json!(path),
+            json!(size_bytes),
+            json!(record_bytes),
+            json!(schema),
+            json!(listed.sha256),
+        ];
+        // As earlier versions wrote it, where there is no more to say.
+        all.into_iter().chain((!long.is_none()).then(|| json!(long.to_string()))).collect::<Value>()
     };
     let mut said = json!({
         "version": log.version,
@@ -107,6 +117,7 @@ fn parse(said: &Value) -> Option<Log> {
             path: name(file.get(2)?)?,
             size_bytes: number(3)?,
             record_bytes: number(4),
+            long: text(7).and_then(|long| long.parse().ok()).unwrap_or_default(),
             schema: u32::try_from(number(5)?).ok()?,
         };
         log.files.insert(file.first, Listed { file, sha256: text(6)? });

@@ -40,6 +40,8 @@ pub struct DataFile {
     pub size_bytes: u64,
     /// How long the canonical bytes of its records are together; `None`: an earlier version wrote it and did not say.
     pub record_bytes: Option<u64>,
+    /// Its long values.
+    pub long: crate::long::Long,
     /// The version of its columns.
     pub schema: u32,
 }

@@ -84,5 +84,10 @@ fn read(
     let bytes: u64 = groups.map(|group| u64::try_from(group.total_byte_size()).unwrap_or(0)).sum();
     let rows = (ROWS_BYTES / (bytes / file.rows.max(1)).max(1)).clamp(1, ROWS_MAX);
     let schema = builder.schema().clone();
-    Ok((schema, builder.with_batch_size(usize::try_from(rows).unwrap_or(1)).build()?))
+    Ok((
+        schema,
+        builder
+            .with_batch_size(usize::try_from(rows).unwrap_or(1).min(file.long.rows_at_once()))
+            .build()?,
+    ))
 }

@@ -27,6 +27,7 @@ use writ_proto::node::Clock;
 use crate::data_files::Written;
 use crate::error::StoreError;
 use crate::lake::Shared;
+use crate::long::Long;
 use crate::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::{columns, data_files};
 
@@ -92,6 +93,8 @@ pub(crate) struct Stored {
     pub(crate) size_bytes: u64,
     pub(crate) sha256: String,
     pub(crate) rows: u64,
+    #[serde(default, skip_serializing_if = "Long::is_none")]
+    pub(crate) long: Long,
 }
 
 /// What was derived of neighbouring records.
@@ -363,8 +366,8 @@ fn write(
     let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
     let path = directory.join(&name);
     match data_files::write_parts(&path, schema, parts) {
-        Ok(Written { size_bytes, sha256, .. }) => {
-            Ok(Stored { path: name, size_bytes, sha256, rows })
+        Ok(Written { size_bytes, sha256, long, .. }) => {
+            Ok(Stored { path: name, size_bytes, sha256, rows, long })
         }
         Err(error) => {
             // The error that counts is the first one.

@@ -5,9 +5,9 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Join, JoinOperator, Query,
-    Select, SelectItem, SetExpr, Statement, TableAliasColumnDef, TableFactor, Value, Visit,
-    VisitMut, Visitor, VisitorMut,
+    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Join, JoinOperator,
+    ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableAliasColumnDef, TableFactor,
+    Value, Visit, VisitMut, Visitor, VisitorMut, visit_relations,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -34,12 +34,22 @@ const COLLATION_OF_TYPE: &str = "pg_catalog.pg_type.typcollation";
 /// The text with NULL in place of such questions; `None`: it has none.
 pub(super) fn planned(text: &str) -> Option<String> {
     let lower = text.to_lowercase();
-    if !EMPTY.iter().chain(&OTHERWISE).chain([&UNKNOWN]).any(|name| lower.contains(name)) {
+    let mut words = EMPTY.iter().chain(&OTHERWISE).chain([&UNKNOWN]);
+    if !words.any(|word| lower.contains(word)) && lower.matches("select").count() < 2 {
         return None;
     }
     let mut statements = Parser::parse_sql(&PostgreSqlDialect {}, text).ok()?;
     // What tools ask of the catalog is known to the engine's catalog by its words, and names its columns itself.
-    let mut known = Known { answered: false, renames: !lower.contains("pg_catalog.") };
+    let is_catalog = |name: &ObjectName| {
+        let name = name.to_string().to_lowercase().replace('"', "");
+        match name.starts_with("pg_") || name.starts_with("information_schema.") {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    let is_of_records = visit_relations(&statements, is_catalog).is_continue();
+    let mut known =
+        Known { answered: false, renames: !lower.contains("pg_catalog."), is_of_records };
     for statement in &mut statements {
         if let Statement::Query(query) = statement
             && let Some(columns) = without_rows(query)
@@ -63,6 +73,8 @@ pub(super) fn planned(text: &str) -> Option<String> {
 struct Known {
     answered: bool,
     renames: bool,
+    /// Whether the text reads no catalog.
+    is_of_records: bool,
 }
 
 impl VisitorMut for Known {
@@ -78,6 +90,11 @@ impl VisitorMut for Known {
                     self.answered = true;
                 }
             }
+        }
+        if let SetExpr::Select(select) = query.body.as_mut()
+            && self.is_of_records
+        {
+            select.projection.iter_mut().for_each(|item| self.answered |= keep_subquery(item));
         }
         ControlFlow::Continue(())
     }
@@ -118,6 +135,19 @@ impl VisitorMut for Known {
         }
         ControlFlow::Continue(())
     }
+}
+
+/// The library helps tools with the catalog by writing NULL for a subquery that is a column of the answer, or by taking its first row. In one
+/// more pair of brackets it finds none. Whether this is such a column.
+fn keep_subquery(item: &mut SelectItem) -> bool {
+    let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
+        return false;
+    };
+    let is_subquery = matches!(expr, Expr::Subquery(_));
+    if is_subquery {
+        *expr = Expr::Nested(Box::new(expr.clone()));
+    }
+    is_subquery
 }
 
 /// `time::date` is called `time`, and ORDER BY time means that.

@@ -1,6 +1,7 @@
 //! Large questions are spread over workers: processes on other machines that read the lake's files and run parts of a plan, by
 //! datafusion-distributed. They only make answers quicker: what they cannot answer the lake answers itself.
 
+mod ending;
 mod plans;
 mod spread;
 mod worker;

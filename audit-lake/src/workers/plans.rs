@@ -15,6 +15,7 @@ use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConve
 use serde::{Deserialize, Serialize};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
+use crate::around::{Around, Way};
 use crate::bounded::Bounds;
 use crate::paced::Paced;
 
@@ -89,7 +90,7 @@ impl PhysicalExtensionCodec for Codec {
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let input = inputs.first().ok_or_else(|| internal_datafusion_err!("nothing to pace"))?;
-        Ok(Arc::new(Paced { input: Arc::clone(input) }))
+        Ok(Paced.around(Arc::clone(input)))
     }
 
     fn try_encode(
@@ -98,6 +99,10 @@ impl PhysicalExtensionCodec for Codec {
         _: &mut Vec<u8>,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        if node.is::<Paced>() { Ok(()) } else { not_impl_err!("{} on a worker", node.name()) }
+        if node.is::<Around<Paced>>() {
+            Ok(())
+        } else {
+            not_impl_err!("{} on a worker", node.name())
+        }
     }
 }

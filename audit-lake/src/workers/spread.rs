@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::catalog::Session;
+use datafusion::common::internal_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::physical_plan::FileScanConfig;
 use datafusion::datasource::source::DataSourceExec;
@@ -33,7 +34,9 @@ use url::Url;
 
 use super::plans::Settings;
 use super::{Channels, Workers};
+use crate::around::Way;
 use crate::asking::Asking;
+use crate::at_once::{self, AtOnce};
 
 /// How often the workers are asked.
 const ATTEMPTS_MAX: usize = 2;
@@ -53,14 +56,22 @@ impl QueryPlanner for Spread {
         plan: &LogicalPlan,
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let here = DefaultPhysicalPlanner::default().create_physical_plan(plan, session).await?;
+        let Some(state) = session.as_any().downcast_ref::<SessionState>() else {
+            return internal_err!("a session of another kind reads the lake");
+        };
+        let mut state = state.clone();
+        let config = state.config_mut();
+        *config = std::mem::take(config)
+            .with_batch_size(at_once::rows(plan, session.config().batch_size())?);
+        let here = alone(plan, &state, session).await?;
         let own_bytes = self.0.share_bytes().saturating_mul(session.config().target_partitions());
         let is_worth_it = !self.0.present().is_empty()
             && !matches!(plan, LogicalPlan::Analyze(_))
             && !counts_rows_of_a_subquery(plan)?
             && bytes_read(&here).is_some_and(|bytes| bytes > own_bytes as u64);
-        let state = session.as_any().downcast_ref::<SessionState>().filter(|_| is_worth_it);
-        let Some(mut state) = state.cloned() else { return Ok(here) };
+        if !is_worth_it {
+            return Ok(here);
+        }
         // That it reads the lake has been noted; planning it again is no other question.
         Asking::of(state.config_mut());
         let properties = Arc::new(PlanProperties::new(
@@ -72,6 +83,26 @@ impl QueryPlanner for Spread {
         let question = Question { plan: plan.clone(), state, workers: Arc::clone(&self.0) };
         Ok(Arc::new(SpreadExec { question: Arc::new(question), properties }))
     }
+}
+
+/// The plan by which the lake answers itself, as `state` would; the statement is of `session`, which may take more rows at once.
+async fn alone(
+    plan: &LogicalPlan,
+    state: &SessionState,
+    session: &dyn Session,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let (rows, rule) = (state.config().batch_size(), session.config().batch_size());
+    let planner = DefaultPhysicalPlanner::default();
+    if rows == rule {
+        return planner.create_physical_plan(plan, state).await;
+    }
+    let mut told = None;
+    if let Some(session) = session.as_any().downcast_ref().filter(|_| rows < rule) {
+        // Files whose rows are short are read as ever.
+        told.insert(state.clone()).config_mut().set_extension(Arc::new(AtOnce::of(session)));
+    }
+    let planned = planner.create_physical_plan(plan, told.as_ref().unwrap_or(state)).await?;
+    Ok(AtOnce::of(state).around(planned))
 }
 
 /// Whether it is an error of the plan if a subquery has several rows. For workers that becomes a join, which would take them all.

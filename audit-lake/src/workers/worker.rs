@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use datafusion::execution::object_store::ObjectStoreUrl;
-use datafusion_distributed::{DistributedExt, Worker, WorkerQueryContext};
+use datafusion_distributed::{
+    DistributedExt, Worker, WorkerPlanRewriteEvent, WorkerPlanRewriteEventResponse,
+    WorkerQueryContext,
+};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -14,6 +17,7 @@ use tonic::{Request, Status};
 use writ_proto::node::{Clock, Followed, NodeConfig, enroll_or_load, follow, private_directory};
 use writ_proto::peer::Role;
 
+use super::ending::{Ending, UntilEnded};
 use super::plans::Settings;
 use super::{Channels, Roster, Team, VERSION, Workers};
 use crate::auth::TokenAuthenticator;
@@ -89,6 +93,12 @@ fn worker(tables: &std::path::Path, others: Arc<Workers>) -> Result<Worker, Lake
     let functions = functions::all()?;
     let session = move |WorkerQueryContext { builder, headers }| {
         let builder = builder.with_distributed_channel_resolver(Channels(Arc::clone(&others)));
+        let until = UntilEnded::of_request();
+        let builder = builder.with_distributed_worker_plan_rewrite_handler(
+            move |event: WorkerPlanRewriteEvent<'_>| {
+                until.within(event.plan).map(WorkerPlanRewriteEventResponse::new)
+            },
+        );
         std::future::ready(
             Settings::received(&headers).and_then(|it| it.session(builder, &functions)),
         )
@@ -119,7 +129,7 @@ async fn serve(
     let (accepting, incoming) = grpc::connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .http2_adaptive_window(Some(true))
-        .add_service(InterceptedService::new(worker.into_worker_server(), admit))
+        .add_service(InterceptedService::new(Ending(worker.into_worker_server()), admit))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     if let (Err(error), ()) = tokio::join!(serving, accepting) {
         tracing::error!(%error, "the worker's server ended");

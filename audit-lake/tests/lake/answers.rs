@@ -66,6 +66,30 @@ async fn patterns_are_those_of_postgresql() {
 }
 
 #[tokio::test]
+async fn what_helps_tools_with_the_catalog_changes_no_answer() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    let (outer, inner) = ("generate_series(2, 2) a (n)", "generate_series(1, 3) b (n)");
+    for (sql, expected) in [
+        (format!("SELECT (SELECT sum(b.n) FROM {inner} WHERE b.n = a.n) AS n FROM {outer}"), "2"),
+        ("SELECT (SELECT count(statements.time) FROM statements)".to_owned(), "0"),
+        (
+            "SELECT pg_size_pretty(1000000) || pg_size_pretty(-10239)".to_owned(),
+            "977 kB-10239 bytes",
+        ),
+        ("SELECT pg_size_pretty(10485248)".to_owned(), "10 MB"),
+        ("SELECT pg_size_pretty(pg_table_size(1))".to_owned(), "NULL"),
+    ] {
+        assert_eq!(value(&client, &sql).await, expected, "{sql}");
+    }
+    client.simple_query(&format!("SELECT (SELECT n FROM {inner})")).await.expect_err("three rows");
+    let bound = format!("SELECT (SELECT count(*) FROM {inner} WHERE n < $1::bigint)");
+    let bound =
+        client.prepare_typed(&bound, &[tokio_postgres::types::Type::INT8]).await.expect("prepared");
+    assert_eq!(client.query_one(&bound, &[&3_i64]).await.expect("a row").get::<_, i64>(0), 2);
+}
+
+#[tokio::test]
 async fn times_are_those_of_the_sessions_zone() {
     let service = Service::start().await;
     let mut edge = service.edge("edge-1").await;

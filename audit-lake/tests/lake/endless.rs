@@ -19,9 +19,9 @@ const IDLE_TICKS_MAX: u64 = 20;
 /// Looks for one number in a million million, beside each record.
 const JOIN: &str =
     "SELECT count(*) FROM records a JOIN generate_series(1, 1000000000000) b ON a.seq + b.b = -7";
-/// Wants all pairs of records in memory, and more.
-const LARGE: &str = "SELECT count(*) FROM records a JOIN records b ON true JOIN records c ON true \
-     JOIN records d ON a.seq + b.seq + c.seq + d.seq = -7";
+/// Wants all triples of records in memory, whichever side the engine keeps there.
+const LARGE: &str = "WITH triples AS (SELECT a.seq AS x, b.seq AS y, c.seq AS z FROM records a, records b, records c) \
+     SELECT max(one.x + one.y + one.z + other.x + other.y + other.z) FROM triples one CROSS JOIN triples other";
 /// Finds each record's own kind in half of the others, and then nothing.
 const SKEWED: &str = "SELECT count(*) FROM records a JOIN records b ON a.kind = b.kind JOIN records c \
      ON b.kind = c.kind AND a.seq + b.seq + c.seq = -7";

@@ -1,0 +1,91 @@
+//! How many rows a statement works on at once: few where they may be long, and many where nothing in it can get long.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::datasource::source_as_provider;
+use datafusion::error::Result;
+use datafusion::execution::session_state::SessionState;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::physical_plan::ExecutionPlan;
+
+use crate::around::Way;
+use crate::barrier::Barrier;
+use crate::bounded::{Bounds, ROWS_AT_ONCE};
+use crate::long::Long;
+use crate::provider::Files;
+
+/// So many where the statement has no long value or constant, and makes none.
+const MANY_ROWS: usize = 8_192;
+/// A constant of more bytes is long.
+const CONSTANT_BYTES_MAX: usize = 1_024;
+
+/// Runs its input as a session does that works on another number of rows at once.
+#[derive(Debug, Clone)]
+pub(crate) struct AtOnce(Arc<TaskContext>);
+
+impl AtOnce {
+    /// As this session does.
+    pub(crate) fn of(state: &SessionState) -> Self {
+        Self(state.task_ctx())
+    }
+
+    pub(crate) fn rows(&self) -> usize {
+        self.0.session_config().batch_size()
+    }
+}
+
+impl Way for AtOnce {
+    const NAME: &'static str = "AtOnceExec";
+
+    fn run(
+        &self,
+        input: &dyn ExecutionPlan,
+        partition: usize,
+        _: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        input.execute(partition, Arc::clone(&self.0))
+    }
+}
+
+/// How many rows that is for `plan`, in a session that takes so many as a `rule`.
+pub(crate) fn rows(plan: &LogicalPlan, rule: usize) -> Result<usize> {
+    let long = long_values(plan)?;
+    if !long.is_none() || rule != ROWS_AT_ONCE {
+        return Ok(long.rows_at_once().min(rule));
+    }
+    let is_long = |expr: &Expr| {
+        Ok(match expr {
+            Expr::Literal(value, _) => value.size() > CONSTANT_BYTES_MAX,
+            Expr::AggregateFunction(call) => call.func.name().ends_with("_agg"),
+            _ => false,
+        })
+    };
+    let mut has_long = !Bounds::of(plan)?.is_empty();
+    plan.apply_with_subqueries(|node| {
+        node.apply_expressions(|expr| {
+            has_long |= expr.exists(is_long)?;
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })?;
+    Ok(if has_long { rule } else { MANY_ROWS })
+}
+
+/// Those that a plan may read.
+fn long_values(plan: &LogicalPlan) -> Result<Long> {
+    let mut long = Long::default();
+    plan.apply_with_subqueries(|node| {
+        if let LogicalPlan::TableScan(scan) = node
+            && let Ok(table) = source_as_provider(&scan.source)
+        {
+            if let Some(barrier) = table.downcast_ref::<Barrier>() {
+                long = long.and(long_values(barrier.plan())?);
+            } else if let Some(files) = table.downcast_ref::<Files>() {
+                long = long.and(files.long_values(scan.projection.as_ref(), &scan.filters)?);
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(long)
+}

@@ -1,0 +1,89 @@
+//! How long the values in a file are. The engine counts rows and not bytes where it gathers some to work on, and takes the memory for them without
+//! asking: two thousand statements of a megabyte would end its process.
+
+use std::str::FromStr;
+
+use arrow::array::{AsArray, RecordBatch};
+use serde::{Deserialize, Serialize};
+
+/// A value of more bytes is long.
+const SHORT_BYTES_MAX: u64 = 4 * 1024;
+/// How many bytes of long values are worked on at once.
+const AT_ONCE_BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// The long values of some rows. Of files of earlier versions none are known.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Long {
+    /// Of all of them together.
+    bytes: u64,
+    /// Of the longest.
+    most: u64,
+}
+
+impl Long {
+    pub(crate) fn of(batch: &RecordBatch) -> Self {
+        let offsets = batch.columns().iter().filter_map(|column| {
+            let texts = column.as_string_opt::<i32>().map(|texts| texts.offsets());
+            texts.or_else(|| column.as_binary_opt::<i32>().map(|bytes| bytes.offsets()))
+        });
+        let lengths = offsets.flat_map(|offsets| offsets.lengths()).map(|bytes| bytes as u64);
+        lengths
+            .filter(|bytes| *bytes > SHORT_BYTES_MAX)
+            .map(|bytes| Self { bytes, most: bytes })
+            .fold(Self::default(), Self::and)
+    }
+
+    /// With those of other rows.
+    pub(crate) fn and(self, other: Self) -> Self {
+        Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
+    }
+
+    pub(crate) fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// How many of the rows may be worked on at once, whichever they are.
+    pub(crate) fn rows_at_once(self) -> usize {
+        let rows = (self.bytes > AT_ONCE_BYTES_MAX).then(|| AT_ONCE_BYTES_MAX / self.most.max(1));
+        rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
+    }
+}
+
+/// As a tag of the table's log has it: both numbers.
+impl std::fmt::Display for Long {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.bytes, self.most)
+    }
+}
+
+impl FromStr for Long {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (bytes, most) = text.split_once(' ').unwrap_or_default();
+        Ok(Self { bytes: bytes.parse()?, most: most.parse()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::row::Row;
+
+    fn of(lengths: &[usize]) -> Long {
+        let row = |bytes: &usize| Row { record: vec![7; *bytes], ..Row::default() };
+        Long::of(
+            &crate::columns::batch(&lengths.iter().map(row).collect::<Vec<_>>()).expect("a batch"),
+        )
+    }
+
+    #[test]
+    fn few_rows_are_taken_at_once_only_where_many_are_long() {
+        const MIB: usize = 1024 * 1024;
+        assert!(of(&[4_096; 3_000]).is_none());
+        assert_eq!(of(&[10, MIB, MIB, 10]).rows_at_once(), usize::MAX, "all of them fit");
+        let many = of(&[MIB; 5]).and(of(&[MIB / 2; 8]));
+        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (8, 1));
+        assert_eq!(many.to_string().parse(), Ok(many));
+    }
+}
