@@ -8,16 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use prost::Message;
-use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
-use writ_proto::node::{Backoff, NodeConfig, NodeIdentity, enroll_or_load};
-use writ_proto::peer::Role;
+use tokio::sync::Semaphore;
+use writ_proto::node::{Backoff, NodeConfig, enroll_or_load};
 use writ_proto::v1::control_to_edge::Message as Told;
-use writ_proto::v1::edge_service_client::EdgeServiceClient;
 use writ_proto::v1::edge_to_control::Message as Said;
-use writ_proto::{GRPC_MESSAGE_BYTES_MAX, grounds, v1};
+use writ_proto::{grounds, v1};
 
 use crate::admin::Admin;
+use crate::line::Dialer;
 
 /// As that of a real edge.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -27,6 +25,8 @@ const PEOPLE: usize = 20;
 /// What all of them have counted.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
+    /// Connections that were begun.
+    pub(crate) attempts: AtomicU64,
     /// Connections over which a configuration came.
     pub(crate) served: AtomicU64,
     /// Configurations that came whole.
@@ -51,8 +51,7 @@ struct Whole {
 
 pub(crate) struct Edge {
     number: usize,
-    url: String,
-    identity: NodeIdentity,
+    dialer: Dialer,
     held: Option<v1::SignedEpoch>,
     epoch: u64,
     counts: Arc<Counts>,
@@ -79,8 +78,8 @@ impl Edge {
             join_token: Some(admin.join_token().await?),
             data_dir: root.join(name(number)),
         };
-        let identity = enroll_or_load(&config).await?;
-        Ok(Self { number, url: config.control_plane, identity, held: None, epoch: 0, counts })
+        let dialer = Dialer::new(&config.control_plane, &enroll_or_load(&config).await?)?;
+        Ok(Self { number, dialer, held: None, epoch: 0, counts })
     }
 
     /// Follows for ever. The first configuration comes to a few at a time: the simulator has one machine's memory for all of them.
@@ -96,14 +95,10 @@ impl Edge {
 
     async fn connected(&mut self, first: &Semaphore) -> Result<()> {
         let mut turn = if self.held.is_none() { Some(first.acquire().await?) } else { None };
-        let channel = self.identity.channel(&self.url, Role::ControlPlane)?;
-        let (send, outgoing) = mpsc::channel(4);
-        let say = async |said| send.send(v1::EdgeToControl { message: Some(said) }).await;
+        self.counts.attempts.fetch_add(1, Ordering::Relaxed);
         let (epoch, held) = (self.epoch, self.held.clone());
-        say(Said::Hello(v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() })).await?;
-        let client = EdgeServiceClient::new(channel);
-        let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let mut told = client.subscribe(ReceiverStream::new(outgoing)).await?.into_inner();
+        let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
+        let mut line = self.dialer.subscribe(hello).await?;
         let people = (0..PEOPLE).map(|n| grounds::digest(&format!("user:p{}", self.number + n)));
         let grounds = grounds::bounded(people.collect());
         let heartbeat =
@@ -111,9 +106,9 @@ impl Edge {
         let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT), false);
         loop {
             let message = tokio::select! {
-                message = told.message() => message?,
+                message = line.hear() => message?,
                 _ = beat.tick() => {
-                    say(Said::Heartbeat(heartbeat.clone())).await?;
+                    line.say(Said::Heartbeat(heartbeat.clone()))?;
                     continue;
                 }
             };
@@ -121,7 +116,7 @@ impl Edge {
             let Some(signed) = self.signed(message)? else { continue };
             self.epoch = v1::EpochStatement::decode(&*signed.statement)?.epoch;
             self.held = Some(signed);
-            say(Said::Ack(v1::EpochAck { epoch: self.epoch })).await?;
+            line.say(Said::Ack(v1::EpochAck { epoch: self.epoch }))?;
             self.counts.acknowledged.fetch_add(1, Ordering::Relaxed);
             self.counts.served.fetch_add(u64::from(!is_served), Ordering::Relaxed);
             is_served = true;

@@ -3,6 +3,7 @@
 
 mod admin;
 mod edge;
+mod line;
 
 use std::process::Command;
 use std::sync::Arc;
@@ -19,6 +20,10 @@ use tokio_postgres::NoTls;
 
 use admin::Admin;
 use edge::{Counts, Edge};
+
+/// That of `writ`. With the system's, a quarter of the machine goes into finding room among the buffers of ten thousand connections that ended.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// So many are added, enrolled or configured for the first time at one time.
 const AT_ONCE: usize = 32;
@@ -120,7 +125,7 @@ async fn revoke(args: &Args, admin: &mut Admin, counts: &Counts) -> Result<()> {
         for ended in try_join_all(sessions).await? {
             revocations.push(ended?.checked_duration_since(begun).context("it ended before")?);
         }
-        eprintln!("round {round}: all have it after {:.0?}", changes[round]);
+        eprintln!("round {round}: all have it after {:.2?}", changes[round]);
     }
     println!(
         "\n| from the command on | samples | median | 99 % | longest |\n|---|---|---|---|---|"
@@ -158,12 +163,14 @@ async fn main() -> Result<()> {
     println!("\nMemory of the node for each connected edge: {:.1} KB.", each / 1_000.0);
     let goal = counts.served.load(Ordering::Relaxed) + simulated;
     let (snapshots, begun) = (counts.snapshots.load(Ordering::Relaxed), Instant::now());
+    let attempts = counts.attempts.load(Ordering::Relaxed);
     let restart = move || Command::new("sh").args(["-c", &args.restart]).status();
     ensure!(tokio::task::spawn_blocking(restart).await??.success(), "it was not started again");
     all_follow(&mut admin, &counts.served, goal).await?;
     let resent = counts.snapshots.load(Ordering::Relaxed) - snapshots;
+    let attempts = counts.attempts.load(Ordering::Relaxed) - attempts;
     println!(
-        "Killed and started again: all follow after {:.1?}; {resent} got everything anew.",
+        "Killed and started again: all follow after {:.1?} and {attempts} attempts; {resent} got everything anew.",
         begun.elapsed()
     );
     Ok(())

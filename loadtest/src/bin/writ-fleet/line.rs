@@ -1,0 +1,114 @@
+//! A node's subscription as it goes over the wire: mutual TLS, HTTP/2, and gRPC's frames, in the task of who has it. tonic takes four tasks for each,
+//! and ten thousand of those would have more of this machine than the node that is measured.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use h2::client::Connection;
+use h2::{RecvStream, SendStream};
+use prost::Message;
+use rustls::ClientConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::codegen::http::{Request, Uri, header};
+use writ_proto::node::NodeIdentity;
+use writ_proto::peer::{self, Role};
+use writ_proto::v1;
+
+/// What comes before a message, in bytes: whether it is compressed, and its length.
+const HEADER_BYTES: usize = 5;
+/// So many bytes may be on their way to it, as to a real edge.
+const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+/// A real edge gives a handshake up after so long, and so does this.
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
+
+/// Where a node connects to, and as whom.
+pub(crate) struct Dialer {
+    subscribe: Uri,
+    tls: TlsConnector,
+}
+
+pub(crate) struct Line {
+    connection: Connection<TlsStream<TcpStream>>,
+    send: SendStream<Bytes>,
+    receive: RecvStream,
+    received: BytesMut,
+}
+
+fn frame(said: v1::edge_to_control::Message) -> Bytes {
+    let message = v1::EdgeToControl { message: Some(said) }.encode_to_vec();
+    let mut frame = vec![0];
+    frame.put_uint(message.len() as u64, HEADER_BYTES - 1);
+    frame.extend(message);
+    frame.into()
+}
+
+impl Dialer {
+    pub(crate) fn new(url: &str, identity: &NodeIdentity) -> Result<Self> {
+        let verifier = peer::verifier(identity.ca_pem.as_bytes(), Role::ControlPlane)?;
+        let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes());
+        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
+        let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);
+        let mut config = config.with_client_auth_cert(chain.collect::<Result<_, _>>()?, key)?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.resumption = rustls::client::Resumption::disabled();
+        let subscribe = format!("{url}/writ.v1.EdgeService/Subscribe").parse()?;
+        Ok(Self { subscribe, tls: Arc::new(config).into() })
+    }
+
+    pub(crate) async fn subscribe(&self, hello: v1::EdgeHello) -> Result<Line> {
+        let host = self.subscribe.host().context("no host")?;
+        let socket =
+            TcpStream::connect((host, self.subscribe.port_u16().context("no port")?)).await?;
+        socket.set_nodelay(true)?;
+        let handshake = self.tls.connect(ServerName::try_from(host.to_owned())?, socket);
+        let socket = tokio::time::timeout(HANDSHAKE_WITHIN, handshake).await??;
+        let mut http = h2::client::Builder::new();
+        http.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        let (mut client, mut connection) = http.handshake(socket).await?;
+        let request =
+            Request::post(&self.subscribe).header(header::CONTENT_TYPE, "application/grpc");
+        let (answer, mut send) = client.send_request(request.body(())?, false)?;
+        send.send_data(frame(v1::edge_to_control::Message::Hello(hello)), false)?;
+        let receive = tokio::select! {
+            answer = answer => answer?.into_body(),
+            ended = &mut connection => bail!("no answer: {ended:?}"),
+        };
+        Ok(Line { connection, send, receive, received: BytesMut::new() })
+    }
+}
+
+impl Line {
+    /// It goes out while the next message is waited for.
+    pub(crate) fn say(&mut self, said: v1::edge_to_control::Message) -> Result<()> {
+        Ok(self.send.send_data(frame(said), false)?)
+    }
+
+    /// The next message; `None`: the node has ended the subscription. Nothing is lost where this is given up.
+    pub(crate) async fn hear(&mut self) -> Result<Option<v1::ControlToEdge>> {
+        loop {
+            let length = self.received.get(1..HEADER_BYTES).map(|mut its| its.get_u32() as usize);
+            if let Some(end) =
+                length.map(|its| HEADER_BYTES + its).filter(|end| *end <= self.received.len())
+            {
+                // What is left gets a buffer of its own: that of a whole configuration must go.
+                let rest = BytesMut::from(&self.received[end..]);
+                let whole = std::mem::replace(&mut self.received, rest).freeze();
+                return Ok(Some(Message::decode(whole.slice(HEADER_BYTES..end))?));
+            }
+            let data = tokio::select! {
+                biased;
+                ended = &mut self.connection => bail!("the connection is gone: {ended:?}"),
+                data = self.receive.data() => data.transpose()?,
+            };
+            let Some(data) = data else { return Ok(None) };
+            self.receive.flow_control().release_capacity(data.len())?;
+            self.received.extend_from_slice(&data);
+        }
+    }
+}
