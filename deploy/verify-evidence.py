@@ -22,10 +22,8 @@ wrong = lambda file, what: found.append(f"{file}: {what}")
 sha256 = lambda *parts: hashlib.sha256(b"".join(parts)).digest()
 moment = lambda micros: (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
 us = lambda time: (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)
-
-
-def insert(table, *values):
-    database.execute(f"INSERT INTO {table} VALUES (?{', ?' * (len(values) - 1)})", values)
+inserting, cursor = functools.cache(lambda table, count: f"INSERT INTO {table} VALUES (?{', ?' * (count - 1)})"), database.cursor()
+insert = lambda table, *values: cursor.execute(inserting(table, len(values)), values)
 
 
 # --- The signature: Ed25519 as in RFC 8032 ---
@@ -70,7 +68,7 @@ class Reader:
 
     def read(self, shape):
         """Values by the names of their kinds: `?text` may be there, `*text` is a list."""
-        return [FIELDS[kind](self) for kind in shape.split()]
+        return [field(self) for field in fields_of(shape)]
 
     def bytes(self, count):
         self.at += count
@@ -97,6 +95,7 @@ FIELDS = {
 }
 FIELDS |= {f"*{kind}": lambda r, one=one: [one(r) for _ in range(r.number())] for kind, one in FIELDS.items()}
 FIELDS |= {f"?{kind}": lambda r, one=one: one(r) if r.byte() else None for kind, one in FIELDS.items()}
+fields_of = functools.cache(lambda shape: [FIELDS[kind] for kind in shape.split()])
 repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))  # many statements have one session, and one decision
 
 

@@ -43,6 +43,8 @@ impl PackFiles for Directory {
 /// Hands the lake's records on, a session at a time; the same each time.
 fn records(count: u64, mut take: impl FnMut(&mut Lake)) -> Lake {
     let mut lake = Lake::begin("2026-04-01");
+    // As edges write them: with their texts beside them.
+    lake.apart = true;
     for session in 0..count / (2 * AT_ONCE) {
         lake.opened(&format!("session-{session}"), "user:dana", true);
         for at in 0..AT_ONCE {

@@ -62,7 +62,35 @@ struct Written {
     record: Option<String>,
 }
 
+/// A line with what stands for it in the lake's tree.
+#[derive(Debug)]
+pub(crate) struct Hashed(Line, Hash);
+
+impl From<Line> for Hashed {
+    fn from(line: Line) -> Self {
+        let hash = match &line {
+            Line::Whole { record, .. } => writ_audit::merkle::leaf(record),
+            Line::Partial { leaf: hash, .. } | Line::Elsewhere { hash, .. } => *hash,
+        };
+        Self(line, hash)
+    }
+}
+
+impl Hashed {
+    pub(crate) fn into_parts(self) -> (Line, Hash) {
+        (self.0, self.1)
+    }
+}
+
 impl Line {
+    /// What it has of a record.
+    pub(crate) fn record(&self) -> &[u8] {
+        match self {
+            Self::Whole { record, .. } | Self::Partial { record, .. } => record,
+            Self::Elsewhere { .. } => &[],
+        }
+    }
+
     /// The place of its first record.
     #[must_use]
     pub fn index(&self) -> u64 {

@@ -5,6 +5,8 @@ mod compared;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
+use std::sync::mpsc;
+use std::thread::{self, ScopedJoinHandle};
 
 use flate2::read::GzDecoder;
 use sha2::{Digest, Sha256};
@@ -13,7 +15,7 @@ use writ_audit::PublicKey;
 use crate::anchor::Anchor;
 use crate::evidence::Evidence;
 use crate::fold::Fold;
-use crate::line::Line;
+use crate::line::{Hashed, Line};
 use crate::oscal;
 use crate::pack::{Entry, MANIFEST, MANIFEST_HASH, Manifest, RECORDS, manifest_hash};
 use crate::seals::Seals;
@@ -24,9 +26,11 @@ const LINE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The largest file that is read in one piece, in bytes.
 const WHOLE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const BLOCK_BYTES: usize = 64 * 1024;
+/// Records go from who reads them to who folds them in parts of about so many bytes.
+const PART_BYTES: usize = 256 * 1024;
 
 /// The files of a pack, wherever they are.
-pub trait PackFiles {
+pub trait PackFiles: Sync {
     /// The names of all of them, from the pack's directory on.
     fn names(&self) -> io::Result<Vec<String>>;
     /// Reads one.
@@ -119,9 +123,22 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
                 .add(name, "it does not belong to the pack, although it is in the list of files");
         }
     }
-    for name in names {
-        if !Evidence::is_worded(&name) || verdict.report_made_again {
-            compare(files, &evidence, &name, &manifest.files, &mut verdict)?;
+    let is_made_again = |name: &&String| !Evidence::is_worded(name) || verdict.report_made_again;
+    let compare = |name: &String| compare(files, &evidence, name, &manifest.files);
+    // The large tables side by side, with all others.
+    let compared: Vec<_> = thread::scope(|scope| {
+        let begun: Vec<_> = names
+            .iter()
+            .filter(is_made_again)
+            .map(|name| (name, scope.spawn(move || compare(name))))
+            .collect();
+        begun.into_iter().map(|(name, its)| (name, joined(its))).collect()
+    });
+    for (name, found) in compared {
+        match found? {
+            Some(found) => found.into_iter().for_each(|what| verdict.add(name, what)),
+            None if verdict.findings.iter().any(|finding| finding.file == *name) => {}
+            None => verdict.add(name, "it is missing"),
         }
     }
     links(files, &manifest, &mut verdict)?;
@@ -200,6 +217,33 @@ pub(crate) fn records(
     Ok(())
 }
 
+/// Unpacks and hashes the records on another thread than that which folds them: each is half of the work.
+fn read_into(files: &dyn PackFiles, fold: &mut Fold<'_>) -> Result<(), String> {
+    let (send, parts) = mpsc::sync_channel(2);
+    let read = move || {
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        let read = records(files, |line| {
+            bytes += size_of::<Hashed>() + line.record().len();
+            part.push(Hashed::from(line));
+            if bytes < PART_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            send.send(std::mem::take(&mut part)).map_err(|error| error.to_string())
+        });
+        // Who takes no more has found something wrong before, and says that.
+        let _taken = send.send(part);
+        read
+    };
+    thread::scope(|scope| {
+        let reading = scope.spawn(read);
+        for (number, line) in (1_u64..).zip(parts.into_iter().flatten()) {
+            fold.push(line).map_err(|error| format!("line {number}: {error}"))?;
+        }
+        joined(reading)
+    })
+}
+
 /// What the records say; `None`: they cannot be read to their end.
 fn fold(
     files: &dyn PackFiles,
@@ -210,8 +254,7 @@ fn fold(
 ) -> Option<Evidence> {
     let anchored = trusted.anchors.iter().map(|anchor| anchor.records).collect();
     let mut fold = Fold::new(&manifest.setup, seals, anchored);
-    let read = records(files, |line| fold.push(line).map_err(|error| error.to_string()));
-    if let Err(error) = read {
+    if let Err(error) = read_into(files, &mut fold) {
         verdict.add(RECORDS, error);
         return None;
     }
@@ -252,32 +295,29 @@ fn outgrown(evidence: &Evidence, anchor: &Anchor) -> Option<String> {
     }
 }
 
+/// In what a file is not as the records give it; `None`: it is not there.
 fn compare(
     files: &dyn PackFiles,
     evidence: &Evidence,
     name: &str,
     listed: &[Entry],
-    verdict: &mut Verdict,
-) -> io::Result<()> {
-    let Ok(stored) = files.open(name) else {
-        if !verdict.findings.iter().any(|finding| finding.file == name) {
-            verdict.add(name, "it is missing");
-        }
-        return Ok(());
-    };
+) -> io::Result<Option<Vec<String>>> {
+    let Ok(stored) = files.open(name) else { return Ok(None) };
     if name.ends_with(".pdf") || name.ends_with(".xlsx") {
         let (mut expected, mut bytes) = (Vec::new(), Vec::new());
         evidence.write(name, listed, &mut expected)?;
         stored.take(WHOLE_BYTES_MAX).read_to_end(&mut bytes)?;
-        if bytes != expected {
-            verdict.add(name, "it is not the report that the records give");
-        }
-        return Ok(());
+        let other =
+            (bytes != expected).then(|| "it is not the report that the records give".to_owned());
+        return Ok(Some(other.into_iter().collect()));
     }
     let mut compared = Compared::new(lines(files, name)?);
     evidence.write(name, listed, &mut compared)?;
-    compared.finish().into_iter().for_each(|what| verdict.add(name, what));
-    Ok(())
+    Ok(Some(compared.finish()))
+}
+
+fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// What validators of OSCAL overlook, whoever wrote the documents.

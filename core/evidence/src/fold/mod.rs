@@ -12,12 +12,11 @@ mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_audit::merkle::leaf;
 use writ_audit::{APART_VERSION, Body, ControlEvent, Hash, Record, apart};
 
 use crate::framework::Framework;
 use crate::leavers::Gone;
-use crate::line::Line;
+use crate::line::{Hashed, Line};
 use crate::moment::Moment;
 use crate::seals::Seals;
 use crate::setup::Setup;
@@ -156,7 +155,8 @@ impl<'s> Fold<'s> {
     }
 
     /// Takes the next line.
-    pub(crate) fn push(&mut self, line: Line) -> Result<(), Broken> {
+    pub(crate) fn push(&mut self, line: impl Into<Hashed>) -> Result<(), Broken> {
+        let (line, hash) = line.into().into_parts();
         let (expected, found) = (self.tree.size(), line.index());
         if expected != found {
             let after = self.last.map_or_else(String::new, |at| format!(" after {}", at.short()));
@@ -167,27 +167,27 @@ impl<'s> Fold<'s> {
             let unreadable = |reason| Broken::Record { index: found, reason };
             Record::decode(bytes).map_err(reason).map_err(unreadable)
         };
-        let (level, hash, record) = match line {
+        let (level, record) = match line {
             Line::Whole { record, .. } => {
                 match apart::is_bare(&record) {
                     true => self.counts.bare += 1,
                     false => self.counts.whole += 1,
                 }
-                (0, leaf(&record), Some(read(&record)?))
+                (0, Some(read(&record)?))
             }
             // Such a record says itself what it is without a part.
             Line::Partial { record, .. } if record.first() == Some(&APART_VERSION) => {
                 return Err(Broken::Replaced(found));
             }
-            Line::Partial { leaf, record, .. } => {
+            Line::Partial { record, .. } => {
                 let record = read(&record)?;
                 let kind = travel::unproven(&record, self.setup.with_text);
                 *self.unproven.entry(kind.ok_or(Broken::Replaced(found))?).or_default() += 1;
                 self.counts.partial += 1;
-                (0, leaf, Some(record))
+                (0, Some(record))
             }
             Line::Elsewhere { .. } if found >= self.begin => return Err(Broken::Hidden(found)),
-            Line::Elsewhere { level, hash, .. } => (level, hash, None),
+            Line::Elsewhere { level, .. } => (level, None),
         };
         self.tree.push(level, hash).ok_or(Broken::Subtree(found))?;
         if self.borders.contains(&self.tree.size()) {
