@@ -320,8 +320,11 @@ async fn bootstrap(
         write_private(&admin_token_file, token.as_bytes())?;
     }
     let ca_file = config.data_dir.join("ca.pem");
-    std::fs::write(&ca_file, keys.ca.pem())
-        .map_err(|source| StartError::File { path: ca_file.clone(), source })?;
+    // Clients read it at any moment, and would find it empty while it is written.
+    if !std::fs::read_to_string(&ca_file).is_ok_and(|there| there == keys.ca.pem()) {
+        std::fs::write(&ca_file, keys.ca.pem())
+            .map_err(|source| StartError::File { path: ca_file.clone(), source })?;
+    }
     Ok((ca_file, admin_token_file))
 }
 
