@@ -323,7 +323,7 @@ def check_files(directory):
         wrong("manifest.json", "it was changed: manifest.sha256 is of another one")
     manifest = json.loads(text)
     listed = {file["name"]: file["sha256"] for file in manifest["files"]}
-    there = {path.relative_to(directory).as_posix() for path in directory.rglob("*") if not path.is_dir()}
+    there = {path.relative_to(directory).as_posix() for path in directory.rglob("*") if path.is_symlink() or not path.is_dir()}
     for name in sorted(there ^ {*listed, "manifest.json", "manifest.sha256"}):
         wrong(name, "it does not belong to the pack" if name in there else "it is missing")
     for name in sorted(there & set(listed)):
@@ -338,6 +338,7 @@ def confirm(options, last, trusted):
     whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
     print("All {size} records are in their places by checkpoint {number} of {lake}, which names key {key}.".format(**last), f"The key {whose}.")
     print(*(line for line, in database.execute("SELECT * FROM summary")), sep="\n")
+    print("Read report.html: in the PDF a forger could hide words from the eye, which only `writ evidence verify` finds.")
     if options.seed is not None:
         drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), at) for at, leaf in database.execute("SELECT lake_index, leaf FROM statements"))
         print("Sample of the statements, by lake_index:", *(index for _, index in drawn[:options.size]))

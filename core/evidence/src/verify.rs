@@ -217,7 +217,7 @@ pub(crate) fn records(
     Ok(())
 }
 
-/// Unpacks and hashes the records on another thread than that which folds them: each is half of the work.
+/// Unpacks and hashes the records on another thread than that which folds them.
 fn read_into(files: &dyn PackFiles, fold: &mut Fold<'_>) -> Result<(), String> {
     let (send, parts) = mpsc::sync_channel(2);
     let read = move || {

@@ -70,6 +70,10 @@ fn nothing_is_added_to_a_report_or_hidden_in_it() {
         ("report.pdf", "0.702 0.149 0.118 rg", "1 1 1 rg"),
         ("report.pdf", "/F2 9 Tf\n", "/F2 9 Tf\n3 Tr\n"),
         ("report.pdf", "\nendstream", "\n1 1 1 rg\n0 0 595 842 re\nf\nendstream"),
+        // As long as before: no length and no place in the file gives these away.
+        ("report.pdf", "0.702 0.149 0.118 rg", "1.000 1.000 1.000 rg"),
+        ("report.pdf", " 495 0.6 re", " 495 800 re"),
+        ("report.pdf", "BT\n/F2 17 Tf", "%T\n/F2 17 Tf"),
         ("report.pdf", "/Kids [10 0 R ", "/Kids ["),
         ("report.pdf", "/Parent 2 0 R", "/Parent 2 0 R /Annots [<< /Subtype /FreeText >>]"),
         ("report.pdf", "%PDF-1.7\n%", "%PDF-1.7\n%\r11 0 obj\r%"),
