@@ -6,20 +6,20 @@
 It looks whether the files are those of the list and the records those that the lake signed. It puts the records into SQLite, makes each table again
 by the pack's tables/*.sql, runs queries/*.sql, and writes every document again by documents/*.sql. It ends with 0, or names what differs (1).
 """
-import argparse, base64, collections, datetime, functools, gzip, hashlib, itertools, json, os, pathlib, re, sqlite3, uuid, zipfile, zlib
+import argparse, base64, collections, datetime, functools, gzip, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
+import zipfile, zlib
 
 # The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "35e66c58677b560aef02c15bb07b38b1dc9ca82f08683be273832be9c9ad1170"
-DAY_US, BEFORE_US = 86_400_000_000, 3_600_000_000  # the first checkpoint is an hour before the period
-EPOCH, LAST_SHOWN_US, COUNT_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50
+KNOWN_SQL = "90826b418edcc4f154e7a141ca99d8fb153c0ae268114a2465c21d112239694e"
+BEFORE_US = 3_600_000_000  # the first checkpoint is an hour before the period
+EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
-DECISIONS, EFFECTS = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld")
+DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
 ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
 found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")
 lines = functools.partial(gzip.open, mode="rt", encoding="utf-8", newline="\n")
-wrong = lambda file, what: found.append(f"{file}: {what}")
-sha256 = lambda *parts: hashlib.sha256(b"".join(parts)).digest()
+wrong, sha256 = lambda file, what: found.append(f"{file}: {what}"), lambda *parts: hashlib.sha256(b"".join(parts)).digest()
 moment = lambda micros: (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
 us = lambda time: (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)
 inserting, cursor = functools.cache(lambda table, count: f"INSERT INTO {table} VALUES (?{', ?' * (count - 1)})"), database.cursor()
@@ -37,9 +37,7 @@ def point(data):
     x = pow(square, (P + 3) // 8, P)
     if (x * x - square) % P:
         x = x * pow(2, (P - 1) // 4, P) % P
-    if y >= P or (x * x - square) % P or (x == 0 and sign):
-        raise ValueError("the key or a signature is none, for it is no point of the curve")
-    return P - x if x & 1 != sign else x, y
+    return None if y >= P or (x * x - square) % P or (x == 0 and sign) else (P - x if x & 1 != sign else x, y)
 
 
 def add(p, q):
@@ -57,7 +55,8 @@ def times(number, p):
 
 def signed_by(key, message, signature):
     s, challenge = (int.from_bytes(data, "little") for data in (signature[32:], hashlib.sha512(signature[:32] + key + message).digest()))
-    return len(signature) == 64 and s < ORDER and times(s, point(BASE)) == add(point(signature[:32]), times(challenge % ORDER, point(key)))
+    r, a = point(signature[:32]), point(key)
+    return len(signature) == 64 and s < ORDER and r and a and times(s, point(BASE)) == add(r, times(challenge % ORDER, a))
 
 
 # --- Records and checkpoints ---
@@ -102,8 +101,7 @@ repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape
 def checkpoint(text):
     """What a signed checkpoint says, with the bytes that are signed, the key's name and the signature."""
     signed, key, signature = Reader(bytes.fromhex(text)).read("blob text blob")
-    r = Reader(signed)
-    if r.bytes(19) != b"writ checkpoint v1\n":
+    if (r := Reader(signed)).bytes(19) != b"writ checkpoint v1\n":
         raise ValueError("no checkpoint")
     content = dict(zip(("lake", "number", "size", "root", "heads", "at"), r.read("text number number hash *head time")))
     return {**content, "heads": {source: seq for source, seq, _ in content["heads"]}, "signed": signed, "key": key, "signature": signature}
@@ -217,8 +215,6 @@ def read_records(directory, setup, first, last, anchors):
             wrong("records.jsonl.gz", f"they are not the {content['size']} records that the lake's checkpoint {content['number']} signs")
     if tree.size != last["size"]:
         wrong("records.jsonl.gz", f"there are {tree.size} records, and the lake signed {last['size']}")
-    if first and first["lake"] != last["lake"]:
-        wrong("manifest.json", "its checkpoints are of two lakes")
     for source in {*last["heads"], *sources}:
         before, (_, first_seq, last_seq, *_) = first["heads"].get(source, 0) if first else 0, sources.get(source, (0, 1, 0))
         signed, here = last["heads"].get(source, before) - before, last_seq - first_seq + 1
@@ -240,20 +236,19 @@ def said(value, *path):
     return "" if path or value is None else value
 
 
-def plain(text, others=r"[^\0-\x7f\u202a-\u202e\u2066-\u2069]"):
-    """Letters by their numbers: versions of Unicode differ in which can be seen. What turns a text around is never taken for its number."""
-    return re.sub(others, lambda letter: f"\\u{{{ord(letter[0]):x}}}", text)
+def plain(text, others=r"[^\0-\x7f]", is_meant=lambda letter: letter.isprintable() or unicodedata.category(letter) == "Cn"):
+    """Letters by their numbers: versions of Unicode differ in which there are. One that cannot be seen is never taken for its number."""
+    return re.sub(others, lambda letter: f"\\u{{{ord(letter[0]):x}}}" if is_meant(letter[0]) else letter[0], text)
 
 
 def shown(text, most):
-    text = (text := text.decode() if isinstance(text, bytes) else text) and plain(text[:most] + "…" * (text[:most] != text), "[^ -~]")
+    text = (text := text.decode() if isinstance(text, bytes) else text) and plain(text[:most] + "…" * (text[:most] != text), NO_SIGN, bool)
     return text and text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace('"', "&quot;")
 
 
 def prepare(sql, tables, setup, last):
     """The empty tables, what the manifest says, and the functions that the SQL needs: the first file of each directory names them."""
     parsed, settings = functools.lru_cache(16)(json.loads), setup["settings"]
-    in_brackets = lambda digits: bytes.fromhex(digits).decode("cp1252").replace("\\", "\\\\")
     pack = f"https://writ.example/ns/evidence {last['lake']} {last['root'].hex()} {settings['period_start']} {settings['period_end']} "
     for name, function in {
         "said": lambda payload, *path: said(parsed(payload), *path), "us": us, "person": lambda name: name.strip().lower().removeprefix("user:"),
@@ -261,8 +256,8 @@ def prepare(sql, tables, setup, last):
         "array_has_any": functools.lru_cache(4096)(lambda a, b: None not in (a, b) and bool(set(a.split(",")) & set(b.split(",")))),
         "shown": functools.lru_cache(4096)(shown), "short": lambda time: time and re.sub(r"(T00:00)?:00\.0+$|\.\d+$", "", time).replace("T", " "),
         "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "digest": lambda text: sha256(text.encode()).hex(),
-        "letters": lambda drawn: re.sub(r"(?m)^<(\w*)> Tj$", lambda it: f"({in_brackets(it[1])}) Tj", drawn),
-        "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n",
+        "matches": lambda text, pattern: json.dumps(re.findall(pattern, text)), "own": lambda: sha256(pathlib.Path(__file__).read_bytes()).hex(),
+        "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n", "moment": moment, "wrong": wrong,
         "id": lambda name: str(uuid.uuid5(uuid.uuid5(uuid.NAMESPACE_URL, pack + setup["made_at"]), name)),
     }.items():
         database.create_function(name, -1, function)
@@ -270,9 +265,6 @@ def prepare(sql, tables, setup, last):
     insert("settings", *(settings[name] for name, _ in tables["settings"]))
     for leaver in setup["leavers"] or ():
         insert("leavers", leaver["person"], leaver["left"], leaver.get("returned"))
-    start, end = us(settings["period_start"]), us(settings["period_end"])  # times are compared as texts, so each has one way to be written
-    if [settings[name] for name in ("period_start", "period_end", "outcome_before")] != [moment(start), moment(end), moment(end - DAY_US)]:
-        wrong("manifest.json", "its period is not written as times of records are, or its `outcome_before` is not a day before the period ends")
 
 
 def compare(file, due, there):
@@ -300,15 +292,26 @@ def run_tests(sql, day):
     for test, text in ((name[8:-4], text) for name, text in sql.items() if name.startswith("queries/")):
         for table, query in zip(("cases", "found"), text.split(";\n")):
             database.execute(f"INSERT INTO {table} SELECT DISTINCT ?, ?, * FROM ({query})", [day, test])
-    database.executescript("PRAGMA temp_store = DEFAULT")
+
+
+def parts_of(workbook):
+    """The files in it. Nothing is beside or behind them: who reads it from its begin finds what the list at its end names."""
+    data, due, listed = workbook.read_bytes(), b"", b""
+    for count, part in enumerate(zipfile.ZipFile(workbook).infolist(), 1):
+        name, inflater = part.filename.encode(), zlib.decompressobj(-15)
+        text = inflater.decompress(packed := data[len(due) + 30 + len(name):][:part.compress_size], PART_BYTES_MAX)
+        size = len(packed) - len(inflater.unused_data) if inflater.eof else 0
+        head = struct.pack("<3H4I2H", 20, 1 << 11, 8, 0x210000, zlib.crc32(text), size, len(text), len(name), 0)  # deflated, in 1980
+        listed, due = listed + b"PK\1\2\x14\0" + head + struct.pack("<10xI", len(due)) + name, due + b"PK\3\4" + head + name + packed
+        yield f"report.xlsx/{part.filename}", text.decode()
+    if not listed or data != due + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(due)):
+        wrong("report.xlsx", "it has other bytes beside its parts than Writ writes: programs may read another workbook in it")
 
 
 def compare_documents(directory, names, sql):
     """Each is what documents/*.sql makes of the tables and tests."""
-    read, parts = lambda name: (directory / name).read_bytes(), (workbook := zipfile.ZipFile(directory / "report.xlsx")).infolist()
-    files = [(name, read(name).decode("latin-1" if name.endswith(".pdf") else "utf-8")) for name in names if not name.endswith((".gz", ".xlsx"))]
-    files += [(f"report.xlsx/{part.filename}", workbook.read(part).decode()) for part in parts]
-    counts["bytes beside the parts"] = len(read("report.xlsx")) - 22 - sum(76 + 2 * len(part.filename) + part.compress_size for part in parts)
+    read = lambda name: (directory / name).read_bytes().decode("latin-1" if name.endswith(".pdf") else "utf-8")
+    files = [*((name, read(name)) for name in names if not name.endswith((".gz", ".xlsx"))), *parts_of(directory / "report.xlsx")]
     database.executemany("INSERT INTO files VALUES (?, ?)", files)
     database.executemany("INSERT INTO counts VALUES (?, ?)", counts.items())
     database.executescript("".join(text for name, text in sql.items() if re.fullmatch(r"documents/.*\.sql", name)))
@@ -321,16 +324,14 @@ def check_files(directory):
     text = (directory / "manifest.json").read_bytes()
     if (directory / "manifest.sha256").read_bytes().decode() != f"{sha256(text).hex()}  manifest.json\n":
         wrong("manifest.json", "it was changed: manifest.sha256 is of another one")
-    manifest = json.loads(text)
-    listed = {file["name"]: file["sha256"] for file in manifest["files"]}
+    listed = {file["name"]: file["sha256"] for file in json.loads(text)["files"]}
     there = {path.relative_to(directory).as_posix() for path in directory.rglob("*") if path.is_symlink() or not path.is_dir()}
     for name in sorted(there ^ {*listed, "manifest.json", "manifest.sha256"}):
         wrong(name, "it does not belong to the pack" if name in there else "it is missing")
     for name in sorted(there & set(listed)):
-        with open(directory / name, "rb") as file:
-            if hashlib.file_digest(file, "sha256").hexdigest() != listed[name]:
-                wrong(name, "its bytes were changed since the list of files was written")
-    return manifest, sorted(there)
+        if hashlib.file_digest((directory / name).open("rb"), "sha256").hexdigest() != listed[name]:
+            wrong(name, "its bytes were changed since the list of files was written")
+    return json.loads(text), sorted(there)
 
 
 def confirm(options, last, trusted):
@@ -338,7 +339,6 @@ def confirm(options, last, trusted):
     whose = whose if trusted else "is not in the pack: the signature was NOT checked. Give it with --key FILE"
     print("All {size} records are in their places by checkpoint {number} of {lake}, which names key {key}.".format(**last), f"The key {whose}.")
     print(*(line for line, in database.execute("SELECT * FROM summary")), sep="\n")
-    print("Read report.html: in the PDF a forger could hide words from the eye, which only `writ evidence verify` finds.")
     if options.seed is not None:
         drawn = sorted((sha256(options.seed.encode(), b"\0", leaf), at) for at, leaf in database.execute("SELECT lake_index, leaf FROM statements"))
         print("Sample of the statements, by lake_index:", *(index for _, index in drawn[:options.size]))

@@ -13,6 +13,7 @@ macro_rules! derivation {
 pub const DERIVATIONS: &[(&str, &str)] = &[
     derivation!("tables/0-records.sql"),
     derivation!("tables/1-events.sql"),
+    derivation!("tables/1-manifest.sql"),
     derivation!("tables/account_changes.sql"),
     derivation!("tables/accounts.sql"),
     derivation!("tables/approval_uses.sql"),
@@ -37,4 +38,5 @@ pub const DERIVATIONS: &[(&str, &str)] = &[
     derivation!("documents/7-summary.sql"),
     derivation!("documents/controls.json"),
     derivation!("documents/report.css"),
+    derivation!("documents/widths.json"),
 ];

@@ -1,14 +1,18 @@
 -- The files of this directory say how the report, results.json and the documents for OSCAL and FedRAMP follow from the tables. They are for
 -- SQLite: verify-evidence.py runs them in the order of their names, after those of tables/ and queries/, and holds each row of `documents`
 -- against the pack. It gives them these functions beside those of tables/:
---   shown(text, most)           at most so many letters of a text, as HTML has them; what is no plain ASCII is written as \u{e9}
+--   shown(text, most)           at most so many letters of a text, as HTML has them; what the PDF has no sign for is written as \u{65e5}
 --   short(time)                 a time as people read it
 --   replaced(text, pattern, by) with a regular expression of Python
---   letters(drawn)              what a page of the PDF draws, with all its texts in brackets and in Unicode
+--   matches(text, pattern)      what it finds, or the groups of that, as a list in JSON
 --   pretty(json)                with two spaces for each level
 --   digest(text)                SHA-256, in hex
+--   own()                       that of the script itself
 --   id(name)                    the UUID that this pack has for a name
 -- A text that comes from a record is given to them as a BLOB: as TEXT it would end at its first zero.
+
+-- What day.sql made goes.
+PRAGMA temp_store = DEFAULT;
 
 -- What a file has to be; `there`: what of it is compared, where that is not all of it.
 CREATE TABLE documents (file, due, there);
@@ -68,7 +72,7 @@ SELECT *,
     CASE WHEN items = 0 AND cases = 0 THEN 'no case'
          WHEN kind = 'review' THEN iif(items = 0, 'nothing', printf('%,d', items)) || ' to judge'
          WHEN kind = 'exception' THEN iif(items = 0, 'no', printf('%,d', items)) || iif(items > 1, ' exceptions', ' exception')
-         ELSE iif(items = 0, 'yes', printf('no: %,d', items)) END AS result,
+         ELSE iif(items = 0, 'yes', printf('no (%,d listed)', items)) END AS result,
     CASE WHEN items = 0 THEN iif(cases = 0 OR kind = 'review', 'soft', 'good') ELSE iif(kind = 'review', 'look', 'bad') END AS tone
 FROM checks WHERE is_run ORDER BY n;
 

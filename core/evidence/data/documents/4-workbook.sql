@@ -63,13 +63,15 @@ SELECT 'report.xlsx/xl/worksheets/sheet' || rowid || '.xml', '<?xml version="1.0
     || '</worksheet>', NULL
 FROM sheets;
 
--- Which parts it has, and those that are the same in each workbook but for its title and time: the names of the sheets, and how cells look.
 INSERT INTO documents
-SELECT 'report.xlsx', '34584b31370c862417fc8cd5048880ab96357c63927ce2f79632e35ef6463e1f',
-    digest(group_concat(name || ' ' || iif(name GLOB '*/xl/worksheets/sheet*', '',
-                                           replace(replace(text, '>' || title || '<', '>title<'),
-                                                   '>' || substr(made_at, 1, 19) || 'Z<', '>time<')), char(10)))
-FROM files, title, pack WHERE name GLOB 'report.xlsx/*';
+SELECT 'report.xlsx/docProps/core.xml', printf('<?xml version="1.0" encoding="UTF-8" standalone="yes"?>
+<cp:coreProperties xmlns:cp="http://schemas.openxmlformats.org/package/2006/metadata/core-properties" xmlns:dc="http://purl.org/dc/elements/1.1/" '
+    || 'xmlns:dcterms="http://purl.org/dc/terms/" xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"><dc:title>%s</dc:title>'
+    || '<dcterms:created xsi:type="dcterms:W3CDTF">%sZ</dcterms:created></cp:coreProperties>', title, substr(made_at, 1, 19)), NULL
+FROM title, pack;
 
--- Beside them and the list of them there is nothing in it that another program could take for the workbook.
-INSERT INTO documents SELECT 'report.xlsx', '0 ' || what, count || ' ' || what FROM counts WHERE what = 'bytes beside the parts';
+-- Which parts it has, and those that are the same in each workbook: the names of the sheets, and how cells look.
+INSERT INTO documents
+SELECT 'report.xlsx', 'dd4a4dba90f68bb4df385aee4af282877c014fae095193a74e7cea4d41a161b8',
+    digest(group_concat(name || ' ' || iif(name IN (SELECT file FROM documents), '', text), char(10)))
+FROM files WHERE name GLOB 'report.xlsx/*';

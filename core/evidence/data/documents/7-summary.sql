@@ -13,4 +13,6 @@ SELECT printf('Every table has its rows, %d tests give the results that the pack
 UNION ALL SELECT 'The tests found: ' || coalesce(group_concat(id || ' ' || items, ', '), 'nothing') FROM tests WHERE items > 0
 UNION ALL SELECT 'NOT proven, but the word of whoever exported it, is what these say, and that they are of this kind: ' || words FROM not_proven
 UNION ALL SELECT 'NOT proven, but the word of whoever exported it, is that it was the lake that erased texts and values (see its table `erasures`), '
-    || 'of records: ' || bare FROM sizes, pack WHERE with_text AND bare > 0;
+    || 'of records: ' || bare FROM sizes, pack WHERE with_text AND bare > 0
+UNION ALL SELECT 'The report names another script than this one, whose SHA-256 is ' || own() || '. Trust no script for being named there.'
+FROM files WHERE name = 'report.html' AND NOT instr(text, 'its SHA-256 is <code>' || own());

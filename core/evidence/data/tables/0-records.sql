@@ -2,9 +2,10 @@
 -- the order of their names, if they are those that it knows. The tests are in queries/.
 --
 -- This one makes the tables that the script fills while it reads the records. Times are texts of one length, which sort as times do.
--- The script gives the other files three functions:
+-- The script gives the other files these functions:
 --   said(payload, 'a', 'b')  what an event's JSON has at a.b, or '' where it has nothing. Lists have commas between, and a digest is in hex
---   us(time)                 microseconds since 1970
+--   us(time), moment(us)     microseconds since 1970, and back
+--   wrong(file, what)        says that the pack is not as it was made
 --   person(name)             a name in lower case, without spaces around it and without `user:`
 
 -- From the manifest.

@@ -1,6 +1,7 @@
 -- Not run with the others, but once for each whole day of a period for FedRAMP: it makes the tables as they were on the first day that has no
--- results yet, with the columns that tests look at. They are temporary, so they stand before those of the period, and go when the script sets
--- temp_store back.
+-- results yet, with the columns that tests look at. They are temporary, so they stand before those of the period, and go when temp_store is
+-- set back.
+PRAGMA temp_store = DEFAULT;
 PRAGMA temp_store = MEMORY;
 
 CREATE TEMP TABLE settings AS

@@ -73,7 +73,7 @@ struct Row {
     cells: Vec<Cell>,
 }
 
-/// A table; `shares`: how wide each column is beside the others.
+/// A table; `shares`: how wide each column is, in hundredths of the whole.
 #[derive(Debug)]
 struct Table {
     head: &'static [&'static str],

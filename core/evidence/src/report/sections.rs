@@ -73,7 +73,9 @@ pub(super) fn badge(outcome: &Outcome) -> Piece {
         (Kind::Exception, 0) => (Tone::Good, "no exception".to_owned()),
         (Kind::Exception, found) => (Tone::Bad, count(found, "exception", "exceptions")),
         (Kind::Completeness, 0) => (Tone::Good, "yes".to_owned()),
-        (Kind::Completeness, found) => (Tone::Bad, format!("no: {}", grouped(found as u64))),
+        (Kind::Completeness, found) => {
+            (Tone::Bad, format!("no ({} listed)", grouped(found as u64)))
+        }
     };
     piece(tone, text)
 }

@@ -14,7 +14,8 @@ use writ_evidence::{Anchor, Moment};
 use crate::lake::{Lake, intent, later};
 use crate::pack::{Pack, VERSION, setup};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/verify-evidence.py");
+pub(crate) const SCRIPT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/verify-evidence.py");
 
 /// What the script says, and how it ends.
 pub(crate) fn script(pack: &Pack, options: &[&str]) -> (i32, String) {

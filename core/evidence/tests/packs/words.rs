@@ -4,35 +4,59 @@ use sha2::{Digest, Sha256};
 use writ_evidence::Framework;
 use writ_evidence::pack::{Entry, MANIFEST, Manifest};
 
-use crate::attacks::{found, script};
+use crate::attacks::{SCRIPT, found, script};
 use crate::lake::{Lake, intent, later};
 use crate::pack::{Pack, setup};
 
 const OSCAL: &str = "oscal/assessment-results.json";
 
-/// The same pack with other words in one file.
-fn reworded(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
+/// Packs a workbook as Writ does, with the first OLD of each part as NEW. With a fourth word the parts stay, and the others are behind their ends.
+const REPACK: &str = r#"
+import struct, sys, zipfile, zlib
+workbook, old, new, *behind = sys.argv[1:]
+def entry(name, text, more=b""):
+    packed = zlib.compress(text, 1, -15) + more
+    head = struct.pack("<3H4I2H", 20, 1 << 11, 8, 0x210000, zlib.crc32(text), len(packed), len(text), len(name), 0)
+    return head, b"PK\3\4" + head + name + packed
+workbook, out, listed = zipfile.ZipFile(workbook), b"", b""
+for count, name in enumerate(workbook.namelist(), 1):
+    text, name = workbook.read(name), name.encode()
+    other = text.replace(old.encode(), new.encode(), 1)
+    head, its = entry(name, text, entry(name, other)[1]) if behind and other != text else entry(name, other)
+    listed, out = listed + b"PK\1\2\x14\0" + head + struct.pack("<10xI", len(out)) + name, out + its
+sys.stdout.buffer.write(out + listed + struct.pack("<4s4x2H2I2x", b"PK\5\6", count, count, len(listed), len(out)))
+"#;
+
+fn repacked(whole: &Pack, words: &[&str]) -> Vec<u8> {
+    let workbook = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&workbook, &whole.0["report.xlsx"]).expect("written");
+    let mut python = std::process::Command::new("python3");
+    let run = python.args(["-c", REPACK]).arg(workbook.path()).args(words).output();
+    let run = run.expect("python3 runs");
+    assert!(run.status.success(), "{run:?}");
+    run.stdout
+}
+
+/// The same pack with other bytes in one file, and all its hashes to match.
+fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
     let mut pack = whole.clone();
-    if file.ends_with(".xlsx") {
-        let code = "import io, sys, zipfile\n\
-            old, out = zipfile.ZipFile(sys.argv[1]), io.BytesIO()\n\
-            with zipfile.ZipFile(out, 'w') as new:\n  \
-              for name in old.namelist(): new.writestr(name, old.read(name).decode().replace(*sys.argv[2:], 1))\n\
-            sys.stdout.buffer.write(out.getvalue())";
-        let workbook = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(&workbook, &whole.0[file]).expect("written");
-        let mut python = std::process::Command::new("python3");
-        let run = python.args(["-c", code]).arg(workbook.path()).args([old, new]).output();
-        pack.0.insert(file.to_owned(), run.expect("python3 runs").stdout);
-    } else if let Some(at) = whole.0[file].windows(old.len()).position(|its| its == old.as_bytes())
-    {
-        pack.0.get_mut(file).expect("there").splice(at..at + old.len(), new.bytes());
-    }
-    assert!(whole.text(file).contains(old), "{file} has no `{old}`");
+    pack.0.insert(file.to_owned(), bytes);
     let [before, after] = [whole, &pack].map(|its| hex::encode(Sha256::digest(&its.0[file])));
     pack.put(OSCAL, &pack.text(OSCAL).replace(&before, &after));
     pack.list_anew();
     pack
+}
+
+/// The same pack with other words in one file.
+fn reworded(whole: &Pack, file: &str, old: &str, new: &str) -> Pack {
+    assert!(whole.text(file).contains(old), "{file} has no `{old}`");
+    if file.ends_with(".xlsx") {
+        return with_file(whole, file, repacked(whole, &[old, new]));
+    }
+    let mut bytes = whole.0[file].clone();
+    let at = bytes.windows(old.len()).position(|its| its == old.as_bytes()).expect("there");
+    bytes.splice(at..at + old.len(), new.bytes());
+    with_file(whole, file, bytes)
 }
 
 #[test]
@@ -68,22 +92,27 @@ fn nothing_is_added_to_a_report_or_hidden_in_it() {
         ("report.html", "is to be explained", "has been explained"),
         ("report.pdf", "is to be explained", "has been explained"),
         ("report.pdf", "0.702 0.149 0.118 rg", "1 1 1 rg"),
-        ("report.pdf", "/F2 9 Tf\n", "/F2 9 Tf\n3 Tr\n"),
+        ("report.pdf", "/F2 900 Tf ", "/F2 900 Tf 3 Tr "),
         ("report.pdf", "\nendstream", "\n1 1 1 rg\n0 0 595 842 re\nf\nendstream"),
         // As long as before: no length and no place in the file gives these away.
         ("report.pdf", "0.702 0.149 0.118 rg", "1.000 1.000 1.000 rg"),
-        ("report.pdf", " 495 0.6 re", " 495 800 re"),
-        ("report.pdf", "BT\n/F2 17 Tf", "%T\n/F2 17 Tf"),
+        ("report.pdf", "0.702 0.149 0.118 rg", "0.357 0.404 0.463 rg"),
+        ("report.pdf", " 49500 -60 re", " 49500 999 re"),
+        ("report.pdf", "\n/F2 1700 Tf", "\n%F2 1700 Tf"),
+        ("report.pdf", "BT 14200 ", "BT 54200 "),
+        ("report.pdf", "(1 exception) Tj", "(1exception() Tj"),
+        ("report.pdf", "(1 exception)", "( 1exception)"),
         ("report.pdf", "/Kids [10 0 R ", "/Kids ["),
         ("report.pdf", "/Parent 2 0 R", "/Parent 2 0 R /Annots [<< /Subtype /FreeText >>]"),
         ("report.pdf", "%PDF-1.7\n%", "%PDF-1.7\n%\r11 0 obj\r%"),
         ("report.pdf", "0000000016 00000 n", "0000000138 00000 n"),
         ("report.pdf", "%%EOF", "%%EOF\0\n11 0 obj"),
-        ("report.pdf", "(1 of ", "(2 of "),
+        ("report.pdf", "page 1 of ", "page 2 of "),
         ("report.xlsx", "<row r=\"4\">", "<row r=\"4\" hidden=\"1\">"),
         ("report.xlsx", "name=\"found\"", "name=\"found\" state=\"veryHidden\""),
         ("report.xlsx", "numFmtId=\"49\"", "numFmtId=\"164\""),
         ("report.xlsx", ">user:gone<", ">user:here<"),
+        ("report.xlsx", ">Access to databases: evidence for SOC 2</dc:title>", ">title</dc:title>"),
     ] {
         found(&format!("{file}: {new}"), &reworded(&whole, file, old, new), file, "");
     }
@@ -99,10 +128,31 @@ fn nothing_travels_with_a_pack_that_nobody_has_looked_at() {
     pack.put(file, "No exceptions");
     pack.list_anew();
     assert!(found("one more file", &pack, file, "does not belong").contains("does not belong"));
-    let (mut pack, workbook) = (whole.clone(), &whole.0["report.xlsx"]);
-    pack.0.insert("report.xlsx".to_owned(), workbook.repeat(2));
-    pack.list_anew();
-    assert!(found("a workbook before it", &pack, "report.xlsx", "").contains("bytes beside"));
+}
+
+#[test]
+fn every_program_reads_the_same_workbook() {
+    let (whole, file) = (Pack::quarter(false).0, "report.xlsx");
+    let mut renamed = whole.0[file].clone();
+    let at = renamed.windows(10).position(|its| its == b"sheet3.xml").expect("its own header");
+    renamed[at] = b'S';
+    for (attack, bytes) in [
+        ("a workbook before it", whole.0[file].repeat(2)),
+        ("a sheet behind a sheet", repacked(&whole, &["1 exception", "no exception", "behind"])),
+        ("another name in a part's own header", renamed),
+    ] {
+        let text = found(attack, &with_file(&whole, file, bytes), file, "");
+        assert!(text.contains("other bytes beside its parts"), "{attack}: {text}");
+    }
+}
+
+#[test]
+fn the_forms_of_the_report_name_one_script() {
+    let whole = Pack::quarter(false).0;
+    let own = hex::encode(Sha256::digest(std::fs::read(SCRIPT).expect("the script")));
+    assert!(!script(&whole, &[]).1.contains("another script"), "the control");
+    let html = reworded(&whole, "report.html", &own, &"0".repeat(64));
+    found("in one form of the report", &html, "report.", "");
 }
 
 fn for_fedramp(lake: &Lake, seals: [&writ_audit::SignedCheckpoint; 2]) -> Pack {
@@ -148,7 +198,12 @@ fn whatever_clients_call_themselves_both_write_it_alike() {
         "_x0041_\n\t\u{7f}",
         &long,
         "\u{1fae9}\u{a0}%s",
+        "\\u{e9}  <b></b> \u{ad}\u{85}",
+        "",
     ];
+    // Written out, their list is higher than a page.
+    let wide: Vec<String> = (0..10).map(|number| format!("{number}{}", "日".repeat(120))).collect();
+    let names: Vec<&str> = names.into_iter().chain(wide.iter().map(String::as_str)).collect();
     for name in names.iter().flat_map(|name| [name; 25]) {
         lake.refused(name);
     }
@@ -165,6 +220,8 @@ fn whatever_clients_call_themselves_both_write_it_alike() {
     );
     let (code, text) = script(&pack, &[]);
     assert_eq!(code, 0, "{text}");
+    let hidden = reworded(&pack, "report.html", "\\u{ad}", "\u{ad}");
+    found("a letter that nobody sees, for its number", &hidden, "report.html", "");
 }
 
 #[test]

@@ -1,46 +1,29 @@
-//! How wide a text is, and where it breaks. The widths are those of the fonts that every PDF reader has.
+//! How wide a text is, where it breaks, and how a line of it is drawn. The widths are those of the fonts that every PDF reader has.
 
-use pdf_writer::Name;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::LazyLock;
 
 use super::super::{Line, Tone};
 
-/// A font that every reader has.
+/// A font that every reader has; pages call it by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Font {
-    Regular,
-    Bold,
-    Fixed,
+    Regular = 1,
+    Bold = 2,
+    Fixed = 3,
 }
 
-/// From the space to `~`, in thousandths of the size.
-const REGULAR: [u16; 95] = [
-    278, 278, 355, 556, 556, 889, 667, 191, 333, 333, 389, 584, 278, 333, 278, 278, 556, 556, 556,
-    556, 556, 556, 556, 556, 556, 556, 278, 278, 584, 584, 584, 556, 1015, 667, 667, 722, 722, 667,
-    611, 778, 722, 278, 500, 667, 556, 833, 722, 778, 667, 778, 722, 667, 611, 722, 667, 944, 667,
-    667, 611, 278, 278, 278, 469, 556, 333, 556, 556, 500, 556, 556, 278, 556, 556, 222, 222, 500,
-    222, 833, 556, 556, 556, 556, 333, 500, 278, 556, 500, 722, 500, 500, 500, 334, 260, 334, 584,
-];
-const BOLD: [u16; 95] = [
-    278, 333, 474, 556, 556, 889, 722, 238, 333, 333, 389, 584, 278, 333, 278, 278, 556, 556, 556,
-    556, 556, 556, 556, 556, 556, 556, 333, 333, 584, 584, 584, 611, 975, 722, 722, 722, 722, 667,
-    611, 778, 722, 278, 556, 722, 611, 833, 722, 778, 667, 778, 722, 667, 611, 722, 667, 944, 667,
-    667, 611, 333, 278, 333, 584, 556, 333, 556, 611, 556, 611, 556, 333, 611, 611, 278, 278, 556,
-    278, 889, 611, 611, 611, 611, 389, 556, 333, 611, 556, 778, 556, 556, 500, 389, 280, 389, 584,
-];
-const FIXED: u16 = 600;
+/// By a font's name, from the space to `~`, in thousandths of the size.
+static WIDTHS: LazyLock<BTreeMap<String, Vec<u32>>> = LazyLock::new(|| {
+    serde_json::from_str(include_str!("../../../data/documents/widths.json")).unwrap_or_default()
+});
+const FIXED_THOUSANDTHS: u32 = 600;
 /// Of all other letters: no accented one is wider, so lines break a little early at most.
-const OTHER: u16 = 1_000;
+const OTHER_THOUSANDTHS: u32 = 1_000;
 
 impl Font {
     pub(super) const ALL: [Self; 3] = [Self::Regular, Self::Bold, Self::Fixed];
-
-    pub(super) fn of(tone: Tone) -> Self {
-        match tone {
-            Tone::Plain | Tone::Soft => Self::Regular,
-            Tone::Strong | Tone::Good | Tone::Bad | Tone::Look => Self::Bold,
-            Tone::Code => Self::Fixed,
-        }
-    }
 
     pub(super) fn base(self) -> &'static str {
         match self {
@@ -50,37 +33,49 @@ impl Font {
         }
     }
 
-    pub(super) fn name(self) -> Name<'static> {
-        match self {
-            Self::Regular => Name(b"F1"),
-            Self::Bold => Name(b"F2"),
-            Self::Fixed => Name(b"F3"),
-        }
+    pub(super) fn name(self) -> String {
+        format!("F{}", self as u8)
     }
 
-    fn width(self, letter: u8) -> f32 {
-        let at = usize::from(letter.wrapping_sub(b' '));
-        f32::from(match self {
-            Self::Regular => REGULAR.get(at).copied().unwrap_or(OTHER),
-            Self::Bold => BOLD.get(at).copied().unwrap_or(OTHER),
-            Self::Fixed => FIXED,
-        }) / 1_000.0
+    fn thousandths(self, code: u8) -> u32 {
+        let of = |widths: &Vec<u32>| widths.get(usize::from(code.wrapping_sub(b' '))).copied();
+        let widths = WIDTHS.get(self.base());
+        widths.map_or(FIXED_THOUSANDTHS, |widths| of(widths).unwrap_or(OTHER_THOUSANDTHS))
     }
+}
 
-    pub(super) fn width_of(self, text: &[u8], size: f32) -> f32 {
-        text.iter().map(|letter| self.width(*letter)).sum::<f32>() * size
+/// Red, green and blue, as a page says them.
+pub(super) type Colour = &'static str;
+pub(super) const INK: Colour = "0.106 0.141 0.188";
+pub(super) const SOFT: Colour = "0.357 0.404 0.463";
+pub(super) const BAD: Colour = "0.702 0.149 0.118";
+const GOOD: Colour = "0.11 0.478 0.271";
+const LOOK: Colour = "0.541 0.353 0";
+
+/// What letters are written with.
+pub(super) type Pen = (Font, Colour);
+
+/// That of a tone; what has none is written as its place says.
+fn pen(tone: Tone, plain: Pen) -> Pen {
+    match tone {
+        Tone::Plain => plain,
+        Tone::Strong => (Font::Bold, INK),
+        Tone::Good => (Font::Bold, GOOD),
+        Tone::Bad => (Font::Bold, BAD),
+        Tone::Look => (Font::Bold, LOOK),
+        Tone::Soft => (Font::Regular, SOFT),
+        Tone::Code => (Font::Fixed, INK),
     }
 }
 
 /// A text as these fonts have it; what they have no sign for is written out.
-pub(super) fn encoded(text: &str) -> Vec<u8> {
+fn encoded(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for letter in text.chars() {
         match letter {
-            ' '..='~' => out.push(letter as u8),
             '…' => out.push(0x85),
             '–' => out.push(0x96),
-            '\u{a1}'..='\u{ac}' | '\u{ae}'..='\u{ff}' => {
+            ' '..='~' | '\u{a1}'..='\u{ac}' | '\u{ae}'..='\u{ff}' => {
                 out.push(u8::try_from(u32::from(letter)).unwrap_or(b'?'));
             }
             _ => out.extend(letter.escape_unicode().to_string().into_bytes()),
@@ -89,53 +84,62 @@ pub(super) fn encoded(text: &str) -> Vec<u8> {
     out
 }
 
-/// A text in one tone at its place in a line.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct Run {
-    pub(super) x: f32,
-    pub(super) tone: Tone,
-    pub(super) text: Vec<u8>,
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Letter {
+    pen: Pen,
+    code: u8,
 }
 
-/// The lines that a text takes up within a width.
-pub(super) fn wrapped(line: &Line, size: f32, width: f32) -> Vec<Vec<Run>> {
-    let mut lines: Vec<Vec<Run>> = vec![Vec::new()];
-    let mut x = 0.0;
-    for piece in line {
-        let font = Font::of(piece.tone);
-        for word in encoded(&piece.text).split_inclusive(|letter| *letter == b' ') {
-            for part in parts(word, font, size, width) {
-                let seen = part.strip_suffix(b" ").unwrap_or(part);
-                if x > 0.0 && x + font.width_of(seen, size) > width {
-                    lines.push(Vec::new());
-                    x = 0.0;
+impl Letter {
+    fn is_blank(&self) -> bool {
+        self.code == b' '
+    }
+
+    fn thousandths(&self) -> u32 {
+        self.pen.0.thousandths(self.code)
+    }
+}
+
+/// The lines that a text takes up within a width. They break before a word, and within one only where it is wider than a line.
+pub(super) fn wrapped(line: &Line, plain: Pen, size: u32, width: u32) -> Vec<Vec<Letter>> {
+    let letters = line.iter().flat_map(|piece| {
+        let pen = pen(piece.tone, plain);
+        encoded(&piece.text).into_iter().map(move |code| Letter { pen, code })
+    });
+    let letters: Vec<Letter> = letters.collect();
+    let seen = |letter: &Letter| if letter.is_blank() { 0 } else { letter.thousandths() };
+    let (mut lines, mut x, room) = (Vec::<Vec<Letter>>::new(), 0, width * 1_000 / size);
+    for word in letters.split_inclusive(Letter::is_blank) {
+        for (at, letter) in word.iter().enumerate() {
+            let needs = if at == 0 { word.iter().map(seen).sum() } else { seen(letter) };
+            match lines.last_mut().filter(|_| x + needs <= room) {
+                Some(last) => last.push(*letter),
+                None => {
+                    lines.push(vec![*letter]);
+                    x = 0;
                 }
-                if let Some(last) = lines.last_mut() {
-                    match last.last_mut().filter(|run| run.tone == piece.tone) {
-                        Some(run) => run.text.extend_from_slice(part),
-                        None => last.push(Run { x, tone: piece.tone, text: part.to_vec() }),
-                    }
-                }
-                x += font.width_of(part, size);
             }
+            x += letter.thousandths();
         }
     }
     lines
 }
 
-/// A word, in pieces where it is wider than a line.
-fn parts(word: &[u8], font: Font, size: f32, width: f32) -> Vec<&[u8]> {
-    let (mut parts, mut begin, mut x) = (Vec::new(), 0, 0.0);
-    for (at, letter) in word.iter().enumerate() {
-        let its = font.width(*letter) * size;
-        if x + its > width && at > begin && *letter != b' ' {
-            parts.extend(word.get(begin..at));
-            (begin, x) = (at, 0.0);
+/// The operators that write a line from where a page's cursor is.
+pub(super) fn drawn(line: &[Letter], size: u32) -> String {
+    let mut out = String::new();
+    for run in line.chunk_by(|one, next| one.pen == next.pen) {
+        let Some(Letter { pen: (font, colour), .. }) = run.first() else { continue };
+        let _ = write!(out, "/{} {size} Tf {colour} rg (", font.name());
+        for Letter { code, .. } in run {
+            let _ = match code {
+                b'(' | b')' | b'\\' | 0x80.. => write!(out, "\\{code:03o}"),
+                _ => out.write_char(char::from(*code)),
+            };
         }
-        x += its;
+        out.push_str(") Tj\n");
     }
-    parts.extend(word.get(begin..));
-    parts
+    out
 }
 
 #[cfg(test)]
@@ -149,15 +153,16 @@ mod tests {
         let text = format!("Ünder the \u{202e}sun {long} and so on, … to 日");
         let mut line = plain(&text);
         line.push(piece(Tone::Code, "a-hash-that-goes-on"));
-        let lines = wrapped(&line, 9.0, 120.0);
+        let lines = wrapped(&line, (Font::Regular, INK), 900, 12_000);
         assert!(lines.len() > 10);
         for line in &lines {
-            let last = line.last().expect("a run");
-            let text = last.text.strip_suffix(b" ").unwrap_or(&last.text);
-            assert!(last.x + Font::of(last.tone).width_of(text, 9.0) <= 120.01, "{last:?}");
+            let seen = line.split_last().filter(|(last, _)| last.is_blank());
+            let seen = seen.map_or(line.as_slice(), |(_, others)| others);
+            assert!(seen.iter().map(Letter::thousandths).sum::<u32>() * 900 <= 12_000_000);
         }
-        let all: Vec<u8> = lines.into_iter().flatten().flat_map(|run| run.text).collect();
+        let all: Vec<u8> = lines.into_iter().flatten().map(|letter| letter.code).collect();
         assert_eq!(all, [encoded(&text), encoded("a-hash-that-goes-on")].concat());
         assert_eq!(encoded("é\u{202e}"), b"\xe9\\u{202e}");
+        assert_eq!(Font::ALL.map(|font| font.thousandths(b'i')), [222, 278, 600]);
     }
 }

@@ -1,14 +1,19 @@
-//! The report as a PDF of a few pages, in the fonts that every reader has. Nothing in it is packed, so the same report is the same file everywhere.
+//! The report as a PDF of a few pages, in the fonts that every reader has. Nothing in it is packed, and all lengths on a page are whole hundredths of
+//! a point: the same report is the same file everywhere, and `data/documents/3-pdf.sql` makes it too.
 
 mod letters;
 mod pages;
+mod strips;
 
 use pdf_writer::{Finish, Name, Pdf, Rect, Ref, TextStr};
 
 use self::letters::Font;
-use self::pages::{HEIGHT, Pages, WIDTH};
-use super::{Block, Report};
+use super::Report;
 use crate::setup::Setup;
+
+/// A4, in points.
+const WIDTH: f32 = 595.0;
+const HEIGHT: f32 = 842.0;
 
 const CATALOG: Ref = Ref::new(1);
 const TREE: Ref = Ref::new(2);
@@ -20,29 +25,13 @@ const PAGES: i32 = 10;
 
 /// The whole file.
 pub(super) fn document(report: &Report, setup: &Setup) -> Vec<u8> {
-    let mut pages = Pages::new();
-    if let Some(alarm) = &report.alarm {
-        pages.alarm(alarm);
-    }
-    pages.title(&report.title);
-    pages.lead(&report.lead);
-    pages.facts(&report.facts);
-    for section in &report.sections {
-        pages.heading(&section.title);
-        for block in &section.blocks {
-            match block {
-                Block::Paragraph(line) => pages.paragraph(line),
-                Block::Commands(text) => pages.commands(text),
-                Block::Table(table) => pages.table(table),
-            }
-        }
-    }
     let settings = &setup.settings;
     let (from, to) = (settings.period_start.short(), settings.period_end.short());
-    file(&pages.finish(&format!("{}, {from} to {to}", report.title)), report, setup)
+    let of = format!("{}, {from} to {to}", report.title);
+    file(&pages::pages(&strips::strips(report), &of), report, setup)
 }
 
-fn file(pages: &[Vec<u8>], report: &Report, setup: &Setup) -> Vec<u8> {
+fn file(pages: &[String], report: &Report, setup: &Setup) -> Vec<u8> {
     let mut pdf = Pdf::new();
     let ids = |at: i32| (Ref::new(PAGES + 2 * at), Ref::new(PAGES + 2 * at + 1));
     let all = || (0..).zip(pages).map(|(at, _)| ids(at).0);
@@ -64,12 +53,12 @@ fn file(pages: &[Vec<u8>], report: &Report, setup: &Setup) -> Vec<u8> {
         let mut resources = page.resources();
         let mut fonts = resources.fonts();
         for (at, font) in (FONTS..).zip(Font::ALL) {
-            fonts.pair(font.name(), Ref::new(at));
+            fonts.pair(Name(font.name().as_bytes()), Ref::new(at));
         }
         fonts.finish();
         resources.finish();
         page.finish();
-        pdf.stream(its_content, content);
+        pdf.stream(its_content, content.as_bytes());
     }
     pdf.finish()
 }
