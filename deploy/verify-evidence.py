@@ -6,19 +6,18 @@
 It looks whether the files are those of the list and the records those that the lake signed. It puts the records into SQLite, makes each table again
 by the pack's tables/*.sql, runs queries/*.sql, and writes every document again by documents/*.sql. It ends with 0, or names what differs (1).
 """
-import argparse, base64, collections, datetime, functools, gzip, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
+import argparse, base64, collections, datetime, functools, hashlib, itertools, json, os, pathlib, re, sqlite3, struct, unicodedata, uuid
 import zipfile, zlib
 
 # The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "90826b418edcc4f154e7a141ca99d8fb153c0ae268114a2465c21d112239694e"
-BEFORE_US = 3_600_000_000  # the first checkpoint is an hour before the period
+KNOWN_SQL = "a6e7e0ed7ea15ee965c32a5f378027f565052530e65f0c5ddfab18052bf5eb35"
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
 DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
 ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
 found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")
-lines = functools.partial(gzip.open, mode="rt", encoding="utf-8", newline="\n")
+LINE = re.compile(r'{"index":(\d+)(?:,"count":(\d+)(?=,"hash":"\w+"}))?(?:,"hash":"(\w{64})")?(?:,"record":"([^"]*)")?}|.*')
 wrong, sha256 = lambda file, what: found.append(f"{file}: {what}"), lambda *parts: hashlib.sha256(b"".join(parts)).digest()
 moment = lambda micros: (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
 us = lambda time: (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)
@@ -87,7 +86,7 @@ class Reader:
 FIELDS = {
     "byte": Reader.byte, "number": Reader.number, "count": lambda r: min(r.number(), COUNT_MAX), "hash": lambda r: r.bytes(32),
     "blob": lambda r: r.bytes(r.number()), "text": lambda r: r.bytes(r.number()).decode(), "texts": lambda r: ",".join(*r.read("*text")),
-    "time": lambda r: moment(int.from_bytes(r.bytes(8), "big", signed=True)),
+    "time": lambda r: moment(int.from_bytes(r.bytes(8), "big", signed=True)), "rest": lambda r: r.data[r.at + 1:],  # after its length
     "quote": lambda r: r.read({1: "text", 2: "none", 3: "none blob", 4: "none hash number"}[r.byte()])[0],  # a text, or what stands for one
     "none": lambda r: None, "pair": lambda r: r.read("text text"), "head": lambda r: r.read("text number hash"),
     "column": lambda r: r.read("text ?text byte"), "relation": lambda r: r.read("text text *column"), "role": lambda r: r.read("text byte ?time"),
@@ -98,9 +97,19 @@ fields_of = functools.cache(lambda shape: [FIELDS[kind] for kind in shape.split(
 repeated = functools.lru_cache(4096)(lambda data, shape: Reader(data).read(shape))  # many statements have one session, and one decision
 
 
+def lines(directory, name):
+    """Those of a gzip file that has one member, and no name in it: every program finds the same."""
+    inflater, rest, file = zlib.decompressobj(31), b"", (directory / name).open("rb")
+    while packed := file.read(1 << 14):
+        *whole, rest = (rest + inflater.decompress(packed)).split(b"\n")
+        yield from map(bytes.decode, whole)
+    if rest or inflater.unused_data or not inflater.eof or file.seek(3) and file.read(1) != b"\0":
+        wrong(name, "it is not packed as Writ packs it, or is cut short")
+
+
 def checkpoint(text):
     """What a signed checkpoint says, with the bytes that are signed, the key's name and the signature."""
-    signed, key, signature = Reader(bytes.fromhex(text)).read("blob text blob")
+    signed, key, signature = Reader(bytes.fromhex(text)).read("blob text rest")
     if (r := Reader(signed)).bytes(19) != b"writ checkpoint v1\n":
         raise ValueError("no checkpoint")
     content = dict(zip(("lake", "number", "size", "root", "heads", "at"), r.read("text number number hash *head time")))
@@ -188,38 +197,28 @@ def take(index, data, leaf, beside, sources, settings, shapes):
 
 def read_records(directory, setup, first, last, anchors):
     """Puts the lake's tree together and compares its roots with those that are signed."""
-    begin, with_text, settings = first["size"] if first else 0, setup["with_text"], setup["settings"]
-    tree, roots, sources, shapes = Tree(), {}, {}, {kind: shape for kind, *shape in database.execute("SELECT * FROM shapes")}
-    if first and us(first["at"]) + BEFORE_US > us(settings["period_start"]) or last["at"] < settings["period_end"]:
-        wrong("records.jsonl.gz", "its checkpoints are not around the period: records of it may be hidden")
-    wanted = {begin, last["size"], *(anchor["records"] for anchor in anchors)}
-    for line in map(json.loads, lines(directory / "records.jsonl.gz")):
-        if (index := line["index"]) != tree.size:
+    begin, with_text, settings, tree, roots, sources = first["size"] if first else 0, setup["with_text"], setup["settings"], Tree(), {}, {}
+    wanted, shapes = {begin, last["size"], *(its["records"] for its in anchors)}, {n: its for n, *its in database.execute("SELECT * FROM shapes")}
+    for index, count, digest, record in (LINE.fullmatch(line).groups() for line in lines(directory, "records.jsonl.gz")):
+        if (index := index and int(index)) != tree.size:
             raise ValueError(f"record {tree.size} should come, and record {index} does: what is between was removed, or something was put in")
-        if "record" in line:
-            hashed, data, beside = apart(base64.b64decode(line["record"], validate=True))
+        if record is not None:
+            hashed, data, beside = apart(base64.b64decode(record, validate=True))
             leaf, form = sha256(b"\0", hashed), "whole" if beside or hashed == data else "bare"
-            if "hash" in line:
-                leaf, form = bytes.fromhex(line["hash"]), hashed == data and unproven(data, with_text)
+            if digest:
+                leaf, form = bytes.fromhex(digest), hashed == data and unproven(data, with_text)
                 if not form:
                     raise ValueError(f"record {index} stands beside a hash that it does not have, and is none that this pack leaves a part out of")
             counts[form] += 1
             take(index, data, leaf, beside, sources if index >= begin else None, settings, shapes)
         elif index >= begin:
             raise ValueError(f"the records from {index} on are not shown, although they are of the period's time")
-        tree.push(*((1, leaf) if "record" in line else (line["count"], bytes.fromhex(line["hash"]))))
+        tree.push(*((int(count), bytes.fromhex(digest)) if record is None else (1, leaf)))
         if tree.size in wanted:
             roots[tree.size] = tree.root()
     for content in filter(None, (first, last)):
-        if content["size"] and roots.get(content["size"]) != content["root"]:
+        if content["size"] and roots.get(content["size"]) != content["root"] or content is last and tree.size != last["size"]:
             wrong("records.jsonl.gz", f"they are not the {content['size']} records that the lake's checkpoint {content['number']} signs")
-    if tree.size != last["size"]:
-        wrong("records.jsonl.gz", f"there are {tree.size} records, and the lake signed {last['size']}")
-    for source in {*last["heads"], *sources}:
-        before, (_, first_seq, last_seq, *_) = first["heads"].get(source, 0) if first else 0, sources.get(source, (0, 1, 0))
-        signed, here = last["heads"].get(source, before) - before, last_seq - first_seq + 1
-        if signed != here or (here and last_seq != last["heads"][source]):
-            wrong("records.jsonl.gz", f"{source} wrote {signed} records in this time, and {here} are here")
     for anchor in anchors:
         if anchor["lake"] != last["lake"] or (anchor["records"] and roots.get(anchor["records"]) != anchor["root"]):
             wrong("records.jsonl.gz", f"the lake did not grow out of your anchor of {anchor['records']} records, or the pack cannot tell")
@@ -236,13 +235,13 @@ def said(value, *path):
     return "" if path or value is None else value
 
 
-def plain(text, others=r"[^\0-\x7f]", is_meant=lambda letter: letter.isprintable() or unicodedata.category(letter) == "Cn"):
+def plain(text, is_meant=lambda letter: letter.isprintable() or unicodedata.category(letter) == "Cn"):
     """Letters by their numbers: versions of Unicode differ in which there are. One that cannot be seen is never taken for its number."""
-    return re.sub(others, lambda letter: f"\\u{{{ord(letter[0]):x}}}" if is_meant(letter[0]) else letter[0], text)
+    return re.sub(NO_SIGN, lambda letter: f"\\u{{{ord(letter[0]):x}}}" if is_meant(letter[0]) else letter[0], text)
 
 
 def shown(text, most):
-    text = (text := text.decode() if isinstance(text, bytes) else text) and plain(text[:most] + "…" * (text[:most] != text), NO_SIGN, bool)
+    text = (text := text.decode() if isinstance(text, bytes) else text) and plain(text[:most] + "…" * (text[:most] != text), bool)
     return text and text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace('"', "&quot;")
 
 
@@ -251,13 +250,13 @@ def prepare(sql, tables, setup, last):
     parsed, settings = functools.lru_cache(16)(json.loads), setup["settings"]
     pack = f"https://writ.example/ns/evidence {last['lake']} {last['root'].hex()} {settings['period_start']} {settings['period_end']} "
     for name, function in {
-        "said": lambda payload, *path: said(parsed(payload), *path), "us": us, "person": lambda name: name.strip().lower().removeprefix("user:"),
+        "said": lambda payload, *path: said(parsed(payload), *path), "person": lambda name: name.strip(" ").lower().removeprefix("user:"),
         "string_to_array": lambda text, _: text, "date_trunc": lambda _, time: time[:13],  # these three are DuckDB's, for queries/
         "array_has_any": functools.lru_cache(4096)(lambda a, b: None not in (a, b) and bool(set(a.split(",")) & set(b.split(",")))),
         "shown": functools.lru_cache(4096)(shown), "short": lambda time: time and re.sub(r"(T00:00)?:00\.0+$|\.\d+$", "", time).replace("T", " "),
         "replaced": lambda text, pattern, by: re.sub(pattern, by, text), "digest": lambda text: sha256(text.encode()).hex(),
         "matches": lambda text, pattern: json.dumps(re.findall(pattern, text)), "own": lambda: sha256(pathlib.Path(__file__).read_bytes()).hex(),
-        "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n", "moment": moment, "wrong": wrong,
+        "pretty": lambda text: json.dumps(json.loads(text), indent=2, ensure_ascii=False) + "\n", "us": us, "moment": moment, "wrong": wrong,
         "id": lambda name: str(uuid.uuid5(uuid.uuid5(uuid.NAMESPACE_URL, pack + setup["made_at"]), name)),
     }.items():
         database.create_function(name, -1, function)
@@ -280,7 +279,7 @@ def compare_table(directory, table, columns):
     flag = "json(CASE WHEN [{0}] THEN 'true' WHEN NOT [{0}] THEN 'false' END)"
     fields = ", ".join(f"'{name}', " + (flag if kind == "BOOLEAN" else "[{0}]").format(name) for name, kind in columns)
     file, rows = f"populations/{table}.jsonl.gz", f"{table} ORDER BY {'time, lake_index, ' * (['lake_index', 'BIGINT'] in columns)} rowid"
-    compare(file, (row for row, in database.execute(f"SELECT json_object({fields}) || char(10) FROM {rows}")), lines(directory / file))
+    compare(file, (row for row, in database.execute(f"SELECT json_object({fields}) FROM {rows}")), lines(directory, file))
     counts[f"rows of {table}"], = database.execute(f"SELECT count(*) FROM {table}").fetchone()
     for place, (name, kind) in enumerate(columns, 1):
         first = f"SELECT [{name}] FROM {rows} LIMIT 5000"
@@ -316,7 +315,7 @@ def compare_documents(directory, names, sql):
     database.executemany("INSERT INTO counts VALUES (?, ?)", counts.items())
     database.executescript("".join(text for name, text in sql.items() if re.fullmatch(r"documents/.*\.sql", name)))
     for file, due, there in database.execute("SELECT * FROM documents"):
-        compare(file, plain(due).split("\n"), plain(dict(files).get(file, "") if there is None else there).split("\n"))
+        compare(file, *((plain(text) if file.startswith("report.") else text).split("\n") for text in (due, there or dict(files).get(file, ""))))
 
 
 def check_files(directory):
@@ -324,12 +323,12 @@ def check_files(directory):
     text = (directory / "manifest.json").read_bytes()
     if (directory / "manifest.sha256").read_bytes().decode() != f"{sha256(text).hex()}  manifest.json\n":
         wrong("manifest.json", "it was changed: manifest.sha256 is of another one")
-    listed = {file["name"]: file["sha256"] for file in json.loads(text)["files"]}
-    there = {path.relative_to(directory).as_posix() for path in directory.rglob("*") if path.is_symlink() or not path.is_dir()}
+    listed = {file["name"]: (file["sha256"], file["bytes"]) for file in json.loads(text)["files"]}
+    there = {it.relative_to(directory).as_posix() + "@" * it.is_symlink() for it in directory.rglob("*") if it.is_symlink() or not it.is_dir()}
     for name in sorted(there ^ {*listed, "manifest.json", "manifest.sha256"}):
         wrong(name, "it does not belong to the pack" if name in there else "it is missing")
     for name in sorted(there & set(listed)):
-        if hashlib.file_digest((directory / name).open("rb"), "sha256").hexdigest() != listed[name]:
+        if (hashlib.file_digest((directory / name).open("rb"), "sha256").hexdigest(), (directory / name).stat().st_size) != listed[name]:
             wrong(name, "its bytes were changed since the list of files was written")
     return json.loads(text), sorted(there)
 
@@ -360,8 +359,9 @@ def check(directory, options):
         wrong("manifest.json", "its tables are not those that the tests are for")
     prepare(sql, tables, manifest["setup"], last)
     for place, its in (("first", first), ("last", last))[not first:]:
-        insert("checkpoints", place, its["lake"], its["number"], its["size"], its["root"].hex(), its["key"])
-        if trusted and not signed_by(bytes.fromhex(trusted), its["signed"], its["signature"]):
+        insert("checkpoints", place, its["lake"], its["number"], its["size"], its["root"].hex(), its["key"], its["at"], json.dumps(its["heads"]))
+        keys = map(bytes.fromhex, {trusted, manifest["key"]} - {None})
+        if not all(signed_by(key, its["signed"], its["signature"]) and sha256(key)[:8].hex() == its["key"] for key in keys):
             wrong("manifest.json", f"checkpoint {its['number']} is not signed with this key; it says {its['key']}")
     try:
         read_records(directory, manifest["setup"], first, last, anchors)
@@ -396,5 +396,5 @@ if __name__ == "__main__":
     except ERRORS as error:
         wrong(options.directory, f"it cannot be read to its end: {error}")
     if found:
-        print(*found, "This pack is NOT as it was made.", sep="\n")
+        print(*(plain(line, bool) for line in found), "This pack is NOT as it was made.", sep="\n")
         raise SystemExit(1)

@@ -28,6 +28,7 @@ pub const DERIVATIONS: &[(&str, &str)] = &[
     derivation!("tables/sessions.sql"),
     derivation!("tables/statements.sql"),
     derivation!("tables/streams.sql"),
+    derivation!("documents/0-manifest.sql"),
     derivation!("documents/0-results.sql"),
     derivation!("documents/1-first-lines.sql"),
     derivation!("documents/2-html.sql"),

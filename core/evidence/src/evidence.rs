@@ -241,13 +241,6 @@ impl Evidence {
         fixed.into_iter().map(str::to_owned).chain(sql).chain(tables).chain(last).collect()
     }
 
-    /// Whether a file has words of this version of `writ`: another one writes it otherwise.
-    pub(crate) fn is_worded(name: &str) -> bool {
-        let reports = [report::HTML, report::PDF, report::WORKBOOK];
-        let others = [fedramp::DIRECTORY, oscal::DIRECTORY];
-        reports.contains(&name) || others.iter().any(|directory| name.starts_with(directory))
-    }
-
     /// Writes the content of one of them, not packed. `files`: those that are there already.
     pub fn write(&self, name: &str, files: &[Entry], out: &mut dyn Write) -> io::Result<()> {
         if let Some((_, sql)) = DERIVATIONS.iter().find(|(its, _)| *its == name) {

@@ -123,7 +123,7 @@ fn of_excel(text: &str) -> Option<(i64, Option<i64>)> {
 
 /// What a person is known by, whoever writes it.
 fn key(name: &str) -> String {
-    let name = name.trim().to_lowercase();
+    let name = name.trim_matches(' ').to_lowercase();
     name.strip_prefix("user:").unwrap_or(&name).to_owned()
 }
 

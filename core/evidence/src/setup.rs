@@ -10,6 +10,9 @@ use crate::tables::Settings;
 /// Statements that began so long before the end should have ended, in microseconds.
 const OUTCOME_GRACE_US: i64 = DAY_US;
 
+/// How long the number of a version is at most.
+const VERSION_BYTES_MAX: usize = 40;
+
 /// The organisation's own limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -64,9 +67,47 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Whether statements had the time to end that every pack gives them: with more, some without an outcome are not looked at.
-    pub(crate) fn has_usual_grace(&self) -> bool {
-        self.settings.outcome_before == self.settings.period_end.plus(-OUTCOME_GRACE_US)
+    /// What is in it that no export asks for. Whoever makes a pack writes all of it, and the report repeats it.
+    #[must_use]
+    pub fn fault(&self) -> Option<&'static str> {
+        let Settings { period_start, period_end, outcome_before, .. } = self.settings;
+        let Settings { dormant_days, leaver_hours, review_days, refused_burst, bulk_rows, .. } =
+            self.settings;
+        let limits = [dormant_days, leaver_hours, review_days, refused_burst, bulk_rows];
+        let is_version = |version: &str| {
+            let is_its = |letter: char| letter.is_ascii_alphanumeric() || ".+-".contains(letter);
+            (1..=VERSION_BYTES_MAX).contains(&version.len()) && version.chars().all(is_its)
+        };
+        let is_address = |address: &String| {
+            let is_of_the_web = ["http://", "https://"].iter().any(|its| address.starts_with(its));
+            is_of_the_web && !address.contains('"')
+        };
+        let is_back_early = |leaver: &Leaver| leaver.returned.is_some_and(|at| at < leaver.left);
+        let faults = [
+            (period_end <= period_start, "its period ends before it begins"),
+            // With more time for statements to end, some without an outcome are not looked at.
+            (
+                outcome_before != period_end.plus(-OUTCOME_GRACE_US),
+                "its `outcome_before` is not a day before the period ends",
+            ),
+            (
+                limits.iter().any(|limit| u32::try_from(*limit).is_err()),
+                "one of its limits is none",
+            ),
+            (
+                self.leavers.iter().flatten().any(is_back_early),
+                "a leaver comes back before they left",
+            ),
+            (
+                !self.published_at.iter().all(is_address),
+                "the address at which it is published has to begin with https://",
+            ),
+            (
+                !self.made_by.strip_prefix("writ ").is_some_and(is_version),
+                "it names no version of `writ` that made it",
+            ),
+        ];
+        faults.into_iter().find_map(|(is_so, fault)| is_so.then_some(fault))
     }
 
     /// Since when sessions count for whether an account is used.

@@ -1,6 +1,7 @@
 //! Checks a pack without a server: its hashes, its records against the signed checkpoints, and everything else by making it again.
 
 mod compared;
+mod packed;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,7 +9,6 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::sync::mpsc;
 use std::thread::{self, ScopedJoinHandle};
 
-use flate2::read::GzDecoder;
 use sha2::{Digest, Sha256};
 use writ_audit::PublicKey;
 
@@ -18,8 +18,10 @@ use crate::fold::Fold;
 use crate::line::{Hashed, Line};
 use crate::oscal;
 use crate::pack::{Entry, MANIFEST, MANIFEST_HASH, Manifest, RECORDS, manifest_hash};
+use crate::report::visible;
 use crate::seals::Seals;
 use compared::Compared;
+use packed::OneMember;
 
 /// The longest line of a pack: a record in Base64 with room to spare, in bytes.
 const LINE_BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -48,7 +50,8 @@ pub struct Finding {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.file, self.what)
+        // Both may quote the pack.
+        write!(f, "{}: {}", visible(&self.file), visible(&self.what))
     }
 }
 
@@ -70,8 +73,6 @@ pub struct Verdict {
     pub findings: Vec<Finding>,
     /// What it says, as far as its records could be read.
     pub evidence: Option<Evidence>,
-    /// Whether the report was made again, or only its hash looked at: another version writes it otherwise.
-    pub report_made_again: bool,
 }
 
 impl Verdict {
@@ -82,7 +83,7 @@ impl Verdict {
 
 /// Checks a pack. An error is one of reading it; whatever is wrong with its content is a finding.
 pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdict> {
-    let mut verdict = Verdict { findings: Vec::new(), evidence: None, report_made_again: false };
+    let mut verdict = Verdict { findings: Vec::new(), evidence: None };
     let mut text = String::new();
     files.open(MANIFEST)?.take(WHOLE_BYTES_MAX).read_to_string(&mut text)?;
     let mut its_hash = String::new();
@@ -98,10 +99,12 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
             return Ok(verdict);
         }
     };
-    if !manifest.setup.has_usual_grace() {
-        verdict.add(MANIFEST, "its `outcome_before` is not a day before the period ends");
+    if let Some(fault) = manifest.setup.fault() {
+        verdict.add(MANIFEST, fault);
     }
-    if manifest.render() != text || !manifest.knows_tables() {
+    let listed: BTreeSet<&String> = manifest.files.iter().map(|file| &file.name).collect();
+    if manifest.render() != text || !manifest.knows_tables() || listed.len() < manifest.files.len()
+    {
         verdict.add(MANIFEST, "it is not written as `writ` writes it");
     }
     hashes(files, &manifest.files, &mut verdict)?;
@@ -115,7 +118,6 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
     let Some(evidence) = fold(files, &manifest, &seals, trusted, &mut verdict) else {
         return Ok(verdict);
     };
-    verdict.report_made_again = manifest.setup.made_by == trusted.version;
     let names = evidence.names();
     for Entry { name, .. } in &manifest.files {
         if name != RECORDS && !names.contains(name) {
@@ -123,15 +125,11 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
                 .add(name, "it does not belong to the pack, although it is in the list of files");
         }
     }
-    let is_made_again = |name: &&String| !Evidence::is_worded(name) || verdict.report_made_again;
     let compare = |name: &String| compare(files, &evidence, name, &manifest.files);
     // The large tables side by side, with all others.
     let compared: Vec<_> = thread::scope(|scope| {
-        let begun: Vec<_> = names
-            .iter()
-            .filter(is_made_again)
-            .map(|name| (name, scope.spawn(move || compare(name))))
-            .collect();
+        let begun: Vec<_> =
+            names.iter().map(|name| (name, scope.spawn(move || compare(name)))).collect();
         begun.into_iter().map(|(name, its)| (name, joined(its))).collect()
     });
     for (name, found) in compared {
@@ -142,6 +140,11 @@ pub fn verify(files: &dyn PackFiles, trusted: &Trusted<'_>) -> io::Result<Verdic
         }
     }
     links(files, &manifest, &mut verdict)?;
+    let (theirs, ours) = (&manifest.setup.made_by, trusted.version);
+    if theirs != ours && !verdict.findings.is_empty() {
+        let why = "Each version has its own words: check it with the one that made it";
+        verdict.add(MANIFEST, format!("it says that {theirs} made it, and this is {ours}. {why}"));
+    }
     verdict.evidence = Some(evidence);
     Ok(verdict)
 }
@@ -155,15 +158,16 @@ fn hashes(files: &dyn PackFiles, listed: &[Entry], verdict: &mut Verdict) -> io:
             continue;
         }
         let (mut file, mut sha256) = (files.open(&entry.name)?, Sha256::new());
-        let mut block = vec![0; BLOCK_BYTES];
+        let (mut block, mut bytes) = (vec![0; BLOCK_BYTES], 0);
         loop {
             let count = file.read(&mut block)?;
             if count == 0 {
                 break;
             }
             sha256.update(block.get(..count).unwrap_or_default());
+            bytes += count as u64;
         }
-        if hex::encode(sha256.finalize()) != entry.sha256 {
+        if hex::encode(sha256.finalize()) != entry.sha256 || bytes != entry.bytes {
             verdict.add(&entry.name, "its bytes were changed since the list of files was written");
         }
     }
@@ -181,7 +185,7 @@ fn hashes(files: &dyn PackFiles, listed: &[Entry], verdict: &mut Verdict) -> io:
 pub(crate) fn lines<'f>(files: &'f dyn PackFiles, name: &str) -> io::Result<Lines<'f>> {
     let packed = name.ends_with(".gz");
     let file = files.open(name)?;
-    let file: Box<dyn Read + 'f> = if packed { Box::new(GzDecoder::new(file)) } else { file };
+    let file: Box<dyn Read + 'f> = if packed { Box::new(OneMember::new(file)) } else { file };
     Ok(Lines { file: BufReader::with_capacity(BLOCK_BYTES, file) })
 }
 

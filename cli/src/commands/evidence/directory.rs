@@ -27,7 +27,10 @@ fn names(directory: &Path, before: &str, depth: usize, found: &mut Vec<String>) 
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = format!("{before}{}", entry.file_name().to_string_lossy());
-        if entry.file_type()?.is_dir() {
+        if entry.file_type()?.is_symlink() {
+            // It may lead to something else by the time that somebody reads it.
+            found.push(format!("{name} (a link)"));
+        } else if entry.file_type()?.is_dir() {
             names(&entry.path(), &format!("{name}/"), depth - 1, found)?;
         } else {
             found.push(name);

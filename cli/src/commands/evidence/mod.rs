@@ -102,7 +102,7 @@ fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
         let bytes = std::fs::read(path).map_err(|error| file(path, error))?;
         leavers::parse(&bytes).map_err(|error| Failure::usage(error.to_string()))
     };
-    Ok(Setup {
+    let setup = Setup {
         framework,
         settings: limits.settings(from, to),
         with_text: export.with_text,
@@ -110,7 +110,10 @@ fn setup(export: &args::Export, now: Moment) -> Result<Setup> {
         published_at: export.published_at.as_ref().map(ToString::to_string),
         made_at: now,
         made_by: VERSION.to_owned(),
-    })
+    };
+    setup
+        .fault()
+        .map_or(Ok(setup), |fault| Err(Failure::usage(format!("no pack is made: {fault}"))))
 }
 
 async fn export(settings: &Settings, export: &args::Export) -> Result<Answer> {
@@ -174,12 +177,6 @@ fn verify(settings: &Settings, dir: &Path, trusted: &args::Trusted) -> Result<An
                     "The key is not in the pack: the signature was NOT checked. Give it with --key FILE."
                 }
             };
-            let report = match verdict.report_made_again {
-                true => "",
-                false => {
-                    "\nAnother version of writ made the report: its hash was checked, its words were not."
-                }
-            };
             let not_proven = match evidence.not_proven() {
                 which if which.is_empty() => String::new(),
                 which => format!(
@@ -194,7 +191,7 @@ fn verify(settings: &Settings, dir: &Path, trusted: &args::Trusted) -> Result<An
                 _ => String::new(),
             };
             format!(
-                "All {} records are in their places by checkpoint {} of {}, which names key {}; everything else follows from them.{not_proven}{erased}\n{whose}{report}",
+                "All {} records are in their places by checkpoint {} of {}, which names key {}; everything else follows from them.{not_proven}{erased}\n{whose}",
                 last.content.tree_size, last.content.number, last.content.lake, last.key
             )
         }

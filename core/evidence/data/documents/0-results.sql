@@ -11,9 +11,6 @@
 --   id(name)                    the UUID that this pack has for a name
 -- A text that comes from a record is given to them as a BLOB: as TEXT it would end at its first zero.
 
--- What day.sql made goes.
-PRAGMA temp_store = DEFAULT;
-
 -- What a file has to be; `there`: what of it is compared, where that is not all of it.
 CREATE TABLE documents (file, due, there);
 

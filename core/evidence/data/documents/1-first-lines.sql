@@ -33,7 +33,8 @@ INSERT INTO pieces SELECT 'Period', NULL, period || ', the end excluded (UTC)' F
 WITH databases AS (SELECT DISTINCT database FROM sessions WHERE database <> '' ORDER BY database)
 INSERT INTO pieces
 SELECT 'Scope', NULL, printf('databases %s%s; %,d %s, %,d %s, %,d %s',
-    coalesce((SELECT group_concat(database, ', ') FROM (SELECT * FROM databases LIMIT 6)), 'none'),
+    coalesce((SELECT group_concat(substr(database, 1, 120) || iif(length(database) > 120, '…', ''), ', ') FROM (SELECT * FROM databases LIMIT 6)),
+             'none'),
     (SELECT iif(count(*) > 6, printf(' and %d more', count(*) - 6), '') FROM databases), accounts, iif(accounts = 1, 'account', 'accounts'),
     sessions, iif(sessions = 1, 'session of a client', 'sessions of clients'), statements, iif(statements = 1, 'statement', 'statements'))
 FROM sizes;

@@ -72,6 +72,6 @@ FROM title, pack;
 
 -- Which parts it has, and those that are the same in each workbook: the names of the sheets, and how cells look.
 INSERT INTO documents
-SELECT 'report.xlsx', 'dd4a4dba90f68bb4df385aee4af282877c014fae095193a74e7cea4d41a161b8',
-    digest(group_concat(name || ' ' || iif(name IN (SELECT file FROM documents), '', text), char(10)))
+SELECT 'report.xlsx', '24ef6825cd4e2594d9a3577590a6be7dbf471f8324de9e7923de6cb9ee827f14',
+    digest(group_concat(name || ' ' || iif(name IN (SELECT file FROM documents), '', digest(text)), char(10)))
 FROM files WHERE name GLOB 'report.xlsx/*';

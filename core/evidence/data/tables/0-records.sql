@@ -19,7 +19,7 @@ CREATE TABLE sources (source, first_index, first_seq, last_seq, earliest, latest
 CREATE TABLE source_days (source, day, first_index, PRIMARY KEY (source, day));
 
 -- The first and the last checkpoint; how many records there are in each form, and how many rows in each table.
-CREATE TABLE checkpoints (place, lake, number, size, root, key);
+CREATE TABLE checkpoints (place, lake, number, size, root, key, at, heads);
 CREATE TABLE counts (what, count);
 
 -- How many cases each test in queries/ has looked at, and what it found: on a day, or without one in the whole period.

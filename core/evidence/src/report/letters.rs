@@ -10,7 +10,7 @@ const CHARS_MAX: usize = 120;
 const NAMES_SHOWN_MAX: usize = 6;
 
 /// What a reader would not see is written out.
-pub(super) fn visible(text: &str) -> String {
+pub(crate) fn visible(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
         // Marks stand after a letter.

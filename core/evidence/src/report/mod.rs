@@ -13,6 +13,7 @@ mod xlsx;
 use std::io::{self, Write};
 
 use crate::evidence::Evidence;
+pub(crate) use letters::visible;
 
 /// The report for a browser.
 pub(crate) const HTML: &str = "report.html";

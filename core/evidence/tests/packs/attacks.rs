@@ -45,7 +45,7 @@ fn an_untouched_pack_passes_both() {
     for with_text in [false, true] {
         let (pack, evidence) = Pack::quarter(with_text);
         let verdict = pack.verify();
-        assert_eq!((verdict.findings.as_slice(), verdict.report_made_again), (&[][..], true));
+        assert_eq!(verdict.findings, []);
         let (code, text) = script(&pack, &["--seed", "x", "--size", "3"]);
         assert_eq!(code, 0, "{text}");
         assert!(text.contains(&format!("{} tests give", evidence.results.len())), "{text}");

@@ -3,16 +3,15 @@
 use serde_json::{Value, json};
 use writ_evidence::Framework;
 use writ_evidence::checks::Kind;
-use writ_evidence::verify::{Trusted, verify};
 
 use crate::lake::{Lake, later};
 use crate::pack::{Pack, setup};
 
 const RESULTS: &str = "oscal/assessment-results.json";
 
-/// What is found in a document by itself: of another version of `writ` nothing is made again.
+/// What is found in a document.
 fn found(pack: &Pack, file: &str) -> Vec<String> {
-    let verdict = verify(pack, &Trusted { version: "writ 9", ..Trusted::default() }).expect("read");
+    let verdict = pack.verify();
     let its = verdict.findings.into_iter().filter(|finding| finding.file == file);
     its.map(|finding| finding.what).collect()
 }

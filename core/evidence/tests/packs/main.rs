@@ -4,6 +4,7 @@ mod attacks;
 mod documents;
 mod known;
 mod lake;
+mod manifests;
 mod pack;
 mod random;
 mod retired;

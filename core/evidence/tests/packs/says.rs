@@ -112,8 +112,7 @@ fn what_a_record_says_is_proven_without_its_text() {
             forged.list_anew();
             found("a text taken out", &forged, "populations/statements.jsonl.gz", "");
         }
-        value["record"] = engine.encode(&bytes).into();
-        value["hash"] = leaf.into();
+        let value = serde_json::json!({"index": value["index"], "hash": leaf, "record": engine.encode(&bytes)});
         forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
         let findings: Vec<_> = forged.verify().findings.iter().map(ToString::to_string).collect();
         assert!(findings.iter().any(|said| said.contains("beside a hash")), "{findings:?}");

@@ -38,7 +38,7 @@ fn repacked(whole: &Pack, words: &[&str]) -> Vec<u8> {
 }
 
 /// The same pack with other bytes in one file, and all its hashes to match.
-fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
+pub(crate) fn with_file(whole: &Pack, file: &str, bytes: Vec<u8>) -> Pack {
     let mut pack = whole.clone();
     pack.0.insert(file.to_owned(), bytes);
     let [before, after] = [whole, &pack].map(|its| hex::encode(Sha256::digest(&its.0[file])));

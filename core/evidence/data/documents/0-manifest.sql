@@ -1,0 +1,22 @@
+-- What day.sql made goes.
+PRAGMA temp_store = DEFAULT;
+
+-- The manifest has these fields and no others, each of its kind: a limit that is a text would be met by every number, and a time that is any
+-- text would stand in the report as it is. In the pattern @ is a time, # a number, % a text and & hexadecimal digits.
+WITH shape (pattern) AS (
+    SELECT '\A{"format":1,"setup":{"framework":"(soc2|nist-800-53|fedramp)","settings":{"period_start":@,"period_end":@,"dormant_days":#,'
+        || '"leaver_hours":#,"review_days":#,"refused_burst":#,"bulk_rows":#,"outcome_before":@},"with_text":(true|false),'
+        || '"leavers":(null|\[({"person":%,"left":@(,"returned":@)?},?)*\]),("published_at":"https?://[^"]*",)?"made_at":@,'
+        || '"made_by":"writ [0-9A-Za-z.+-]{1,40}"},"first_checkpoint":(null|&),"last_checkpoint":&,"key":(null|&),"tables":{[^{}]*},'
+        || '"files":\[({"name":%,"bytes":\d+,"sha256":&},?)*\]}\Z'
+), written (pattern) AS (
+    SELECT replace(replace(replace(replace(pattern, '@', '"[0-9T:.-]{26}"'), '#', '[0-9]{1,10}'), '%', '"([^"\\]|\\.)*"'), '&', '"[0-9a-f]+"')
+    FROM shape
+)
+SELECT wrong(name, 'it is not written as `writ` writes it')
+FROM files, written
+WHERE name = 'manifest.json' AND (
+    replaced(json(text), pattern, '') <> ''
+    OR EXISTS (SELECT 1 FROM json_tree(text, '$.setup') WHERE key IN ('left', 'returned', 'made_at') AND value <> moment(us(value)))
+    OR EXISTS (SELECT 1 FROM leavers WHERE returned_at < left_at)
+    OR (SELECT count(*) > count(DISTINCT value ->> 'name') FROM json_each(text, '$.files')));
