@@ -1,5 +1,5 @@
 //! Runs transactions of one mode through a session, for a profiler or a counter of instructions:
-//! `hot_path MODE own|pooled COUNT`; modes are simple, extended, prepared and varied.
+//! `hot_path MODE own|pooled COUNT`; modes are simple, extended, prepared and varied. The caches are warm when `counted` begins.
 
 #[path = "../tests/gates/mod.rs"]
 mod gates;
@@ -9,14 +9,24 @@ mod hot;
 use hot::{Hot, MODES};
 
 const USAGE: &str = "usage: hot_path simple|extended|prepared|varied own|pooled COUNT";
+const WARMING_TRANSACTIONS: u64 = 200;
+
+/// A function of its own, so that a counter can leave out the start: what that takes differs from run to run, with the order in hash tables.
+#[inline(never)]
+fn counted(hot: &mut Hot, transactions: u64) {
+    for _ in 0..transactions {
+        hot.transaction();
+    }
+}
 
 fn main() -> Result<(), String> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [mode, sharing, count] = args.as_slice() else { return Err(USAGE.into()) };
     let known = MODES.into_iter().find(|known| format!("{known:?}").eq_ignore_ascii_case(mode));
     let mut hot = Hot::new(known.ok_or(USAGE)?, sharing == "pooled");
-    for _ in 0..count.parse::<u64>().map_err(|e| e.to_string())? {
+    for _ in 0..WARMING_TRANSACTIONS {
         hot.transaction();
     }
+    counted(&mut hot, count.parse::<u64>().map_err(|e| e.to_string())?);
     Ok(())
 }
