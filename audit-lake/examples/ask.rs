@@ -1,14 +1,17 @@
 //! Asks a lake all ready questions and says how long each takes, how many rows it has, and how much memory the process had meanwhile.
 //! What is in no derived table yet is derived first.
 //!
-//! `ask DIR [--times N]`, run by `loadtest/lake` after `generate`. For a peer it leaves in `DIR` what was asked (`asked.json`), and the small tables.
+//! `ask DIR [--times N] [--sql FILE]`: with a file, its statements in place of the questions. It is run by `loadtest/lake` after `generate`. For a peer it leaves in `DIR` what was asked and how the tables are defined
+//! (`asked.json`), and the small tables as they are.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arrow::array::RecordBatch;
+use arrow::util::pretty::pretty_format_batches;
 use writ_audit::questions::{Parameter, QUESTIONS};
 use writ_audit_lake::storage::{Lake, StorageConfig};
+use writ_audit_lake::views::{EVENTS, VIEWS};
 use writ_model::Timestamp;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -45,24 +48,46 @@ fn forget_peak() {
     let _refused = std::fs::write("/proc/self/clear_refs", "5");
 }
 
+/// The best of so many times, and the answer.
+async fn timed(lake: &Lake, sql: &str, times: u32) -> Result<(Duration, Vec<RecordBatch>), Error> {
+    let (mut best, mut rows) = (Duration::MAX, Vec::new());
+    forget_peak();
+    for _ in 0..times {
+        let begin = Instant::now();
+        rows = lake.engine().query(sql).await?;
+        best = best.min(begin.elapsed());
+    }
+    Ok((best, rows))
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let mut arguments = std::env::args().skip(1);
     let directory = std::path::PathBuf::from(arguments.next().ok_or("name a directory")?);
-    let times = match (arguments.next().as_deref(), arguments.next()) {
-        (Some("--times"), Some(times)) => times.parse()?,
-        (None, _) => 2,
-        _ => return Err("only --times N is known".into()),
-    };
+    let (mut times, mut own) = (2, None);
+    while let Some(option) = arguments.next() {
+        match (option.as_str(), arguments.next()) {
+            ("--times", Some(said)) => times = said.parse()?,
+            ("--sql", Some(file)) => own = Some(std::fs::read_to_string(file)?),
+            _ => return Err("only --times N and --sql FILE are known".into()),
+        }
+    }
     let config =
         StorageConfig::new(directory.join("tables"), directory.join("keys/checkpoint.key"));
     let lake = Lake::open(&config, Arc::new(now)).await?;
+    if let Some(own) = own {
+        for sql in own.split_terminator(";\n") {
+            let (best, rows) = timed(&lake, sql, times).await?;
+            println!("{}\n{best:.1?}, {}", pretty_format_batches(&rows)?, peak());
+        }
+        return Ok(lake.close().await?);
+    }
     let begin = Instant::now();
     let mut before = u64::MAX;
-    // A merge between two steps takes longer than is waited here.
+    // A merge between two steps may take longer than is waited here.
     while !(before..STEP_RECORDS_MAX).contains(&lake.status().underived_records) {
         before = lake.status().underived_records;
-        tokio::time::sleep(Duration::from_secs(10)).await;
+        tokio::time::sleep(Duration::from_secs(3)).await;
     }
     println!(
         "{} records; the rest of the tables derived in {:.0?}",
@@ -79,13 +104,8 @@ async fn main() -> Result<(), Error> {
         let mut values: Vec<(&str, &str)> = question.parameters.iter().filter_map(said).collect();
         values.push(("since", SINCE));
         let sql = question.sql(&values)?;
-        let (mut best, mut rows) = (Duration::MAX, 0);
-        forget_peak();
-        for _ in 0..times {
-            let begin = Instant::now();
-            rows = lake.engine().query(&sql).await?.iter().map(RecordBatch::num_rows).sum();
-            best = best.min(begin.elapsed());
-        }
+        let (best, rows) = timed(&lake, &sql, times).await?;
+        let rows: usize = rows.iter().map(RecordBatch::num_rows).sum();
         let (name, seconds) = (question.name, best.as_secs_f64());
         asked.push(
             serde_json::json!({ "name": name, "sql": sql, "seconds": seconds, "rows": rows }),
@@ -95,6 +115,7 @@ async fn main() -> Result<(), Error> {
     }
     let mean = Duration::from_secs_f64((logarithms / QUESTIONS.len() as f64).exp());
     println!("geometric mean {mean:.1?}");
+    let asked = serde_json::json!({ "questions": asked, "events": EVENTS, "views": VIEWS });
     std::fs::write(directory.join("asked.json"), serde_json::to_vec(&asked)?)?;
     for table in SMALL {
         let file = directory.join(format!("{table}.parquet"));

@@ -1,7 +1,7 @@
 //! Fills a lake with made-up records, through the same way in as real ones, and says what that took: how fast they come in, how
 //! many files there are, how long the lake takes to open again. The records are the same each time.
 //!
-//! `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--commit-ms N] [--waiting N]`, run by `loadtest/lake`.
+//! `generate DIR [--statements N] [--sources N] [--batch N] [--text BYTES] [--faster N] [--waiting N] [--derive 0]`, run by `loadtest/lake`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use writ_audit::{
     SessionProfile, StatementProfile, TextValue,
 };
 use writ_audit_lake::storage::{Lake, StorageConfig};
-use writ_audit_lake::{Cadence, Ingest, IngestPort};
+use writ_audit_lake::{Ingest, IngestPort};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -52,24 +52,26 @@ struct Wanted {
     batch: u64,
     /// How long the texts are, in bytes.
     text: usize,
-    /// From the first waiting record to its commit.
-    commit: Duration,
+    /// So many times as often as a lake does it seals, and so much sooner it removes what was merged.
+    faster: u32,
     /// How many batches wait for their commit while the next is made; 0: each is a commit of its own.
     waiting: usize,
+    /// Whether tables are derived meanwhile.
+    derives: bool,
 }
 
 impl Wanted {
     fn read(mut arguments: impl Iterator<Item = String>) -> Result<Self, Error> {
         let directory = arguments.next().ok_or("name a directory")?.into();
-        let commit = Duration::from_millis(300);
         let mut wanted = Self {
             directory,
             statements: 100_000,
             sources: 5,
             batch: 500,
             text: 80,
-            commit,
+            faster: 1,
             waiting: 64,
+            derives: true,
         };
         while let Some(option) = arguments.next() {
             let value: u64 = arguments.next().ok_or(format!("{option} needs a number"))?.parse()?;
@@ -78,7 +80,8 @@ impl Wanted {
                 "--sources" => wanted.sources = value.max(1),
                 "--batch" => wanted.batch = value.max(1),
                 "--text" => wanted.text = usize::try_from(value)?,
-                "--commit-ms" => wanted.commit = Duration::from_millis(value),
+                "--faster" => wanted.faster = u32::try_from(value)?.max(1),
+                "--derive" => wanted.derives = value > 0,
                 "--waiting" => wanted.waiting = usize::try_from(value)?,
                 _ => return Err(format!("{option} is not known").into()),
             }
@@ -226,7 +229,7 @@ fn intent(id: &str, n: u64, text: usize) -> Result<Body, Error> {
     let is_read = kind == StatementKind::Select;
     let (reads, writes) = if is_read { (vec![relation], vec![]) } else { (vec![], vec![relation]) };
     let profile = StatementProfile {
-        text: TextValue::Clear(format!("{sql:text$}")),
+        text: TextValue::Clear(format!("{sql}{}", " ".repeat(text.saturating_sub(sql.len())))),
         kinds: vec![kind],
         reads,
         writes,
@@ -343,19 +346,25 @@ fn now() -> Timestamp {
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let wanted = Wanted::read(std::env::args().skip(1))?;
-    let cadence = Cadence { commit: wanted.commit, checkpoint: Duration::from_secs(5) };
     let (tables, key) =
         (wanted.directory.join("tables"), wanted.directory.join("keys/checkpoint.key"));
-    let config = StorageConfig { cadence, ..StorageConfig::new(tables, key) };
+    let mut config = StorageConfig::new(tables, key);
+    config.cadence.checkpoint /= wanted.faster;
+    config.merged_kept /= wanted.faster;
+    config.derives = wanted.derives;
+    if wanted.waiting == 0 {
+        config.cadence.commit = Duration::ZERO;
+    }
     let begin = Instant::now();
     let lake = Lake::open(&config, Arc::new(now)).await?;
     if wanted.statements == 0 {
         let (took, status) = (begin.elapsed(), lake.status());
         println!(
-            "opened in {took:.1?} and {}: {} records in {} files",
+            "opened in {took:.1?} and {}: {} records in {} files, {} files in all",
             peak(),
             status.records,
-            status.files
+            status.files,
+            size(&config.directory)?.0
         );
         return Ok(lake.close().await?);
     }
@@ -371,10 +380,11 @@ async fn main() -> Result<(), Error> {
         records / own,
         100.0 - 100.0 * status.underived_records as f64 / records
     );
+    println!("each record was written {:.1} times", status.written_records as f64 / records);
     let (files, bytes) = size(&config.directory)?;
     let times = written()? / bytes as f64;
     println!(
-        "{files} files, {bytes} bytes, {times:.1} times as many written; peak memory {}",
+        "{files} files, {bytes} bytes, {times:.1} times as many written with footers and log; peak memory {}",
         peak()
     );
     // In a process of its own, which has no memory from before.

@@ -50,6 +50,11 @@ pub(crate) fn remove(file: &DataFile, millis: i64, data_change: bool) -> Value {
     } })
 }
 
+/// What readers and writers of the table have to know: no more than the first ones did.
+pub(crate) fn protocol() -> Value {
+    json!({ "minReaderVersion": 1, "minWriterVersion": 2 })
+}
+
 /// The table's columns as Delta has them.
 pub(crate) fn schema(version: u32) -> Result<StructType, arrow::error::ArrowError> {
     columns::schema_of(version).as_ref().try_into_kernel()
@@ -127,7 +132,7 @@ pub(crate) fn table_of(actions: &[Value]) -> Result<&Value, String> {
     else {
         return Err("it does not say once what the table is".to_owned());
     };
-    as_written(protocol, &json!({ "minReaderVersion": 1, "minWriterVersion": 2 }))?;
+    as_written(protocol, &self::protocol())?;
     Ok(metadata)
 }
 

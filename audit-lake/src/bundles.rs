@@ -1,7 +1,7 @@
 //! Older checkpoints, many in one file: `checkpoints/FIRST-LAST.jsonl`. Each line is one of them, and says what changed since the
 //! line before. What was signed is made again from that, so every signature still holds.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Lines, Write};
 use std::ops::RangeInclusive;
@@ -50,7 +50,8 @@ impl Line {
     fn of(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
         let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &this.content;
         let follows = |before: &Checkpoint| {
-            let kept = |head: &SourceHead| heads.iter().any(|new| new.source == head.source);
+            let sources: HashSet<&str> = heads.iter().map(|head| head.source.as_str()).collect();
+            let kept = |head: &SourceHead| sources.contains(head.source.as_str());
             *previous == Some(before.hash())
                 && *lake == before.lake
                 && before.heads.iter().all(kept)

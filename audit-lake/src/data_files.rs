@@ -3,16 +3,20 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use arrow::array::{Array, BinaryArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use parquet::arrow::ArrowWriter;
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use parquet::basic::{Compression, ZstdLevel};
-use parquet::file::properties::WriterProperties;
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
+};
+use parquet::basic::{Compression, Encoding, ZstdLevel};
+use parquet::column::writer::ColumnCloseResult;
+use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use sha2::{Digest, Sha256};
 
+use crate::blank::with_addresses;
 use crate::columns;
 use crate::error::StoreError;
 use crate::log::Listed;
@@ -26,6 +30,16 @@ const PART_RECORDS_MAX: u64 = 8_192;
 
 /// What of a file waits in memory to be written, in bytes.
 const GROUP_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Row groups of so many bytes on the disk are merged as they are.
+const GROUP_BYTES_MIN: u64 = 1024 * 1024;
+/// Fewer short rows than these are not packed: to get ready for that takes longer than all else.
+const FEW_ROWS: u64 = 64;
+/// Columns of numbers that are near those before them.
+const RISING: [&str; 5] = ["lake_index", "seq", "at", "time", "ended_at"];
+/// Columns whose least and greatest value help no question.
+const UNORDERED: [&str; 5] =
+    ["chain", columns::RECORD_COLUMN, "statement_text", "bind_values", "payload"];
 
 /// Counts and hashes what goes into a file.
 struct Hashing {
@@ -54,9 +68,30 @@ pub(crate) fn write(
     (first, count): (u64, u64),
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<Listed, StoreError> {
+    listed(directory, (first, count), |path| write_parts(path, columns::schema(), count, parts))
+}
+
+/// The same with the records of these neighbours.
+pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<Listed, StoreError> {
+    let records =
+        (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
+    let paths: Vec<PathBuf> = run.iter().map(|file| directory.join(&file.path)).collect();
+    let Some(groups) = Groups::of(&paths)? else {
+        return write(directory, records, read(directory, run));
+    };
+    let long = run.iter().map(|file| file.long).fold(Long::default(), Long::and);
+    let record_bytes = run.iter().filter_map(|file| file.record_bytes).sum();
+    listed(directory, records, |path| Ok(Written { long, record_bytes, ..groups.copy(path)? }))
+}
+
+fn listed(
+    directory: &Path,
+    (first, count): (u64, u64),
+    write: impl FnOnce(&Path) -> Result<Written, StoreError>,
+) -> Result<Listed, StoreError> {
     let name = file_name(first, count);
     let path = directory.join(&name);
-    let written = write_parts(&path, columns::schema(), parts).and_then(|written| {
+    let written = write(&path).and_then(|written| {
         sync(directory)?;
         Ok(written)
     });
@@ -85,47 +120,113 @@ pub(crate) struct Written {
 }
 
 /// How files are written. Nothing is tried on a column that can come to nothing there.
-fn properties() -> Result<WriterProperties, StoreError> {
-    let mut all =
-        WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?));
-    // No value comes again.
-    for name in [
-        "lake_index",
-        "seq",
-        "at",
-        "time",
-        "ended_at",
-        "statement_id",
-        "chain",
-        columns::RECORD_COLUMN,
-    ] {
+fn properties(is_few: bool) -> Result<WriterProperties, StoreError> {
+    let mut all = WriterProperties::builder().set_statistics_enabled(EnabledStatistics::Chunk);
+    all = match is_few {
+        true => all.set_dictionary_enabled(false),
+        false => all.set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?)),
+    };
+    for name in RISING {
         all = all.set_column_dictionary_enabled(name.into(), false);
+        all = all.set_column_encoding(name.into(), Encoding::DELTA_BINARY_PACKED);
+    }
+    for name in ["statement_id", "chain", columns::RECORD_COLUMN] {
+        all = all.set_column_dictionary_enabled(name.into(), false);
+    }
+    for name in UNORDERED {
+        all = all.set_column_statistics_enabled(name.into(), EnabledStatistics::None);
     }
     Ok(all.set_column_compression("chain".into(), Compression::UNCOMPRESSED).build())
 }
 
-/// Writes rows of `schema` into a new file, which may be there in part after an error.
+impl Hashing {
+    fn create(path: &Path) -> Result<Self, StoreError> {
+        let file = File::create_new(path).map_err(file_error(path))?;
+        Ok(Self { file, sha256: Sha256::new(), bytes: 0 })
+    }
+
+    /// Makes the file at `path` durable.
+    fn finish(self, path: &Path) -> Result<Written, StoreError> {
+        self.file.sync_all().map_err(file_error(path))?;
+        let sha256 = hex::encode(self.sha256.finalize());
+        Ok(Written { sha256, size_bytes: self.bytes, long: Long::default(), record_bytes: 0 })
+    }
+}
+
+/// Writes so many `rows` of `schema` into a new file, which may be there in part after an error.
 pub(crate) fn write_parts(
     path: &Path,
     schema: SchemaRef,
+    rows: u64,
     parts: impl IntoIterator<Item = Result<RecordBatch, StoreError>>,
 ) -> Result<Written, StoreError> {
-    let file = File::create_new(path).map_err(file_error(path))?;
-    let hashing = Hashing { file, sha256: Sha256::new(), bytes: 0 };
-    let mut writer = ArrowWriter::try_new(hashing, schema, Some(properties()?))?;
+    let mut parts = parts.into_iter().peekable();
+    let is_long = |part: &RecordBatch| !Long::of(part).is_none();
+    let is_few =
+        rows < FEW_ROWS && !parts.peek().is_some_and(|part| part.as_ref().is_ok_and(is_long));
+    let mut writer =
+        ArrowWriter::try_new(Hashing::create(path)?, schema, Some(properties(is_few)?))?;
     let (mut record_bytes, mut long) = (0, Long::default());
     for part in parts {
         let part = part?;
         record_bytes += bytes_of_records(&part);
         long = long.and(Long::of(&part));
-        writer.write(&part)?;
+        writer.write(&with_addresses(&part)?)?;
         if writer.memory_size() > GROUP_BYTES_MAX {
             writer.flush()?;
         }
     }
-    let Hashing { file, sha256, bytes } = writer.into_inner()?;
-    file.sync_all().map_err(file_error(path))?;
-    Ok(Written { sha256: hex::encode(sha256.finalize()), size_bytes: bytes, long, record_bytes })
+    Ok(Written { long, record_bytes, ..writer.into_inner()?.finish(path)? })
+}
+
+/// The row groups of some files with the same columns, where they are so large that nothing is gained by making larger ones of them.
+struct Groups(Vec<(File, ArrowReaderMetadata)>);
+
+impl Groups {
+    fn of(paths: &[PathBuf]) -> Result<Option<Self>, StoreError> {
+        let (mut files, mut groups, mut bytes) = (Vec::new(), 0, 0);
+        for path in paths {
+            let file = File::open(path).map_err(file_error(path))?;
+            bytes += file.metadata().map_err(file_error(path))?.len();
+            files.push(file);
+        }
+        if bytes < GROUP_BYTES_MIN * files.len() as u64 {
+            return Ok(None);
+        }
+        let mut all = Vec::new();
+        for file in files {
+            // They are copied only where they are read in full.
+            let options = ArrowReaderOptions::new().with_encoding_stats_as_mask(false);
+            let footer = ArrowReaderMetadata::load(&file, options)?;
+            groups += footer.metadata().num_row_groups() as u64;
+            all.push((file, footer));
+        }
+        Ok((bytes >= GROUP_BYTES_MIN * groups).then_some(Self(all)))
+    }
+
+    /// Writes them into one new file as they are: nothing is unpacked.
+    fn copy(&self, path: &Path) -> Result<Written, StoreError> {
+        let writer = ArrowWriter::try_new(Hashing::create(path)?, columns::schema(), None)?;
+        let (mut writer, _) = writer.into_serialized_writer()?;
+        for (file, footer) in &self.0 {
+            for group in footer.metadata().row_groups() {
+                let mut copy = writer.next_row_group()?;
+                for column in group.columns() {
+                    let closed = ColumnCloseResult {
+                        bytes_written: column.compressed_size().unsigned_abs(),
+                        rows_written: group.num_rows().unsigned_abs(),
+                        metadata: column.clone(),
+                        bloom_filter: None,
+                        column_index: None,
+                        offset_index: None,
+                    };
+                    copy.append_column(file, closed)?;
+                }
+                copy.close()?;
+            }
+        }
+        writer.into_inner()?.finish(path)
+    }
 }
 
 /// How long the canonical bytes of a batch's records are together.
@@ -198,5 +299,34 @@ mod tests {
         assert_eq!(bytes.len() as u64, listed.file.size_bytes);
         let read: Result<Vec<_>, _> = read(directory.path(), &[listed.file]).collect();
         assert_eq!(read.expect("read").iter().map(RecordBatch::num_rows).sum::<usize>(), 2);
+    }
+
+    #[test]
+    fn large_files_are_merged_as_they_are_and_small_ones_become_one_group() {
+        let directory = tempfile::tempdir().expect("a directory");
+        for (record_bytes, groups) in [(10, 1), (20_000, 3)] {
+            let row = |lake_index| {
+                let record = (0..record_bytes).map(|_| rand::random()).collect();
+                Row { lake_index, kind: "intent", record, ..Row::default() }
+            };
+            let rows: Vec<Row> = (0..300).map(row).collect();
+            let file = |(number, rows): (u64, &[Row])| {
+                let part = columns::batch(rows).map_err(StoreError::from);
+                write(directory.path(), (number * 100, 100), [part]).expect("written").file
+            };
+            let run: Vec<DataFile> = (0..).zip(rows.chunks(100)).map(file).collect();
+            let Listed { file, sha256 } = merge(directory.path(), &run).expect("merged");
+            let all = columns::batch(&rows).expect("a batch");
+            assert_eq!((file.long, file.record_bytes), (Long::of(&all), Some(300 * record_bytes)));
+            let bytes = std::fs::read(directory.path().join(&file.path)).expect("the file");
+            assert_eq!((crate::log::sha256(&bytes), bytes.len() as u64), (sha256, file.size_bytes));
+            let reader = ParquetRecordBatchReaderBuilder::try_new(bytes::Bytes::from(bytes));
+            let reader = reader.expect("a footer");
+            assert_eq!(reader.metadata().num_row_groups(), groups);
+            let kind = reader.metadata().row_group(0).column(4);
+            assert!(kind.page_encoding_stats_mask().is_some() && kind.statistics().is_some());
+            let read: Vec<_> = reader.build().expect("a reader").flatten().collect();
+            assert_eq!(arrow::compute::concat_batches(&all.schema(), &read).expect("one"), all);
+        }
     }
 }

@@ -2,18 +2,20 @@
 //! the lake. The lake itself goes by its snapshots.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use deltalake::checkpoints::create_checkpoint_from_table_url_and_cleanup;
+use arrow::datatypes::{DataType, Field, Schema};
+use arrow::error::ArrowError;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::actions;
 use crate::error::StoreError;
 use crate::log::{self, Log};
 use crate::table::{file_error, sync};
+use crate::{actions, data_files};
 
-/// So many threads wait for files while one is made.
-const THREADS_MAX: usize = 16;
+/// So many actions are written at once.
+const ACTIONS_AT_ONCE: usize = 1_024;
 /// What comes after the version in a checkpoint's name.
 const ENDING: &str = ".checkpoint.parquet";
 /// Says which checkpoint is the newest.
@@ -33,19 +35,64 @@ pub(crate) fn is_one(name: &str) -> bool {
     name == NEWEST || version_of(name).is_some()
 }
 
-/// Makes the checkpoint of the table as it was after commit `version`.
-pub(crate) fn create(table: &Path, version: u64) -> Result<(), StoreError> {
-    let url = url::Url::from_directory_path(table)
-        .map_err(|()| StoreError::Location(table.display().to_string()))?;
-    // The library reads all commits at once, a thread for each, and threads that stay keep their memory: these end with it.
-    let mut threads = tokio::runtime::Builder::new_multi_thread();
-    let threads = threads.worker_threads(1).max_blocking_threads(THREADS_MAX).enable_all().build();
-    // The lake removes old commits itself, when its own snapshots stand for them too.
-    let create = create_checkpoint_from_table_url_and_cleanup(url, version, Some(false), None);
-    threads.map_err(file_error(table))?.block_on(create)?;
-    sync(&path(table, version))?;
-    sync(&table.join(log::DIRECTORY).join(NEWEST))?;
-    sync(&table.join(log::DIRECTORY))
+/// The columns of a checkpoint, by "Checkpoint Schema" in Delta's PROTOCOL.md: one for each kind of action.
+fn schema() -> Schema {
+    let field = |name: &str, kind| Field::new(name, kind, true);
+    let (text, long) = (|name| field(name, DataType::Utf8), |name| field(name, DataType::Int64));
+    let map = |name| {
+        let key = Field::new("key", DataType::Utf8, false);
+        Field::new_map(name, "key_value", key, text("value"), false, true)
+    };
+    let of = |name, fields: Vec<Field>| Field::new_struct(name, fields, true);
+    let change = || field("dataChange", DataType::Boolean);
+    let versions =
+        ["minReaderVersion", "minWriterVersion"].map(|name| field(name, DataType::Int32));
+    let mut table: Vec<Field> = ["id", "name", "description", "schemaString"].map(text).into();
+    table.extend([
+        of("format", vec![text("provider"), map("options")]),
+        Field::new_list("partitionColumns", text("element"), true),
+        long("createdTime"),
+        map("configuration"),
+    ]);
+    let mut add = vec![text("path"), map("partitionValues"), long("size")];
+    add.extend([long("modificationTime"), change(), text("stats"), map("tags")]);
+    Schema::new(vec![
+        of("txn", vec![text("appId"), long("version")]),
+        of("add", add),
+        of("remove", vec![text("path"), long("deletionTimestamp"), change()]),
+        of("metaData", table),
+        of("protocol", versions.into()),
+    ])
+}
+
+/// Makes the checkpoint of the table as `log` says it is, at a time in milliseconds. It names no file that went: the library's would
+/// name each for a week, which are a million, and only for programs that remove such files. The lake does that itself.
+pub(crate) fn create(table: &Path, log: &Log, millis: i64) -> Result<(), StoreError> {
+    let mut all =
+        vec![json!({ "protocol": actions::protocol() }), json!({ "metaData": log.metadata })];
+    let heads = log.position.heads.iter();
+    all.extend(
+        heads.map(|(source, head)| json!({ "txn": { "appId": source, "version": head.seq } })),
+    );
+    all.extend(log.files.values().map(|listed| actions::add(listed, millis, false)));
+    let schema = Arc::new(schema());
+    let mut decoder = arrow::json::ReaderBuilder::new(Arc::clone(&schema)).build_decoder()?;
+    let rows = all.chunks(ACTIONS_AT_ONCE).filter_map(|actions| {
+        let rows: Result<_, ArrowError> = decoder.serialize(actions).and_then(|()| decoder.flush());
+        rows.map_err(StoreError::from).transpose()
+    });
+    let (whole, directory) = (path(table, log.version), table.join(log::DIRECTORY));
+    let beside = directory.join("checkpoint.tmp");
+    // An interruption may have left one.
+    let _none = std::fs::remove_file(&beside);
+    data_files::write_parts(&beside, schema, all.len() as u64, rows)?;
+    std::fs::rename(&beside, &whole).map_err(file_error(&whole))?;
+    sync(&directory)?;
+    let newest = json!({ "version": log.version, "size": all.len() }).to_string();
+    std::fs::write(&beside, newest).map_err(file_error(&beside))?;
+    sync(&beside)?;
+    std::fs::rename(&beside, directory.join(NEWEST)).map_err(file_error(&beside))?;
+    sync(&directory)
 }
 
 /// Whether there is one for this commit.

@@ -14,7 +14,6 @@ use writ_model::{EnvironmentName, Timestamp};
 use writ_proto::node::Clock;
 
 use crate::accepted;
-use crate::columns;
 use crate::error::{IngestError, StoreError};
 use crate::known::Known;
 use crate::lake::Shared;
@@ -31,7 +30,7 @@ pub const QUEUE_BATCHES_MAX: usize = 256;
 /// How many kibibytes of records may wait for the writer; more make their senders wait.
 pub const QUEUE_KIB_MAX: u32 = 64 * 1024;
 /// A commit is made at the latest when this many records wait.
-pub const COMMIT_RECORDS_MAX: usize = 8_192;
+pub const COMMIT_RECORDS_MAX: usize = 32_768;
 
 /// A commit is made at the latest when records of this many bytes wait: while it is written they are in memory several times.
 pub const COMMIT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -441,9 +440,7 @@ impl Writer {
         }
         self.received = now;
         rows.iter_mut().for_each(|row| row.received_at = Some(self.received.0));
-        let batch = columns::batch(&rows)?;
-        drop(rows);
-        let added = self.table.put(self.committed.frontier.size(), batch)?;
+        let added = self.table.put(self.committed.frontier.size(), &rows)?;
         let before = &self.committed.heads;
         let moved =
             self.staged.heads.iter().filter(|(name, head)| before.get(*name) != Some(*head));
@@ -498,8 +495,8 @@ impl Writer {
         if self.upkeep.as_ref().is_none_or(JoinHandle::is_finished)
             && let Some(log) = self.table.next_snapshot()
         {
-            let table = self.table.directory().to_owned();
-            self.upkeep = Some(tokio::spawn(upkeep::run(table, log)));
+            let (table, now) = (self.table.directory().to_owned(), (self.clock)());
+            self.upkeep = Some(tokio::task::spawn_blocking(move || upkeep::run(&table, &log, now)));
         }
     }
 

@@ -30,6 +30,7 @@ pub struct Shared {
     /// Whether the last commit failed.
     is_failing: AtomicBool,
     duplicates: AtomicU64,
+    written: AtomicU64,
 }
 
 /// Numbers for metrics and health.
@@ -51,6 +52,8 @@ pub struct LakeStatus {
     pub failed_commits: u64,
     /// Records that were shipped again and dropped since the start.
     pub duplicates: u64,
+    /// Records that were written into files since the start, each as often as it was merged again.
+    pub written_records: u64,
     /// Every source's last committed number.
     pub sources: Vec<(String, u64)>,
 }
@@ -76,6 +79,7 @@ impl Shared {
             is_failing: AtomicBool::new(false),
             failed_commits: AtomicU64::new(0),
             duplicates: AtomicU64::new(0),
+            written: AtomicU64::new(0),
         }
     }
 
@@ -120,6 +124,8 @@ impl Shared {
     /// Shows what a commit did, all of it at once (L3).
     pub(crate) fn show(&self, change: &Change) {
         self.is_failing.store(false, Ordering::Relaxed);
+        self.written
+            .fetch_add(change.added().map_or(0, |added| added.file.count), Ordering::Relaxed);
         let mut files = self.files.write();
         let files = Arc::make_mut(&mut files);
         match change {
@@ -183,6 +189,7 @@ impl Shared {
             checkpoint: self.checkpoint_number(),
             failed_commits: self.failed_commits.load(Ordering::Relaxed),
             duplicates: self.duplicates.load(Ordering::Relaxed),
+            written_records: self.written.load(Ordering::Relaxed),
             sources: position.heads.into_iter().map(|(source, head)| (source, head.seq)).collect(),
         }
     }

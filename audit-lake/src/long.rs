@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A value of more bytes is long.
 const SHORT_BYTES_MAX: u64 = 4 * 1024;
 /// How many bytes of long values are worked on at once.
-const AT_ONCE_BYTES_MAX: u64 = 8 * 1024 * 1024;
+const AT_ONCE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// The long values of some rows. Of files of earlier versions none are known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ mod tests {
         assert!(of(&[4_096; 3_000]).is_none());
         assert_eq!(of(&[10, MIB, MIB, 10]).rows_at_once(), usize::MAX, "all of them fit");
         let many = of(&[MIB; 5]).and(of(&[MIB / 2; 8]));
-        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (8, 1));
+        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (4, 1));
         assert_eq!(many.to_string().parse(), Ok(many));
     }
 }

@@ -79,10 +79,7 @@ impl Merging {
 }
 
 fn merge(directory: &Path, run: Vec<DataFile>) -> Result<Change, StoreError> {
-    let first = run.first().map_or(0, |file| file.first);
-    let count = run.iter().map(|file| file.count).sum();
-    let added = data_files::write(directory, (first, count), data_files::read(directory, &run))?;
-    Ok(Change::Merge { added, replaced: run })
+    Ok(Change::Merge { added: data_files::merge(directory, &run)?, replaced: run })
 }
 
 fn has_room(directory: &Path, run: &[DataFile]) -> bool {

@@ -48,6 +48,7 @@ fn render(status: &LakeStatus) -> String {
         checkpoint,
         failed_commits,
         duplicates,
+        written_records,
         sources,
     } = status;
     let gauges = [
@@ -62,6 +63,7 @@ fn render(status: &LakeStatus) -> String {
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
         ("duplicates", "Records that were shipped again and dropped", *duplicates),
+        ("written_records", "Records written into files, by merges too", *written_records),
     ];
     let mut text = String::new();
     let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {
@@ -92,6 +94,7 @@ mod tests {
             checkpoint: 4,
             failed_commits: 5,
             duplicates: 6,
+            written_records: 7,
             sources: vec![("edge-1".to_owned(), 7)],
         };
         let text = render(&status);

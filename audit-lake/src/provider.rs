@@ -246,8 +246,9 @@ impl TableProvider for Files {
             index().gt_eq(lit(bigint(start))).and(index().lt(lit(bigint(end))))
         });
         let filter = conjunction(inside.into_iter().chain(filters.iter().cloned()));
+        let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
         let scan =
-            Scan { url, schema: &self.schema, columns: &wanted, filter: filter.as_ref(), limit };
+            Scan { url, is_newest_first, schema: &self.schema, columns: &wanted, filter, limit };
         // Where the statement takes few rows at once for the sake of some files, the others need not be read so.
         let Some(more) = state.config().get_extension::<AtOnce>() else {
             return scan.of(state, &files);

@@ -1,4 +1,4 @@
-//! Reading some of the lake's files: only the rows that a filter wants, and as little as that takes.
+//! What is wanted of some of the lake's files, and the plan for it. Workers are sent steps that the engine knows; the lake reads by its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::prelude::ident;
 
 use crate::long::Long;
+use crate::reading::ReadExec;
 
 /// Columns that have few values, and short ones. Files keep each of them once, and a filter is asked once for each.
 const OF_FEW_VALUES: [&str; 17] = [
@@ -83,11 +84,31 @@ pub(crate) struct Scanned {
 #[derive(Debug)]
 pub(crate) struct Scan<'s> {
     pub(crate) url: &'static str,
+    /// Whether the files come with the newest first; their parts are read so too.
+    pub(crate) is_newest_first: bool,
     pub(crate) schema: &'s SchemaRef,
     pub(crate) columns: &'s [usize],
     pub(crate) filter: Option<&'s Expr>,
     /// Of rows that the filter wants.
     pub(crate) limit: Option<usize>,
+}
+
+/// Marks a session whose plans go to workers.
+#[derive(Debug)]
+pub(crate) struct ForWorkers;
+
+/// What the engine is told of so many columns of these files, where one of so many rows is read. Never exact: an answer is made of rows that were read.
+pub(crate) fn statistics(
+    schema: &Schema,
+    columns: usize,
+    files: &[Scanned],
+    one_of: usize,
+) -> Statistics {
+    let rows = usize::try_from(files.iter().map(|file| file.rows).sum::<u64>());
+    let rows = rows.unwrap_or(usize::MAX).div_ceil(one_of);
+    Statistics::new_unknown(schema)
+        .with_num_rows(Precision::Inexact(rows))
+        .with_total_byte_size(Precision::Inexact(rows.saturating_mul(VALUE_BYTES * columns)))
 }
 
 /// The columns with few values of which a filter asks nothing but how they compare with constants.
@@ -136,6 +157,9 @@ impl Scan<'_> {
         state: &dyn Session,
         files: &[Scanned],
     ) -> Result<Arc<dyn ExecutionPlan>> {
+        if state.config().get_extension::<ForWorkers>().is_none() {
+            return Ok(Arc::new(ReadExec::new(self, state, files)?));
+        }
         let Some(filter) = self.filter else { return self.read(state, self.schema, files) };
         let packed = only_compared(filter)?;
         let fields =
@@ -190,18 +214,10 @@ impl Scan<'_> {
         // As many groups as there are cores to read them, each in the order of the files.
         let each = files.len().div_ceil(state.config().target_partitions().max(1)).max(1);
         let groups = files.chunks(each).map(|chunk| chunk.iter().map(file).collect());
-        let (rows, columns) =
-            (files.iter().map(|file| file.rows).sum::<u64>(), self.read_columns());
-        let rows = usize::try_from(rows).unwrap_or(usize::MAX);
-        // Never exact: an answer is made of rows that were read.
-        let statistics = Statistics::new_unknown(schema)
-            .with_num_rows(Precision::Inexact(rows))
-            .with_total_byte_size(Precision::Inexact(
-                rows.saturating_mul(VALUE_BYTES * columns.len()),
-            ));
+        let columns = self.read_columns();
         let config = FileScanConfigBuilder::new(url, Arc::new(source))
             .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)
-            .with_statistics(statistics)
+            .with_statistics(statistics(schema, columns.len(), files, 1))
             .with_projection_indices(Some(columns))?
             .with_limit(self.limit.filter(|_| self.filter.is_none()))
             .build();

@@ -38,7 +38,7 @@ use crate::row::bigint;
 use crate::scope::Scope;
 use crate::session_times::SessionTimes;
 use crate::shares::{Share, Shares};
-use crate::views::VIEWS;
+use crate::views::{EVENTS, VIEWS};
 use crate::visible::Visible;
 use crate::workers::{Spread, Workers};
 use crate::{bundles, columns, proofs};
@@ -214,7 +214,7 @@ impl SqlEngine {
 
     /// What the views of control events, approvals, gaps and refused connections are made of.
     async fn events(&self) -> Result<Arc<dyn TableProvider>> {
-        let events = self.with_derived(Table::Events, derived::EVENTS).await?;
+        let events = self.with_derived(Table::Events, EVENTS).await?;
         Ok(Arc::new(Listed(shown(events)?.into_view())))
     }
 

@@ -35,6 +35,8 @@ const SOCKET: &str = "sql.sock";
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The directories below the data directory where queries put what does not fit into memory: auditors', and those of others.
 const SPILLS: [&str; 2] = ["sql-spill", "sql-spill-others"];
+/// After so many milliseconds the allocator gives back what is free. With its own second, one large question would add to the one before.
+const GIVE_BACK: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "50");
 /// The variables that the process gets of ours: they say how to log.
 const VARIABLES: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
 
@@ -248,6 +250,7 @@ impl Supervisor {
             .env_clear()
             .envs(VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
             .env("TMPDIR", &self.spill)
+            .env(GIVE_BACK.0, GIVE_BACK.1)
             .env(KEY_VARIABLE, self.key.to_string())
             .stdin(Stdio::from(self.listener.try_clone()?))
             .stdout(Stdio::from(watched))

@@ -20,9 +20,11 @@ use crate::sql::SqlEngine;
 use crate::workers::Workers;
 
 /// The stack of each thread, in bytes: planning walks statements by recursion. Only what is used takes memory.
-pub const STACK_BYTES: usize = 256 * 1024 * 1024;
+const STACK_BYTES: usize = 256 * 1024 * 1024;
+/// Questions get a third of the time that ingest gets where there are too few cores.
+const NICENESS: i32 = 5;
 /// Threads that wait for files, at most.
-pub const BLOCKING_THREADS_MAX: usize = 16;
+const BLOCKING_THREADS_MAX: usize = 16;
 /// What the process may have beside its stacks, in bytes of address space; it ends where it wants more.
 const MEMORY_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 /// The variable that has the public key by which the lake signs.
@@ -36,8 +38,23 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long all threads may be busy with planning; then the process begins anew, so that others can ask again.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 
+/// More than there are cores: a sort may keep one for seconds on each, and the next question should not wait for that.
+fn threads() -> usize {
+    2 * std::thread::available_parallelism().map_or(1, usize::from) + 2
+}
+
+/// Says what threads a process needs that runs auditors' SQL.
+pub fn prepare(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
+    // Threads begin as the one that makes them. Where it is refused, they run like all others.
+    let _refused = rustix::process::nice(NICENESS);
+    runtime
+        .worker_threads(threads())
+        .thread_stack_size(STACK_BYTES)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+}
+
 /// Serves sessions over the lake's tables in `tables`; the process ends with the lake that started it. Its runtime should
-/// have [`STACK_BYTES`] for each thread and [`BLOCKING_THREADS_MAX`].
+/// be made by [`prepare`].
 pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     limit_memory().map_err(LakeError::SqlProcess)?;
     let pulse = Pulse::default();
@@ -63,8 +80,7 @@ fn key() -> io::Result<PublicKey> {
 
 /// Has this process end where it wants more memory than any statement may, and go first where the machine has none left.
 pub fn limit_memory() -> io::Result<()> {
-    let threads = std::thread::available_parallelism()?.get() + BLOCKING_THREADS_MAX;
-    let most = MEMORY_BYTES_MAX + (threads * STACK_BYTES) as u64;
+    let most = MEMORY_BYTES_MAX + ((threads() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
     let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
     setrlimit(Resource::As, limit(most))?;
     // It would hold what auditors read, and the next process would wait for it.

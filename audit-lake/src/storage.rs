@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -21,7 +22,7 @@ use crate::lake::{LakeStatus, Shared};
 use crate::retention::{Retention, Retiring};
 use crate::sealing::Sealing;
 use crate::sql::SqlEngine;
-use crate::table::{Opened, Position, Table};
+use crate::table::{MERGED_KEPT, Opened, Position, Table};
 
 /// Where the lake keeps its files, and how often it commits and seals.
 #[derive(Debug, Clone)]
@@ -34,6 +35,10 @@ pub struct StorageConfig {
     pub key_file: PathBuf,
     /// How often to commit and seal.
     pub cadence: Cadence,
+    /// How long files stay that a merge replaced. Less than a statement may take is for a lake that nobody asks.
+    pub merged_kept: Duration,
+    /// Whether tables are derived from the records. Without them all answers come from the records, slowly.
+    pub derives: bool,
     /// How long records stay.
     pub retention: Retention,
     /// How long the process has been running: no record goes by the clock alone.
@@ -46,7 +51,17 @@ impl StorageConfig {
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
         let (cadence, retention) = (Cadence::default(), Retention::default());
         let uptime = Uptime::of_the_machine();
-        Self { directory, bucket: None, key_file, cadence, retention, uptime }
+        let merged_kept = Duration::from_millis(MERGED_KEPT.0);
+        Self {
+            directory,
+            bucket: None,
+            key_file,
+            cadence,
+            merged_kept,
+            derives: true,
+            retention,
+            uptime,
+        }
     }
 }
 
@@ -58,16 +73,19 @@ struct Beside {
 }
 
 impl Beside {
+    /// Without a `clock` nothing is derived.
     fn begin(
         shared: &Arc<Shared>,
         key: Arc<SigningKey>,
-        clock: Clock,
+        clock: Option<Clock>,
         mirror: Option<Arc<Mirror>>,
     ) -> Self {
         let stop = CancellationToken::new();
-        let deriving = tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, stop.clone()));
+        let derive =
+            |clock| tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, stop.clone()));
+        let deriving = clock.map(derive);
         let tidying = mirror.map(|it| tokio::spawn(it.keep_up(Arc::clone(shared), stop.clone())));
-        Self { tasks: tidying.into_iter().chain([deriving]).collect(), stop: stop.drop_guard() }
+        Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }
     }
 
     /// Waits until it writes nothing any more.
@@ -98,7 +116,8 @@ impl Held {
             Arc::new(blocking(|| claim(config.bucket.as_deref(), &directory, &config.key_file))?);
         let join = |bucket| blocking(|| Mirror::join(bucket, directory.clone(), Arc::clone(&key)));
         let mirror = config.bucket.clone().map(join).transpose()?.map(Arc::new);
-        let (opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
+        let (mut opened, checkpoint) = open_table(&directory, mirror.clone(), now).await?;
+        opened.table.merged_kept = config.merged_kept;
         Ok(Self { directory, lock, key, mirror, opened, checkpoint })
     }
 }
@@ -146,7 +165,7 @@ impl Lake {
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = Calendar::open(private, uptime.now(), now, sealed);
-        let derive_clock = Arc::clone(&clock);
+        let derive_clock = config.derives.then(|| Arc::clone(&clock));
         let (ingest, writer, queue) = writer(WriterParts {
             sealing: Sealing::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),
             table: opened.table,

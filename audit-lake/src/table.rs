@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use arrow::array::RecordBatch;
 use deltalake::DeltaTableBuilder;
 use deltalake::operations::create::CreateBuilder;
 use serde_json::{Value, json};
@@ -19,6 +18,7 @@ use crate::compaction::MERGE_FILES;
 use crate::erasure::Erasure;
 use crate::error::StoreError;
 use crate::log::{self, Listed, Log, Served};
+use crate::row::Row;
 use crate::verify::Finding;
 use crate::{actions, columns, data_files, snapshots};
 
@@ -26,6 +26,9 @@ use crate::{actions, columns, data_files, snapshots};
 pub const DIRECTORY: &str = "records";
 /// How long files that a merge replaced stay for the queries that began before it.
 pub const MERGED_KEPT: DurationMs = DurationMs::from_seconds(600);
+
+/// So many rows become columns at once: they stay in the processor's cache from the first column to the last.
+const ROWS_AT_ONCE: usize = 512;
 
 /// One visible Parquet file: records `first` to `first + count - 1` of the lake.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,7 +139,7 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    fn added(&self) -> Option<&Listed> {
+    pub(crate) fn added(&self) -> Option<&Listed> {
         match self {
             Self::Append { added, .. } | Self::Merge { added, .. } | Self::Erase { added, .. } => {
                 Some(added)
@@ -159,6 +162,8 @@ pub struct Table {
     doubt: Option<(Change, String)>,
     /// Files that a merge replaced, and when: removed where nobody can be reading them any more.
     merged: Vec<(Instant, String)>,
+    /// How long those stay.
+    pub(crate) merged_kept: Duration,
     /// Where commits go first.
     mirror: Option<Arc<Mirror>>,
 }
@@ -209,6 +214,7 @@ impl Table {
             snapshot: snapshot.last().copied().unwrap_or(0),
             doubt: None,
             mirror: None,
+            merged_kept: Duration::from_millis(MERGED_KEPT.0),
             merged: std::mem::take(&mut log.merged)
                 .into_iter()
                 .map(|path| (Instant::now(), path))
@@ -296,10 +302,10 @@ impl Table {
         Ok(())
     }
 
-    /// Writes a batch as a Parquet file that nobody sees yet.
-    pub(crate) fn put(&self, first: u64, batch: RecordBatch) -> Result<Listed, StoreError> {
-        let count = batch.num_rows() as u64;
-        data_files::write(&self.directory, (first, count), [Ok(batch)])
+    /// Writes rows as a Parquet file that nobody sees yet.
+    pub(crate) fn put(&self, first: u64, rows: &[Row]) -> Result<Listed, StoreError> {
+        let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::batch(rows)?));
+        data_files::write(&self.directory, (first, rows.len() as u64), parts)
     }
 
     /// Commits a change, whole or not at all (L3), and returns it. `checkpoint`: the last one's number. After an error only
@@ -373,7 +379,7 @@ impl Table {
             tracing::error!(%finding, "the lake does not understand its own commit");
         }
         if !self.log.merged.is_empty() {
-            self.remove_merged(Duration::from_millis(MERGED_KEPT.0));
+            self.remove_merged(self.merged_kept);
             let now = Instant::now();
             self.merged.extend(self.log.merged.drain(..).map(|path| (now, path)));
         }

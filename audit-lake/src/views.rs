@@ -2,7 +2,7 @@
 //! `docs/lake-tables.md`.
 
 /// Name and definition of each view; later ones may use earlier ones. `events` is there for the others alone.
-pub(crate) const VIEWS: &[(&str, &str)] = &[
+pub const VIEWS: &[(&str, &str)] = &[
     ("statements", STATEMENTS),
     ("sessions", SESSIONS),
     ("connections_refused", CONNECTIONS_REFUSED),
@@ -15,6 +15,14 @@ pub(crate) const VIEWS: &[(&str, &str)] = &[
     ("facts", FACTS),
     ("ocsf_datastore_activity", OCSF),
 ];
+
+/// What is neither of a statement nor of a session, with all that is shown of it anywhere.
+pub const EVENTS: &str = r#"
+SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
+  principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
+  reason, decision, client_address, application_name, bind_values, sqlstate, facts
+FROM records
+WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
 
 pub(crate) const STATEMENTS: &str = r#"
 SELECT i."at" AS "time", i.statement_id, i.session_id, i.principal AS actor_user,

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
@@ -31,7 +31,7 @@ use crate::long::Long;
 use crate::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::{columns, data_files};
 
-pub(crate) use tables::{EVENTS, Open, Rows, derive, over, plain};
+pub(crate) use tables::{Open, Rows, derive, over, plain};
 
 /// The directory of the tables, beside that of the records.
 pub(crate) const DIRECTORY: &str = "derived";
@@ -47,6 +47,8 @@ const STEP_BYTES_MIN: u64 = 1024 * 1024;
 const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// How often it is looked whether a step is due.
 const STEP_EVERY: Duration = Duration::from_secs(1);
+/// Steps get a third of the time that another thread gets where there are too few cores.
+const NICENESS: i32 = 5;
 /// How long it is left alone where even the smallest step fails.
 const FAILED_PAUSE: Duration = Duration::from_secs(60);
 /// Records wait for so long to be derived, in microseconds, however few they are: they go as they were derived.
@@ -365,7 +367,7 @@ fn write(
 ) -> Result<Stored, StoreError> {
     let name = format!("{}-{}.parquet", table.name(), ulid::Ulid::new());
     let path = directory.join(&name);
-    match data_files::write_parts(&path, schema, parts) {
+    match data_files::write_parts(&path, schema, rows, parts) {
         Ok(Written { size_bytes, sha256, long, .. }) => {
             Ok(Stored { path: name, size_bytes, sha256, rows, long })
         }
@@ -451,6 +453,17 @@ pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreE
     unnamed(&directory, &derived)?.iter().try_for_each(remove)
 }
 
+/// Runs a step on a thread that gives way to what is taken in, and to questions.
+fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
+    let run = || {
+        // On Linux this is the thread's alone. Where it is refused, the step runs like all others.
+        let _refused = rustix::process::nice(NICENESS);
+        step()
+    };
+    let done = std::thread::scope(|scope| scope.spawn(run).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Derives what is due, step by step, until `stop`. What is not derived is read from the records.
 pub(crate) async fn keep_up(
     lake: Arc<Shared>,
@@ -460,17 +473,16 @@ pub(crate) async fn keep_up(
 ) {
     let (mut bytes, mut pause, begun) = (STEP_BYTES, STEP_EVERY, clock().0);
     while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        let (lake, key, begin) = (Arc::clone(&lake), Arc::clone(&key), Instant::now());
+        let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
         let patience = Patience { begun, now: clock().0 };
         let next = move || {
             let is_more = extend(&lake.directory, &lake.files(), bytes, Some(patience), &key);
             lake.derived(read(&lake.directory, key.public()).end());
             is_more
         };
-        let error = match tokio::task::spawn_blocking(next).await {
+        let error = match tokio::task::spawn_blocking(|| behind_others(next)).await {
             Ok(Ok(is_more)) => {
-                // Half of the time is for what is taken in.
-                (bytes, pause) = (STEP_BYTES, if is_more { begin.elapsed() } else { STEP_EVERY });
+                (bytes, pause) = (STEP_BYTES, if is_more { Duration::ZERO } else { STEP_EVERY });
                 continue;
             }
             Ok(Err(error)) => error.to_string(),

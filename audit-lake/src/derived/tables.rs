@@ -24,7 +24,7 @@ use crate::error::StoreError;
 use crate::log::sha256;
 use crate::provider::{Files, Selection, register_stores};
 use crate::table::DataFile;
-use crate::views::{ACCESS, SESSIONS, STATEMENTS};
+use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 use crate::visible::Snapshot;
 
 /// The most memory that sorts and joins of one part take, in bytes.
@@ -59,14 +59,6 @@ const PAIRS: [[&str; 3]; 2] =
 
 /// Files of earlier versions do not say when the lake had their records.
 const NEWEST: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
-
-/// What is neither of a statement nor of a session, with all that is shown of it anywhere.
-pub(crate) const EVENTS: &str = r#"
-SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
-  principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
-  reason, decision, client_address, application_name, bind_values, sqlstate, facts
-FROM records
-WHERE kind IN ('source_started', 'gap', 'connection_refused', 'control_event', 'question', 'facts')"#;
 
 /// "Who read this column" finds its rows side by side.
 const ACCESS_ORDER: &str = r#"

@@ -5,13 +5,18 @@
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Join, JoinOperator,
-    ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableAliasColumnDef, TableFactor,
-    Value, Visit, VisitMut, Visitor, VisitorMut, visit_relations,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Join,
+    JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableAliasColumnDef,
+    TableFactor, Value, Visit, VisitMut, Visitor, VisitorMut, visit_relations,
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 
+use super::lists;
+use crate::views::VIEWS;
+
+/// The lake's tables that are no views.
+const OTHER_TABLES: [&str; 4] = ["records", "checkpoints", "retirement", "erasures"];
 /// Relations that say nothing of the lake's columns.
 const EMPTY: [&str; 6] = [
     "pg_catalog.pg_cursors",
@@ -24,8 +29,17 @@ const EMPTY: [&str; 6] = [
 /// A column that this catalog does not have; it is NULL for views.
 const UNKNOWN: &str = "reloptions";
 /// What else is written in another way.
-const OTHERWISE: [&str; 6] =
-    ["::", "cast(", "escape", "array_to_string(", "similar", "generate_series("];
+const OTHERWISE: [&str; 9] = [
+    "::",
+    "cast(",
+    "'{",
+    "array[",
+    "distinct",
+    "escape",
+    "array_to_string(",
+    "similar",
+    "generate_series(",
+];
 /// Functions that answer with a row where there is none.
 const AGGREGATES: [&str; 7] = ["count(", "sum(", "min(", "max(", "avg(", "_agg(", "bool_"];
 /// What SQLAlchemy compares a column's collation with.
@@ -47,7 +61,17 @@ pub(super) fn planned(text: &str) -> Option<String> {
             false => ControlFlow::Continue(()),
         }
     };
-    let is_of_records = visit_relations(&statements, is_catalog).is_continue();
+    let is_of_lake = |name: &ObjectName| {
+        let name =
+            name.0.last().and_then(|last| last.as_ident()).map(|last| last.value.to_lowercase());
+        let mut tables = VIEWS.iter().map(|(table, _)| table).chain(&OTHER_TABLES);
+        match tables.any(|table| Some(*table) == name.as_deref()) {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    };
+    let is_of_records = visit_relations(&statements, is_catalog).is_continue()
+        || visit_relations(&statements, is_of_lake).is_break();
     let mut known =
         Known { answered: false, renames: !lower.contains("pg_catalog."), is_of_records };
     for statement in &mut statements {
@@ -73,7 +97,7 @@ pub(super) fn planned(text: &str) -> Option<String> {
 struct Known {
     answered: bool,
     renames: bool,
-    /// Whether the text reads no catalog.
+    /// Whether the text reads a table of the lake, or no catalog.
     is_of_records: bool,
 }
 
@@ -113,6 +137,7 @@ impl VisitorMut for Known {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        self.answered |= lists::write_out(expr);
         let is_null = match expr {
             Expr::Subquery(query) => is_null(query),
             Expr::CompoundIdentifier(parts) => {
@@ -129,7 +154,11 @@ impl VisitorMut for Known {
         if is_null {
             *expr = Parameters::of(expr).nothing();
             self.answered = true;
-        } else if let Some(text) = with_a_backslash(expr).or_else(|| as_a_pattern(expr)) {
+        } else if let Some(text) = with_a_backslash(expr)
+            .or_else(|| as_a_pattern(expr))
+            .or_else(|| before_and(expr))
+            .or_else(|| lists::with_null(expr))
+        {
             *expr = text;
             self.answered = true;
         }
@@ -184,6 +213,26 @@ fn as_a_pattern(expr: &Expr) -> Option<Expr> {
     let matches = if *negated { "!~" } else { "~" };
     let pattern = format!("replace(replace({plain}, '%', '.*'), '_', '.')");
     parsed(&format!("({expr}) {matches} concat('^(?s:', {pattern}, ')$')"))
+}
+
+/// `a IS DISTINCT FROM b AND c`: the parser would compare `a` with all that follows.
+fn before_and(expr: &Expr) -> Option<Expr> {
+    let joins = |it: &Expr| {
+        matches!(it, Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. })
+    };
+    let (Expr::IsDistinctFrom(left, right) | Expr::IsNotDistinctFrom(left, right)) = expr else {
+        return None;
+    };
+    let mut all = joins(right).then(|| Expr::clone(right))?;
+    let mut first = &mut all;
+    while joins(first) {
+        let Expr::BinaryOp { left, .. } = first else { return None };
+        first = left;
+    }
+    let is_negated = matches!(expr, Expr::IsNotDistinctFrom(..));
+    let compared = if is_negated { Expr::IsNotDistinctFrom } else { Expr::IsDistinctFrom };
+    *first = Expr::Nested(Box::new(compared(left.clone(), Box::new(first.clone()))));
+    Some(all)
 }
 
 fn parsed(expr: &str) -> Option<Expr> {

@@ -9,6 +9,7 @@ mod cursors;
 mod hooks;
 mod larger;
 mod limits;
+mod lists;
 mod login;
 mod read_only;
 pub(crate) mod recorder;
@@ -17,6 +18,7 @@ mod running;
 pub(crate) mod session;
 mod sql_states;
 mod time_zone;
+mod timeout;
 mod watcher;
 mod wire;
 

@@ -10,6 +10,7 @@ use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
 use futures::FutureExt;
 use writ_model::sqlstate::SqlState;
 
+use super::timeout;
 use crate::table::MERGED_KEPT;
 
 /// How long one statement may run, with the time that its client takes to read the answer.
@@ -17,8 +18,6 @@ pub const STATEMENT_MAX: Duration = Duration::from_secs(480);
 // The files that it reads are there until it ends, whatever is merged meanwhile.
 const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
 
-/// Where `SET statement_timeout` leaves a session's own bound, in milliseconds.
-const TIMEOUT: &str = "statement_timeout_ms";
 /// A statement that was ended, as PostgreSQL says it.
 const ENDED: SqlState = SqlState("57014");
 
@@ -28,12 +27,12 @@ const GIVEN_UP: SqlState = SqlState("XX000");
 /// Through this a session is asked to cancel what it runs.
 pub(super) struct Cancellable(pub(super) Arc<ConnectionHandle>);
 
-/// A statement begins now. What comes back returns when it has to end, with what its client is told.
+/// A request begins now, with its `text` where it may have several statements. What comes back returns when it has to end, with what its client is told.
 pub(super) async fn end_of_statement<C: ClientInfo + Sync>(
     client: &C,
+    text: &str,
 ) -> impl Future<Output = PgWireError> + Send + use<C> {
-    let given = client.metadata().get(TIMEOUT).and_then(|ms| ms.parse().ok());
-    let given = given.map(Duration::from_millis).filter(|given| *given < STATEMENT_MAX);
+    let given = timeout::of(text, client.metadata()).filter(|given| *given < STATEMENT_MAX);
     let session = client.session_extensions().get::<Cancellable>();
     let cancelled = match session {
         Some(session) => Some(session.0.start_query().await),

@@ -48,6 +48,7 @@ use super::read_only::ReadOnlyHook;
 use super::running::{Cancellable, end_of_statement, survive};
 use super::sql_states::SqlStates;
 use super::time_zone::{self, TimeZone};
+use super::timeout::Timeout;
 use super::{catalog_queries, limits};
 use crate::asking::Asking;
 use crate::bounded::rows_at_once;
@@ -101,6 +102,7 @@ impl SqlSessions {
             Arc::<Cursors>::clone(&cursors),
             Arc::new(CopyOut),
             Arc::new(TimeZone),
+            Arc::new(Timeout),
         ]);
         let hooks: Vec<Arc<dyn QueryHook>> =
             vec![Arc::new(own), Arc::new(SetShowHook), Arc::new(TransactionStatementHook)];
@@ -311,7 +313,7 @@ impl Limited {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let end = end_of_statement(client).await;
+        let end = end_of_statement(client, &query.query).await;
         let run = async {
             let _turn = self.share.turn().await;
             SimpleQueryHandler::_on_query(self, client, query).await
@@ -370,7 +372,7 @@ impl Limited {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let end = end_of_statement(client).await;
+        let end = end_of_statement(client, "").await;
         let run = async {
             let _turn = self.share.turn().await;
             ExtendedQueryHandler::_on_execute(self, client, message).await

@@ -15,7 +15,7 @@ use super::hooks::{Answer, Hook, Run};
 /// The zone of a session that has set none.
 pub(super) const UTC: &str = "UTC";
 /// A setting that cannot have this value.
-const INVALID_VALUE: &str = "22023";
+pub(super) const INVALID_VALUE: &str = "22023";
 
 /// Stands before the library's own hook for SET.
 #[derive(Debug)]

@@ -9,8 +9,6 @@ use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::catalog::Session;
 use datafusion::common::internal_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::datasource::physical_plan::FileScanConfig;
-use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
@@ -37,6 +35,8 @@ use super::{Channels, Workers};
 use crate::around::Way;
 use crate::asking::Asking;
 use crate::at_once::{self, AtOnce};
+use crate::reading::ReadExec;
+use crate::scan::ForWorkers;
 
 /// How often the workers are asked.
 const ATTEMPTS_MAX: usize = 2;
@@ -96,12 +96,12 @@ async fn alone(
     if rows == rule {
         return planner.create_physical_plan(plan, state).await;
     }
-    let mut told = None;
+    let mut told = state.clone();
     if let Some(session) = session.as_any().downcast_ref().filter(|_| rows < rule) {
         // Files whose rows are short are read as ever.
-        told.insert(state.clone()).config_mut().set_extension(Arc::new(AtOnce::of(session)));
+        told.config_mut().set_extension(Arc::new(AtOnce::of(session)));
     }
-    let planned = planner.create_physical_plan(plan, told.as_ref().unwrap_or(state)).await?;
+    let planned = planner.create_physical_plan(plan, &told).await?;
     Ok(AtOnce::of(state).around(planned))
 }
 
@@ -125,10 +125,7 @@ fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
     if plan.is::<EmptyExec>() || plan.is::<PlaceholderRowExec>() || !plan.children().is_empty() {
         return plan.children().into_iter().map(bytes_read).sum();
     }
-    let scan: &FileScanConfig =
-        plan.downcast_ref::<DataSourceExec>()?.data_source().downcast_ref()?;
-    let files = scan.file_groups.iter().flat_map(|group| group.files());
-    Some(files.map(|file| file.effective_size()).sum())
+    plan.downcast_ref().map(ReadExec::bytes)
 }
 
 /// A plan over one snapshot of the lake, and the session that it is of.
@@ -156,7 +153,9 @@ async fn begun(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Row
 
 impl Question {
     async fn on_workers(&self, urls: &[Url]) -> Result<Rows> {
-        let mut session = SessionStateBuilder::new_from_existing(self.state.clone());
+        let mut state = self.state.clone();
+        state.config_mut().set_extension(Arc::new(ForWorkers));
+        let mut session = SessionStateBuilder::new_from_existing(state);
         session.query_planner().take();
         let state = Settings::of(&self.plan, self.state.config())?
             .send(session)?

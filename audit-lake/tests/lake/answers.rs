@@ -34,6 +34,7 @@ async fn errors_have_the_state_that_postgresql_gives() {
         ("SELECT 'x'::bigint", "22P02"),
         ("SELECT to_char(7, 'RN')", "0A000"),
         ("SET TIME ZONE 'Nowhere/Land'", "22023"),
+        ("SET statement_timeout = 'soon'", "22023"),
         ("DELETE FROM records", "42501"),
     ];
     for (sql, expected) in cases {
@@ -60,6 +61,10 @@ async fn patterns_are_those_of_postgresql() {
         ("SELECT 'a delete b' NOT SIMILAR TO 'a%b'", "f"),
         ("SELECT 'axc' SIMILAR TO 'a.c'", "f"),
         ("SELECT 'axc' SIMILAR TO 'a_c'", "t"),
+        ("SELECT 'x' = ANY('{a,NULL}')", "NULL"),
+        ("SELECT 'x' <> ALL(ARRAY['a', NULL])", "NULL"),
+        ("SELECT true IS DISTINCT FROM true AND false", "f"),
+        ("SELECT false AND 1 IS NOT DISTINCT FROM 2 OR 'a' IS DISTINCT FROM NULL AND true", "t"),
     ] {
         assert_eq!(value(&client, sql).await, expected, "{sql}");
     }
@@ -77,6 +82,14 @@ async fn what_helps_tools_with_the_catalog_changes_no_answer() {
             "SELECT pg_size_pretty(1000000) || pg_size_pretty(-10239)".to_owned(),
             "977 kB-10239 bytes",
         ),
+        (
+            format!(
+                "SELECT (SELECT sum(b.n) FROM {inner} WHERE b.n = a.n) AS n FROM {outer} \
+                 WHERE EXISTS (SELECT 1 FROM pg_class) OR a.n IN (SELECT seq FROM gaps)"
+            ),
+            "2",
+        ),
+        (r#"SELECT 'a, b' = ANY('{"a, b",c}') AND 'c' = ANY('{"c"}'::text[])"#.to_owned(), "t"),
         ("SELECT pg_size_pretty(10485248)".to_owned(), "10 MB"),
         ("SELECT pg_size_pretty(pg_table_size(1))".to_owned(), "NULL"),
     ] {

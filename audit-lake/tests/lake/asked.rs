@@ -183,7 +183,7 @@ async fn no_error_and_no_plan_tells_of_other_environments() {
             said.iter().filter_map(text).collect::<String>()
         };
         let (theirs, whole) = (plan(&of_test).await, plan(&of_all).await);
-        let files = ["DataSourceExec", "parquet", "bytes_scanned"];
+        let files = ["ReadExec", "parquet files of", "bytes, filter"];
         assert!(files.iter().all(|text| whole.contains(text)), "the control: {whole}");
         assert!(!files.iter().any(|text| theirs.contains(text)), "{theirs}");
     }

@@ -100,6 +100,9 @@ async fn joins_without_end_hold_up_nobody_and_end_when_asked() {
 async fn a_statement_ends_with_its_time_and_with_its_client() {
     let service = filled().await;
     let client = erin(&service).await;
+    let in_one = format!("SET statement_timeout = '0.3 s'; {JOIN}");
+    let ended = tokio::time::timeout(IN_TIME, client.simple_query(&in_one)).await.expect("ended");
+    assert_eq!(code(&ended.expect_err("no answer")), Some("57014"));
     client.simple_query("SET statement_timeout = '300ms'").await.expect("set");
     let cursor = format!("DECLARE c CURSOR FOR {JOIN}");
     for sql in [JOIN, "FETCH ALL FROM c", "FETCH 3 FROM c"] {

@@ -31,10 +31,8 @@ fn the_process_for_sql() {
     if !tables.join("records").is_dir() {
         return;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let runtime = sql_process::prepare(&mut tokio::runtime::Builder::new_multi_thread())
         .enable_all()
-        .thread_stack_size(sql_process::STACK_BYTES)
-        .max_blocking_threads(sql_process::BLOCKING_THREADS_MAX)
         .build()
         .expect("a runtime");
     runtime.block_on(sql_process::serve(tables)).expect("served");

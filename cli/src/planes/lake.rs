@@ -7,7 +7,8 @@ use writ_audit_lake::app::{self, Config, Ports};
 use writ_audit_lake::bucket::Bucket;
 use writ_audit_lake::erasure::{Eraser, Selection, Tally};
 use writ_audit_lake::retention::Retention;
-use writ_audit_lake::sql_process::{self, BLOCKING_THREADS_MAX, STACK_BYTES};
+use writ_audit_lake::sql_process;
+pub(crate) use writ_audit_lake::sql_process::prepare as prepare_sql;
 use writ_audit_lake::workers::{self, SHARE_BYTES, Team};
 use writ_audit_lake::{Cadence, SqlHost, SqlProgram};
 use writ_evidence::Moment;
@@ -55,11 +56,6 @@ pub(super) async fn start(file: LakeFile) -> Result<Running> {
             .await
             .map_err(|e| Failure::no(format!("lake: {e}")))?;
     Ok(Running::Lake(Box::new(running)))
-}
-
-/// Says what threads a process needs that runs auditors' SQL.
-pub(crate) fn prepare_sql(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
-    runtime.thread_stack_size(STACK_BYTES).max_blocking_threads(BLOCKING_THREADS_MAX)
 }
 
 /// Runs auditors' SQL for the lake that started this process.

@@ -106,9 +106,10 @@ FROM (
     AND time < {until}
     -- What is read in one statement alone is much only if that is: few are left to be looked up.
     AND (rows >= {rows} OR bytes >= 12 * {rows} OR statement_kinds ~ '(^|,)(cursor|prepare)(,|$)')
-    AND (statement_id IN (
-      SELECT statement_id FROM access
-      WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
+    AND (EXISTS (
+      SELECT 1 FROM access
+      WHERE access.source = statements.source AND access.seq = statements.seq
+        AND operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
         AND time >= {since}
     ) OR statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AND session_id IN (
       SELECT session_id FROM access

@@ -1,0 +1,23 @@
+//! Columns of texts that are all empty. Arrow gives them an address that leads nowhere, and C's `memcmp` takes a hundred times as long for no bytes
+//! there as anywhere else on processors with AVX-512. Most of the lake's rows have several such texts.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray};
+use arrow::buffer::Buffer;
+use arrow::error::ArrowError;
+
+/// The same rows, where such columns have one byte that no text uses.
+pub(crate) fn with_addresses(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    let column = |column: &ArrayRef| -> Result<ArrayRef, ArrowError> {
+        let Some(texts) = column.as_string_opt::<i32>().filter(|texts| texts.values().is_empty())
+        else {
+            return Ok(Arc::clone(column));
+        };
+        let (offsets, _, nulls) = texts.clone().into_parts();
+        Ok(Arc::new(StringArray::try_new(offsets, Buffer::from(b" "), nulls)?))
+    };
+    let columns = rows.columns().iter().map(column).collect::<Result<_, _>>()?;
+    let count = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+    RecordBatch::try_new_with_options(rows.schema(), columns, &count)
+}

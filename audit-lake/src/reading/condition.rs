@@ -1,0 +1,245 @@
+//! One of the things that a filter asks of a row, and the cheapest way to its answer: from a row group's footer, once for each value of a
+//! dictionary, or row by row.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arrow::array::{
+    Array, ArrayData, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, Int32DictionaryArray,
+    RecordBatch, RecordBatchOptions, new_null_array,
+};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::{cast, concat};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use datafusion::common::cast::as_boolean_array;
+use datafusion::common::pruning::PruningStatistics;
+use datafusion::error::Result;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
+use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns, split_disjunction};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+
+use super::Turn;
+use super::group::{Group, Unpacked};
+use super::wanted::Wanted;
+
+/// What it takes to look at a row at all, beside the bytes of its columns, in bytes.
+const ROW_BYTES: u64 = 2;
+
+/// An expression that is true or not, over the columns that it names.
+#[derive(Debug)]
+struct Term {
+    expr: Arc<dyn PhysicalExpr>,
+    schema: SchemaRef,
+    /// Their places in the table.
+    columns: Vec<usize>,
+}
+
+/// What a term says of each value of a dictionary, and then of NULL.
+#[derive(Debug)]
+struct Verdicts {
+    values: ArrayData,
+    holds: Vec<bool>,
+}
+
+impl Term {
+    fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
+        let mut columns: Vec<usize> = collect_columns(expr).iter().map(Column::index).collect();
+        columns.sort_unstable();
+        let schema = Arc::new(table.project(&columns)?);
+        Ok(Self { expr: reassign_expr_columns(Arc::clone(expr), &schema)?, schema, columns })
+    }
+
+    /// The one column on whose value alone it depends.
+    fn only_column(&self) -> Option<usize> {
+        let [column] = self.columns[..] else { return None };
+        (!is_volatile(&self.expr)).then_some(column)
+    }
+
+    /// For which of so many rows it is true; where `among` is said, it is evaluated for no others.
+    fn holds(
+        &self,
+        columns: impl IntoIterator<Item = ArrayRef>,
+        rows: usize,
+        among: Option<&BooleanBuffer>,
+    ) -> Result<BooleanBuffer> {
+        let fields = columns.into_iter().zip(self.schema.fields());
+        let columns = fields.map(|(column, field)| cast(&column, field.data_type()));
+        let (columns, schema) = (columns.collect::<Result<_, _>>()?, Arc::clone(&self.schema));
+        let count = RecordBatchOptions::new().with_row_count(Some(rows));
+        let batch = RecordBatch::try_new_with_options(schema, columns, &count)?;
+        let said = match among {
+            Some(among) => self.expr.evaluate_selection(&batch, &BooleanArray::from(among.clone())),
+            None => self.expr.evaluate(&batch),
+        };
+        let said = cast(&said?.into_array(rows)?, &DataType::Boolean)?;
+        let said = as_boolean_array(&said)?;
+        Ok(said
+            .nulls()
+            .map_or_else(|| said.values().clone(), |known| said.values() & known.inner()))
+    }
+
+    fn columns_of(&self, rows: &Unpacked) -> Vec<ArrayRef> {
+        self.schema.fields().iter().map(|field| rows.column(field)).collect()
+    }
+
+    /// The same by the values of a dictionary where there is one, and it has no more of them than are worked on at once.
+    fn holds_by_values(
+        &self,
+        rows: &Unpacked,
+        known: &mut Option<Verdicts>,
+        at_once: usize,
+    ) -> Result<BooleanBuffer> {
+        let columns = self.columns_of(rows);
+        let keys = self.only_column().and_then(|_| columns.first()?.as_dictionary_opt());
+        let Some(keys) = keys.filter(|keys| keys.values().len() <= at_once) else {
+            return self.holds(columns, rows.wanted.len(), None);
+        };
+        let values = keys.values().to_data();
+        let verdicts = match known.take().filter(|known| known.values.ptr_eq(&values)) {
+            Some(verdicts) => verdicts,
+            None => {
+                let all = concat(&[keys.values(), &new_null_array(&DataType::Utf8, 1)])?;
+                Verdicts {
+                    holds: self.holds([all], values.len() + 1, None)?.iter().collect(),
+                    values,
+                }
+            }
+        };
+        Ok(known.insert(verdicts).of_rows(keys))
+    }
+
+    /// Whether it is true of all rows by what the footer says: of the least and the greatest number, and so of all between.
+    fn holds_throughout(&self, group: &Group) -> Option<bool> {
+        use Operator::{Gt, GtEq, Lt, LtEq};
+        let compared = self.expr.downcast_ref::<BinaryExpr>()?;
+        let column = compared.left().downcast_ref::<Column>()?.name().into();
+        let kind = self.schema.fields().first()?.data_type();
+        let is_ordered = matches!(compared.op(), Lt | LtEq | Gt | GtEq)
+            && compared.right().is::<Literal>()
+            && matches!(kind, DataType::Int64 | DataType::Timestamp(..))
+            && !group.may_have_nulls(self.only_column()?);
+        let ends =
+            is_ordered.then(|| group.min_values(&column).zip(group.max_values(&column)))??;
+        let ends = concat(&[&ends.0, &ends.1]).ok()?;
+        Some(self.holds([ends], 2, None).ok()?.count_set_bits() == 2)
+    }
+}
+
+impl Verdicts {
+    fn of_rows(&self, rows: &Int32DictionaryArray) -> BooleanBuffer {
+        let keys = rows.keys().values();
+        let of_key = |key: &i32| self.holds.get(key.cast_unsigned() as usize) == Some(&true);
+        let holds = BooleanBuffer::collect_bool(keys.len(), |at| keys.get(at).is_some_and(of_key));
+        match (rows.nulls(), self.holds.last()) {
+            (None, _) => holds,
+            (Some(known), Some(true)) => &holds | &!known.inner(),
+            (Some(known), _) => &holds & known.inner(),
+        }
+    }
+
+    /// What it says of all rows of a group, where that is the same. A dictionary that has values has all of its group.
+    fn of_all(&self, may_have_nulls: bool) -> Option<bool> {
+        let (null, values) = self.holds.split_last()?;
+        let first = values.first()?;
+        values.iter().chain(may_have_nulls.then_some(null)).all(|it| it == first).then_some(*first)
+    }
+}
+
+/// What a row has to meet.
+#[derive(Debug)]
+pub(super) struct Condition {
+    whole: Term,
+    /// One of these is enough.
+    terms: Vec<Term>,
+    /// How many rows it was asked about, and how many of them it took away.
+    asked: AtomicU64,
+    removed: AtomicU64,
+}
+
+impl Condition {
+    /// Of an expression over the columns of `table`.
+    pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
+        let terms = split_disjunction(expr).into_iter().map(|term| Term::new(term, table));
+        let (whole, terms) = (Term::new(expr, table)?, terms.collect::<Result<_>>()?);
+        Ok(Self { whole, terms, asked: AtomicU64::new(2), removed: AtomicU64::new(1) })
+    }
+
+    /// What it costs for each row that it takes away, in thousandths of bytes: the least is asked first.
+    pub(super) fn price(&self, group: &Group) -> u64 {
+        let bytes: u64 = self.whole.columns.iter().map(|column| group.bytes(*column)).sum();
+        let each = bytes.saturating_mul(1_000) / (group.rows() as u64).max(1) + ROW_BYTES * 1_000;
+        let [asked, removed] = [&self.asked, &self.removed].map(|it| it.load(Ordering::Relaxed));
+        each.saturating_mul(asked) / removed.max(1)
+    }
+
+    /// Those of the rows that meet it. It is evaluated for others too, so an error may be about none of these.
+    pub(super) async fn sift(
+        &self,
+        (group, file): (&Group, &File),
+        wanted: &Wanted,
+        turn: &mut Turn,
+    ) -> Result<Wanted> {
+        let left = self.sifted((group, file), wanted, turn).await?;
+        self.asked.fetch_add(wanted.count() as u64, Ordering::Relaxed);
+        self.removed.fetch_add((wanted.count() - left.count()) as u64, Ordering::Relaxed);
+        Ok(left)
+    }
+
+    async fn sifted(
+        &self,
+        (group, file): (&Group, &File),
+        wanted: &Wanted,
+        turn: &mut Turn,
+    ) -> Result<Wanted> {
+        if self.terms.iter().any(|term| term.holds_throughout(group) == Some(true)) {
+            return Ok(wanted.clone());
+        }
+        let as_keys = self.terms.iter().filter_map(Term::only_column);
+        let as_keys: Vec<usize> = as_keys.filter(|column| group.is_dictionary(*column)).collect();
+        let mut known: Vec<Option<Verdicts>> = self.terms.iter().map(|_| None).collect();
+        let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
+        for rows in group.unpack(file, (&self.whole.columns, &as_keys), wanted, turn.rows)? {
+            let (rows, mut is_open) = (rows?, false);
+            let mut holds = BooleanBuffer::new_unset(rows.wanted.len());
+            for (term, known) in self.terms.iter().zip(&mut known) {
+                holds = &holds | &term.holds_by_values(&rows, known, turn.rows)?;
+                let of_all = known.as_ref().zip(term.columns.first()).filter(|_| kept.is_empty());
+                match of_all.and_then(|(known, column)| known.of_all(group.may_have_nulls(*column)))
+                {
+                    Some(true) => return Ok(wanted.clone()),
+                    of_all => is_open |= of_all.is_none(),
+                }
+                turn.share().await;
+            }
+            if !is_open {
+                return Ok(Wanted::none());
+            }
+            kept.append_buffer(&holds);
+        }
+        Ok(wanted.and(&kept.finish()))
+    }
+
+    /// The same as it is written, and for these rows alone: an error is the statement's.
+    pub(super) async fn sift_strictly(
+        &self,
+        (group, file): (&Group, &File),
+        wanted: &Wanted,
+        turn: &mut Turn,
+    ) -> Result<Wanted> {
+        let mut kept = BooleanBufferBuilder::new(wanted.flags().len());
+        for rows in group.unpack(file, (&self.whole.columns, &[]), wanted, turn.rows)? {
+            let rows = rows?;
+            let columns = self.whole.columns_of(&rows);
+            kept.append_buffer(&self.whole.holds(
+                columns,
+                rows.wanted.len(),
+                Some(&rows.wanted),
+            )?);
+            turn.share().await;
+        }
+        Ok(wanted.and(&kept.finish()))
+    }
+}

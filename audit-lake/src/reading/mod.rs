@@ -1,0 +1,233 @@
+//! How the lake itself reads its files. Most questions want few rows, and most of the time goes into unpacking: so a column is unpacked only for
+//! the rows that are still wanted. The engine can do that too, but then holds its thread for a whole row group, and nobody could cancel.
+
+mod condition;
+mod group;
+mod part;
+#[cfg(test)]
+mod tests;
+mod wanted;
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeIterator, TreeNodeRecursion};
+use datafusion::common::{DFSchema, Statistics, internal_datafusion_err};
+use datafusion::error::Result;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::Operator;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, Column, DynamicFilterPhysicalExpr, IsNullExpr,
+};
+use datafusion::physical_expr::utils::{collect_columns, split_conjunction};
+use datafusion::physical_expr::{
+    EquivalenceProperties, Partitioning, PhysicalExpr, create_physical_expr,
+};
+use datafusion::physical_expr_common::physical_expr::snapshot_physical_expr;
+use datafusion::physical_optimizer::pruning::PruningPredicate;
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType, SchedulingType};
+use datafusion::physical_plan::filter_pushdown::{
+    ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation,
+};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs,
+};
+
+use self::condition::Condition;
+use self::part::Part;
+use crate::scan::{Scan, Scanned};
+
+/// How long a thread reads before others get their turn, a request to cancel too.
+const TURN_MAX: Duration = Duration::from_millis(10);
+/// A filter is taken to want one of so many rows, as the engine does.
+const FILTERED_TIMES: usize = 5;
+
+/// How a reader works: on so many rows at once, and for so long.
+#[derive(Debug)]
+struct Turn {
+    rows: usize,
+    since: Instant,
+}
+
+impl Turn {
+    fn new(rows: usize) -> Self {
+        Self { rows, since: Instant::now() }
+    }
+
+    async fn share(&mut self) {
+        if self.since.elapsed() > TURN_MAX {
+            tokio::task::yield_now().await;
+            self.since = Instant::now();
+        }
+    }
+}
+
+/// What is read. Expressions are over all columns of the table.
+#[derive(Debug)]
+struct Read {
+    url: &'static str,
+    table: SchemaRef,
+    files: Vec<Scanned>,
+    is_newest_first: bool,
+    columns: Vec<usize>,
+    filter: Option<Arc<dyn PhysicalExpr>>,
+    /// The parts of the filter.
+    conditions: Vec<Condition>,
+    /// What it says of footers; made by whoever first needs it.
+    pruning: OnceLock<Option<PruningPredicate>>,
+    statistics: Statistics,
+}
+
+/// The rows of some files that a filter wants.
+#[derive(Debug, Clone)]
+pub(crate) struct ReadExec {
+    read: Arc<Read>,
+    /// What sorts and joins above it have found out so far about rows that they will not need, over the columns that are read.
+    hints: Vec<Arc<dyn PhysicalExpr>>,
+    properties: Arc<PlanProperties>,
+}
+
+impl ReadExec {
+    pub(crate) fn new(scan: &Scan<'_>, state: &dyn Session, files: &[Scanned]) -> Result<Self> {
+        let (table, columns) = (Arc::clone(scan.schema), scan.columns.to_vec());
+        let (named, planning) =
+            (DFSchema::try_from(Arc::clone(&table))?, PhysicalPlanningContext::default());
+        let physical =
+            |expr| create_physical_expr(expr, &named, state.execution_props(), &planning);
+        let filter = scan.filter.map(physical).transpose()?;
+        let parts = filter.iter().flat_map(split_conjunction);
+        let conditions = parts.map(|part| Condition::new(part, &table)).collect::<Result<_>>()?;
+        let schema = Arc::new(table.project(&columns)?);
+        let one_of = if filter.is_some() { FILTERED_TIMES } else { 1 };
+        let statistics = crate::scan::statistics(&schema, columns.len(), files, one_of);
+        let cores = state.config().target_partitions().min(files.len()).max(1);
+        let properties = PlanProperties::new(
+            EquivalenceProperties::new(schema),
+            Partitioning::UnknownPartitioning(cores),
+            EmissionType::Incremental,
+            Boundedness::Bounded,
+        );
+        let properties = Arc::new(properties.with_scheduling_type(SchedulingType::Cooperative));
+        let read = Read {
+            url: scan.url,
+            table,
+            files: files.to_vec(),
+            is_newest_first: scan.is_newest_first,
+            columns,
+            filter,
+            conditions,
+            pruning: OnceLock::new(),
+            statistics,
+        };
+        Ok(Self { read: Arc::new(read), hints: Vec::new(), properties })
+    }
+
+    /// The size of its files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.read.files.iter().map(|file| file.size_bytes).sum()
+    }
+
+    /// The hints as they are now, over the table's columns. None takes a NULL away: what that is worth to a join is for the join to say.
+    fn hints_now(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
+        let in_table = |expr: Arc<dyn PhysicalExpr>| {
+            let Some(column) = expr.downcast_ref::<Column>() else {
+                return Ok(Transformed::no(expr));
+            };
+            let at = self.read.columns.get(column.index());
+            let at = *at.ok_or_else(|| internal_datafusion_err!("{column} is not read"))?;
+            Ok(Transformed::yes(Arc::new(Column::new(self.read.table.field(at).name(), at)) as _))
+        };
+        let or_null = |hint, column| -> Arc<dyn PhysicalExpr> {
+            Arc::new(BinaryExpr::new(
+                hint,
+                Operator::Or,
+                Arc::new(IsNullExpr::new(Arc::new(column))),
+            ))
+        };
+        let mut hints = Vec::new();
+        for hint in &self.hints {
+            let hint = snapshot_physical_expr(Arc::clone(hint))?.transform_up(in_table)?.data;
+            let columns = collect_columns(&hint);
+            if !columns.is_empty() {
+                hints.push(columns.into_iter().fold(hint, or_null));
+            }
+        }
+        Ok(hints)
+    }
+}
+
+impl DisplayAs for ReadExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReadExec: {} parquet files of {} bytes", self.read.files.len(), self.bytes())?;
+        self.read.filter.iter().try_for_each(|filter| write!(f, ", filter={filter}"))
+    }
+}
+
+impl ExecutionPlan for ReadExec {
+    fn name(&self) -> &'static str {
+        "ReadExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        Vec::new()
+    }
+
+    fn apply_expressions(
+        &self,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        self.hints.iter().apply_until_stop(visit)
+    }
+
+    fn with_new_children(
+        self: Arc<Self>,
+        _: Vec<Arc<dyn ExecutionPlan>>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    /// Who gave the hints begins anew, and what they say is of the run before.
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(Self { hints: Vec::new(), ..Self::clone(&self) }))
+    }
+
+    fn statistics_from_inputs(
+        &self,
+        _: &[Arc<Statistics>],
+        _: &StatisticsArgs,
+    ) -> Result<Arc<Statistics>> {
+        Ok(Arc::new(self.read.statistics.clone()))
+    }
+
+    /// Takes hints, and promises nothing for them.
+    fn handle_child_pushdown_result(
+        &self,
+        _: FilterPushdownPhase,
+        offered: ChildPushdownResult,
+        _: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
+        let mut hinted = self.clone();
+        let filters = offered.parent_filters.iter().map(|offered| Arc::clone(&offered.filter));
+        hinted.hints.extend(filters.filter(|filter| filter.is::<DynamicFilterPhysicalExpr>()));
+        let none = FilterPushdownPropagation::<Arc<dyn ExecutionPlan>>::all_unsupported(offered);
+        Ok(none.with_updated_node(Arc::new(hinted)))
+    }
+
+    fn execute(&self, core: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let cores = self.properties.partitioning.partition_count();
+        let files = self.read.files.iter().skip(core).step_by(cores).cloned().collect();
+        let next = async |mut part: Part| Ok(part.next().await?.map(|rows| (rows, part)));
+        let rows = futures::stream::try_unfold(Part::new(self.clone(), files, context)?, next);
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), futures::StreamExt::fuse(rows))))
+    }
+}
