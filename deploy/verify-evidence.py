@@ -10,14 +10,14 @@ import argparse, base64, collections, datetime, functools, hashlib, itertools, j
 import zipfile, zlib
 
 # The SQL of a pack is run only if it is this: in the pack's directory, `LC_ALL=C sha256sum -z documents/* queries/* tables/* | sha256sum`.
-KNOWN_SQL = "a6e7e0ed7ea15ee965c32a5f378027f565052530e65f0c5ddfab18052bf5eb35"
+KNOWN_SQL = "95893bc2cd100a6904d962410e068798a646a497519a0db4d33172a05e5b0c22"
 EPOCH, LAST_SHOWN_US, COUNT_MAX, PART_BYTES_MAX = datetime.datetime(1970, 1, 1), 9_214_646_399_999_999, 1 << 50, 1 << 29
 KINDS = """select insert update delete merge truncate copy_in copy_out copy_server_file copy_program create alter drop grant role
  set_role set transaction cursor prepare explain notify lock maintenance do call discard server empty unknown""".split()
 DECISIONS, EFFECTS, NO_SIGN = ("allow", "mask", "hold", "deny"), ("forwarded", "withheld"), r"[^ -~\xa1-\xac\xae-\xff\u2013\u2026]"
 ERRORS = OSError, EOFError, ValueError, LookupError, TypeError, AttributeError, ArithmeticError, sqlite3.Error, zipfile.BadZipFile, zlib.error
 found, counts, database = [], collections.Counter(), sqlite3.connect(":memory:")
-LINE = re.compile(r'{"index":(\d+)(?:,"count":(\d+)(?=,"hash":"\w+"}))?(?:,"hash":"(\w{64})")?(?:,"record":"([^"]*)")?}|.*')
+LINE = re.compile(r'{"index":(0|[1-9]\d*)(?:,"count":([1-9]\d*)(?=,"hash":"\w+"}))?(?:,"hash":"(\w{64})")?(?:,"record":"([^"]*)")?}|.*', re.A)
 wrong, sha256 = lambda file, what: found.append(f"{file}: {what}"), lambda *parts: hashlib.sha256(b"".join(parts)).digest()
 moment = lambda micros: (EPOCH + datetime.timedelta(0, 0, min(max(micros, 0), LAST_SHOWN_US))).isoformat("T", "microseconds")
 us = lambda time: (datetime.datetime.fromisoformat(time) - EPOCH) // datetime.timedelta(microseconds=1)

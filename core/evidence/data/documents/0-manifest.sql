@@ -18,5 +18,6 @@ FROM files, written
 WHERE name = 'manifest.json' AND (
     replaced(json(text), pattern, '') <> ''
     OR EXISTS (SELECT 1 FROM json_tree(text, '$.setup') WHERE key IN ('left', 'returned', 'made_at') AND value <> moment(us(value)))
+    OR (SELECT max(dormant_days, leaver_hours, review_days, refused_burst, bulk_rows) >= 1 << 32 FROM settings)
     OR EXISTS (SELECT 1 FROM leavers WHERE returned_at < left_at)
     OR (SELECT count(*) > count(DISTINCT value ->> 'name') FROM json_each(text, '$.files')));

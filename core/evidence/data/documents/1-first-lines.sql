@@ -20,11 +20,13 @@ WITH told AS (
 INSERT INTO pieces
 SELECT '', 'bad', 'Whether anybody reached a database without Writ cannot be told: no server''s own count of sessions can be compared.'
 FROM told WHERE days = 0
-UNION ALL SELECT '', iif(counted = through, 'good', 'bad'), printf('The databases counted %,d sessions, %,d came through Writ', counted, through)
+UNION ALL SELECT '', iif(counted = through, iif(unsure > 0, 'look', 'good'), 'bad'),
+    printf('The databases counted %,d sessions, %,d came through Writ', counted, through)
 FROM told WHERE days > 0
 UNION ALL SELECT '', NULL, '.' || coalesce((SELECT ' The others went around it (database, day): ' || named || '.' FROM days
                                             WHERE id = 'nobody-went-around'), '') FROM told WHERE days > 0
-UNION ALL SELECT '', NULL, printf(' Not sure: %,d, opened while the count was read.', unsure) FROM told WHERE unsure > 0
+UNION ALL SELECT '', NULL, printf(' Not sure: %,d, opened while the count was read; so many could have gone around unseen.', unsure)
+FROM told WHERE unsure > 0
 UNION ALL SELECT '', 'bad', ' It cannot be told for ' || named FROM untold
 UNION ALL SELECT '', NULL, ': a counter was reset or fell, nobody counted, or a pooler is between.' FROM untold;
 

@@ -72,7 +72,10 @@ pub(super) fn lead(evidence: &Evidence) -> Line {
         grouped(through)
     );
     let mut line = if counted == through {
-        vec![piece(Tone::Good, counts), piece(Tone::Plain, ".")]
+        vec![
+            piece(if unsure > 0 { Tone::Look } else { Tone::Good }, counts),
+            piece(Tone::Plain, "."),
+        ]
     } else {
         let days = format!(
             ". The others went around it (database, day): {}.",
@@ -81,7 +84,10 @@ pub(super) fn lead(evidence: &Evidence) -> Line {
         vec![piece(Tone::Bad, counts), piece(Tone::Plain, days)]
     };
     if unsure > 0 {
-        let unsure = format!(" Not sure: {}, opened while the count was read.", grouped(unsure));
+        let unsure = format!(
+            " Not sure: {}, opened while the count was read; so many could have gone around unseen.",
+            grouped(unsure)
+        );
         line.push(piece(Tone::Plain, unsure));
     }
     let untold = items("server-count-usable");
