@@ -1,6 +1,7 @@
 //! Checkpoints of the table's log as Delta has them: all files of the table in one place, for programs that read the table without
 //! the lake. The lake itself goes by its snapshots.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -130,11 +131,10 @@ fn says(path: &Path, log: &Log) -> Option<bool> {
         json.write(&batch.ok()?).ok()?;
     }
     json.finish().ok()?;
-    let (mut files, mut is_table) = (0, false);
+    let (mut files, mut is_table) = (BTreeSet::new(), false);
     for line in json.into_inner().split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let action: Value = serde_json::from_slice(line).ok()?;
         if let Some(add) = action.get("add") {
-            files += 1;
             let listed = actions::data_file(add, log.schema).ok()?;
             let known = log.files.get(&listed.file.first)?;
             let written = actions::add(known, actions::moment(add, "modificationTime"), false);
@@ -143,12 +143,13 @@ fn says(path: &Path, log: &Log) -> Option<bool> {
                 let (found, written) = (&add[field], &written["add"][field]);
                 found != written && !(none(found) && none(written)) && field != "dataChange"
             };
-            if add.as_object()?.keys().any(|field| differs(field)) {
+            let mut fields = add.as_object()?.keys().chain(written["add"].as_object()?.keys());
+            if !files.insert(listed.file.first) || fields.any(|field| differs(field)) {
                 return Some(false);
             }
         } else if let Some(metadata) = action.get("metaData") {
             is_table = actions::version_of(metadata).ok()? == log.schema;
         }
     }
-    Some(is_table && files == log.files.len())
+    Some(is_table && files.len() == log.files.len())
 }

@@ -18,7 +18,7 @@ use datafusion::logical_expr::registry::FunctionRegistry;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
-use datafusion::prelude::{DataFrame, Expr, SessionConfig, SessionContext, col, ident, lit, when};
+use datafusion::prelude::{DataFrame, Expr, SessionContext, col, ident, lit, when};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::{Checkpoint, PublicKey, SignedCheckpoint};
@@ -41,7 +41,7 @@ use crate::shares::{Share, Shares};
 use crate::views::{EVENTS, VIEWS};
 use crate::visible::Visible;
 use crate::workers::{Spread, Workers};
-use crate::{bundles, columns, proofs};
+use crate::{bundles, columns, proofs, reading};
 
 /// The database's name as clients see it.
 pub const DATABASE: &str = "writ";
@@ -150,12 +150,11 @@ impl SqlEngine {
     }
 
     async fn template(&self, scope: &Scope) -> Result<Template> {
-        let config = SessionConfig::new()
+        let config = reading::config()
             .with_information_schema(true)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)
-            .with_batch_size(ROWS_AT_ONCE)
-            .set_str("datafusion.sql_parser.dialect", "PostgreSQL");
+            .with_batch_size(ROWS_AT_ONCE);
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let records = context.read_table(self.files(Selection::Records, columns::schema()))?;
         // Of what is not shown too: whoever has all leaves can tell that no record is missing.
@@ -224,7 +223,7 @@ impl SqlEngine {
 
     /// Which environments each source has written records of.
     pub(crate) async fn served(&self) -> Result<Served> {
-        let config = SessionConfig::new();
+        let config = reading::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let all = context.read_table(self.files(Selection::Records, columns::schema()))?;
         let names = all.select_columns(&["source", "environment"])?;
@@ -243,7 +242,7 @@ impl SqlEngine {
     /// When the lake had the last of its first `records` records; `None`: they do not say.
     pub(crate) async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
         let last = Selection::Range(records.saturating_sub(1)..records);
-        let config = SessionConfig::new();
+        let config = reading::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let last = context.read_table(self.files(last, columns::schema()))?;
         let found = last.select_columns(&[columns::RECEIVED_COLUMN])?.collect().await?;

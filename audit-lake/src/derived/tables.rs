@@ -15,7 +15,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::GreedyMemoryPool;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
-use datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
+use datafusion::prelude::{DataFrame, SessionContext};
 
 use super::{OPEN_BYTES_MAX, Table};
 use crate::columns;
@@ -168,10 +168,7 @@ pub(crate) fn over(
     at_once: usize,
     tables: Vec<Arc<dyn TableProvider>>,
 ) -> Result<SessionContext> {
-    let config = SessionConfig::new()
-        .with_target_partitions(1)
-        .with_batch_size(at_once)
-        .set_str("datafusion.sql_parser.dialect", "PostgreSQL");
+    let config = crate::reading::config().with_target_partitions(1).with_batch_size(at_once);
     let context = SessionContext::new_with_config_rt(config, Arc::clone(runtime));
     let mut all: Option<DataFrame> = None;
     for table in tables {

@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 
-use super::lists;
+use super::{lists, printed};
 use crate::views::VIEWS;
 
 /// The lake's tables that are no views.
@@ -29,11 +29,13 @@ const EMPTY: [&str; 6] = [
 /// A column that this catalog does not have; it is NULL for views.
 const UNKNOWN: &str = "reloptions";
 /// What else is written in another way.
-const OTHERWISE: [&str; 9] = [
+const OTHERWISE: [&str; 11] = [
     "::",
     "cast(",
     "'{",
     "array[",
+    "''",
+    "- -",
     "distinct",
     "escape",
     "array_to_string(",
@@ -72,8 +74,11 @@ pub(super) fn planned(text: &str) -> Option<String> {
     };
     let is_of_records = visit_relations(&statements, is_catalog).is_continue()
         || visit_relations(&statements, is_of_lake).is_break();
-    let mut known =
-        Known { answered: false, renames: !lower.contains("pg_catalog."), is_of_records };
+    let mut known = Known {
+        answered: printed::keep(&mut statements),
+        renames: !lower.contains("pg_catalog."),
+        is_of_records,
+    };
     for statement in &mut statements {
         if let Statement::Query(query) = statement
             && let Some(columns) = without_rows(query)
@@ -90,6 +95,7 @@ pub(super) fn planned(text: &str) -> Option<String> {
         }
     }
     let _: ControlFlow<()> = VisitMut::visit(&mut statements, &mut known);
+    printed::keep(&mut statements);
     let texts = || statements.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     known.answered.then(texts)
 }

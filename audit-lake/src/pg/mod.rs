@@ -11,6 +11,7 @@ mod larger;
 mod limits;
 mod lists;
 mod login;
+mod printed;
 mod read_only;
 pub(crate) mod recorder;
 mod relay;

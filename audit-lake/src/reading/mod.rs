@@ -38,6 +38,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, StatisticsArgs,
 };
+use datafusion::prelude::SessionConfig;
 
 use self::condition::Condition;
 use self::part::Part;
@@ -47,6 +48,14 @@ use crate::scan::{Scan, Scanned};
 const TURN_MAX: Duration = Duration::from_millis(10);
 /// A filter is taken to want one of so many rows, as the engine does.
 const FILTERED_TIMES: usize = 5;
+
+/// What every session begins with that reads the lake's files. Of several `min` and `max` the engine would hint at some alone, and the others
+/// would never see their rows.
+pub(crate) fn config() -> SessionConfig {
+    let mut config = SessionConfig::new().set_str("datafusion.sql_parser.dialect", "PostgreSQL");
+    config.options_mut().optimizer.enable_aggregate_dynamic_filter_pushdown = false;
+    config
+}
 
 /// How a reader works: on so many rows at once, and for so long.
 #[derive(Debug)]

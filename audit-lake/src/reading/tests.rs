@@ -3,7 +3,7 @@
 use arrow::array::RecordBatch;
 use arrow::util::pretty::pretty_format_batches;
 use datafusion::datasource::MemTable;
-use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion::prelude::SessionContext;
 use parquet::arrow::ArrowWriter;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
@@ -70,7 +70,7 @@ fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     };
     let files = Arc::new((0..).zip(rows.chunks(FILE_ROWS as usize)).map(file).collect());
     let snapshot = Arc::new(Snapshot { files, ..Snapshot::default() });
-    let config = SessionConfig::new().with_batch_size(at_once).with_target_partitions(2);
+    let config = config().with_batch_size(at_once).with_target_partitions(2);
     let [read, kept] = [(); 2].map(|()| SessionContext::new_with_config(config.clone()));
     register_stores(&read.runtime_env(), lake.path()).expect("known");
     let files = Files::of(snapshot, Selection::Records, columns::schema());
@@ -143,6 +143,7 @@ async fn what_sorts_and_joins_hint_at_changes_no_answer() {
     let few = "(SELECT * FROM r WHERE lake_index % 211 = 0)";
     let statements = [
         "SELECT count(*) FROM r".to_owned(),
+        "SELECT min(lake_index), max(facts), max(lake_index + 1) FROM r".to_owned(),
         "SELECT count(*) FROM r WHERE facts IS NULL".to_owned(),
         "SELECT min(rows), max(rows), max(lake_index) FROM r WHERE tls".to_owned(),
         "SELECT lake_index, statement_text FROM r ORDER BY \"at\" DESC LIMIT 9".to_owned(),

@@ -63,6 +63,8 @@ async fn patterns_are_those_of_postgresql() {
         ("SELECT 'axc' SIMILAR TO 'a_c'", "t"),
         ("SELECT 'x' = ANY('{a,NULL}')", "NULL"),
         ("SELECT 'x' <> ALL(ARRAY['a', NULL])", "NULL"),
+        ("SELECT 'a''''b' || 'x\\''y' || - -1", "a''bx\\'y1"),
+        ("SELECT 'it''s' LIKE '%''''%'", "f"),
         ("SELECT true IS DISTINCT FROM true AND false", "f"),
         ("SELECT false AND 1 IS NOT DISTINCT FROM 2 OR 'a' IS DISTINCT FROM NULL AND true", "t"),
     ] {
