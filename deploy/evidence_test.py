@@ -146,7 +146,7 @@ def replaced(pack):
                 other = record.replace(b'"approve":true', b'"approve":null')
                 assert other != record, record
                 line |= {"hash": hashlib.sha256(b"\0" + record).hexdigest(), "record": base64.b64encode(other).decode()}
-            out.write(json.dumps(line) + "\n")
+            out.write(json.dumps({name: line[name] for name in ("index", "count", "hash", "record") if name in line}, separators=(",", ":")) + "\n")
     manifest = json.loads((forged / "manifest.json").read_text())
     for file in manifest["files"]:
         file["sha256"] = hashlib.sha256((forged / file["name"]).read_bytes()).hexdigest()

@@ -13,7 +13,9 @@ pub(crate) const MERGED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// How many bytes the records of a merged file have: whoever reads it may have all of them in memory.
 pub(crate) const MERGED_RECORD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A file that is so full, in hundredths, is not merged again.
-const FULL_PERCENT: u64 = 75;
+const FULL_PERCENT: u64 = 60;
+/// Files that are so full together become one. That one is smaller than they were, by their footers, and has to be full all the same.
+const DUE_PERCENT: u64 = 75;
 
 /// What several files have together.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,7 +67,7 @@ fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
         from -= 1;
         same += usize::from(file.level() == level);
         // Smaller ones before them come along: nothing else would ever take them.
-        is_due |= same >= MERGE_FILES || size.percent() >= FULL_PERCENT;
+        is_due |= same >= MERGE_FILES || size.percent() >= DUE_PERCENT;
     }
     files.get(from..).filter(|_| is_due)
 }
@@ -74,8 +76,14 @@ fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
 mod tests {
     use super::*;
 
-    /// Commits these many records, each of so many bytes; returns the files, and how often a byte was written.
-    fn commits(commits: impl Iterator<Item = (u64, u64)>) -> (Vec<DataFile>, f64) {
+    /// What a file takes without any record.
+    const FOOTER_BYTES: u64 = 16 * 1024;
+
+    /// Commits these many records, each of so many bytes, which take so many times less on the disk; returns the files, and how often a byte was written.
+    fn commits(
+        commits: impl Iterator<Item = (u64, u64)>,
+        packed_times: u64,
+    ) -> (Vec<DataFile>, f64) {
         let (mut files, mut next, mut taken, mut written): (Vec<DataFile>, u64, u64, u64) =
             Default::default();
         for (count, each) in commits {
@@ -83,7 +91,7 @@ mod tests {
                 first,
                 count,
                 path: String::new(),
-                size_bytes: bytes / 5,
+                size_bytes: FOOTER_BYTES + bytes / packed_times,
                 record_bytes: Some(bytes),
                 long: crate::long::Long::default(),
                 schema: columns::VERSION,
@@ -120,9 +128,16 @@ mod tests {
     fn a_day_is_written_a_few_times_and_is_a_few_files() {
         // Five statements a second, three commits a second.
         let day = any(1).take(260_000).map(|n| (1 + n % 6, 300 + n % 500));
-        let (files, times) = commits(day);
+        let (files, times) = commits(day, 5);
         assert!(times <= 6.0, "each byte was written {times} times");
         assert!(files.len() <= 60, "{} files", files.len());
+    }
+
+    #[test]
+    fn a_file_that_is_nearly_full_is_not_written_again_for_the_footers_of_small_ones() {
+        let (files, times) = commits(std::iter::repeat_n((2, 250), 1_000_000), 3);
+        assert!(times <= 6.0, "each byte was written {times} times");
+        assert!(files.len() <= 80, "{} files", files.len());
     }
 
     #[test]
@@ -130,7 +145,7 @@ mod tests {
         // A program writes a megabyte into each of its statements while others go on as usual.
         let mixed =
             any(2).take(30_000).map(|n| if n % 7 == 0 { (16, 1_000_000) } else { (2, 400) });
-        let (files, times) = commits(mixed);
+        let (files, times) = commits(mixed, 5);
         assert!(times <= 6.0, "each byte was written {times} times");
         let records: u64 = files.iter().filter_map(|file| file.record_bytes).sum();
         let least = usize::try_from(records / MERGED_RECORD_BYTES_MAX).expect("small");
