@@ -1,5 +1,5 @@
-//! Columns of texts that are all empty. Arrow gives them an address that leads nowhere, and C's `memcmp` takes a hundred times as long for no bytes
-//! there as anywhere else on processors with AVX-512. Most of the lake's rows have several such texts.
+//! Columns of texts that are all empty. Arrow gives them an address that leads nowhere, where C's `memcmp` is slow even for no bytes on
+//! processors with AVX-512. Most of the lake's rows have several such texts.
 
 use std::sync::Arc;
 

@@ -151,6 +151,14 @@ fn the_forms_of_the_report_name_one_script() {
     let whole = Pack::quarter(false).0;
     let own = hex::encode(Sha256::digest(std::fs::read(SCRIPT).expect("the script")));
     assert!(!script(&whole, &[]).1.contains("another script"), "the control");
+    let apart = tempfile::tempdir().expect("a directory");
+    let (other, pack) = (apart.path().join("other.py"), apart.path().join("pack"));
+    std::fs::write(&other, std::fs::read_to_string(SCRIPT).expect("the script") + "\n")
+        .expect("written");
+    whole.write_to(&pack);
+    let run =
+        std::process::Command::new("python3").args([other, pack]).output().expect("python3 runs");
+    assert!(String::from_utf8_lossy(&run.stdout).contains("another script"), "{run:?}");
     let html = reworded(&whole, "report.html", &own, &"0".repeat(64));
     found("in one form of the report", &html, "report.", "");
 }
