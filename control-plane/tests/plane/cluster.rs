@@ -269,12 +269,17 @@ async fn a_node_that_lost_its_log_or_was_removed_does_not_come_back() {
 async fn who_is_left_of_a_lost_majority_has_a_backup_that_goes_on() {
     let mut three = Three::new().await;
     let (urls, clients) = (three.urls(), three.clients.clone());
-    submit(&mut clients.admin(&urls[2]), policies("// of the lost")).await.expect("applied");
+    // The first two are a majority without the third: it has to be part of this one.
     three.others[0].stop().await;
+    let written = submit(&mut clients.admin(&urls[2]), policies("// of the lost")).await;
+    let written = written.expect("applied").last_event;
+    // That a majority has an entry, a node hears with the next one at the latest.
+    three.world.add("user:dana", &["developers"], "").await;
     let port = three.world.running.address.port();
     let Three { world: World { dir, running }, others, .. } = three;
     running.shutdown().await;
-    let left = clients.status(&urls[2]).await;
+    let has_it = |left: &v1::ClusterStatusReply| left.last_event >= written;
+    let left = eventually(|| async { Some(clients.status(&urls[2]).await).filter(has_it) }).await;
     assert_eq!((left.leader, left.node, left.members.len()), (0, 3, 3));
 
     let kept = tempfile::tempdir().expect("a directory");
