@@ -191,7 +191,11 @@ async fn question(
         ),
         Format::Table => {
             crate::output::say!("{}\n", question.title);
+            let hint = rows.rows.is_empty().then(|| questions::of_no_rows(values)).flatten();
             rows.show(more);
+            if let Some(hint) = hint {
+                crate::output::say!("{hint}");
+            }
             crate::output::say!("\n{query};");
         }
     }

@@ -8,6 +8,8 @@ use crate::output::{Format, document, say};
 
 /// What narrows nearly every question; the list says it once.
 const COMMON: [&str; 3] = ["since", "until", "limit"];
+/// What is looked for by its name.
+const NAMES: [&str; 6] = ["table", "schema", "column", "person", "database", "environment"];
 
 /// A question that can be asked.
 #[derive(Debug)]
@@ -40,6 +42,16 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
     pairs.push((LIMIT, &more));
     let one_more = question.sql(&pairs).map_err(usage)?;
     Ok(Asked { question, query, one_more, limit: usize::try_from(limit).unwrap_or(usize::MAX) })
+}
+
+/// What is said below an answer without rows, where it was narrowed by names: one that is misspelt would pass for "nobody did".
+pub(super) fn of_no_rows(values: &[String]) -> Option<String> {
+    let is_name = |value: &&str| value.split_once('=').is_some_and(|(of, _)| NAMES.contains(&of));
+    let names: Vec<&str> = values.iter().map(String::as_str).filter(is_name).collect();
+    (!names.is_empty()).then(|| {
+        let names = names.join(" ");
+        format!("A name that is misspelt finds nothing either: check {names}, and the time in the SQL below.")
+    })
 }
 
 /// Prints all of them.
@@ -118,6 +130,13 @@ mod tests {
         let asked = find("gaps", &["limit=7".to_owned()]).expect("a question");
         assert!(asked.query.ends_with("\nLIMIT 7") && asked.one_more.ends_with("\nLIMIT 8"));
         assert_eq!(asked.limit, 7);
+    }
+
+    #[test]
+    fn no_rows_for_a_name_are_not_taken_for_an_answer() {
+        let values = ["since=1d".to_owned(), "table=custmers".to_owned()];
+        assert!(of_no_rows(&values).is_some_and(|said| said.contains("check table=custmers, and")));
+        assert_eq!(of_no_rows(&values[..1]), None);
     }
 
     #[test]
