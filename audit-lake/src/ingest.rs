@@ -1,6 +1,7 @@
 //! Taking records in. One writer holds the table: it checks each batch, gathers batches of all sources, and
 //! commits them together. Order: receive → check → Parquet → commit → acknowledge.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,10 @@ pub const COMMIT_RECORDS_MAX: usize = 32_768;
 
 /// A commit is made at the latest when records of this many bytes wait: while it is written they are in memory several times.
 pub const COMMIT_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A commit is made when so many bytes of one source wait. An edge sends twice that ahead and no more until it is acknowledged: were the lake
+/// to wait for its time, an edge that is behind would never catch up.
+pub const SOURCE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// By how much the clock may be off from one commit to the next, in microseconds; more: it was set meanwhile.
 const CLOCK_SET_US: u64 = 600 * 1_000_000;
@@ -177,6 +182,28 @@ struct Checked {
     records: Vec<Record>,
 }
 
+/// How long the canonical bytes of the records are that wait.
+#[derive(Default)]
+struct Bytes {
+    all: usize,
+    of_sources: HashMap<String, usize>,
+    /// Of the source that has the most.
+    most: usize,
+}
+
+impl Bytes {
+    fn add(&mut self, source: &str, bytes: usize) {
+        let its = self.of_sources.entry(source.to_owned()).or_default();
+        *its += bytes;
+        self.most = self.most.max(*its);
+        self.all += bytes;
+    }
+
+    fn fill_a_commit(&self) -> bool {
+        self.all >= COMMIT_BYTES_MAX || self.most >= SOURCE_BYTES_MAX
+    }
+}
+
 /// The one task that writes.
 pub(crate) struct Writer {
     table: Table,
@@ -193,8 +220,7 @@ pub(crate) struct Writer {
     received: Timestamp,
     staged: Position,
     rows: Vec<Row>,
-    /// How long the canonical bytes of `rows` are together.
-    rows_bytes: usize,
+    rows_bytes: Bytes,
     waiting: Vec<(oneshot::Sender<Result<AckedSeq, IngestError>>, AckedSeq)>,
     commit_at: Option<Instant>,
     checkpoint_at: Option<Instant>,
@@ -235,7 +261,7 @@ pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Appe
         committed: position,
         received: parts.received,
         rows: Vec::new(),
-        rows_bytes: 0,
+        rows_bytes: Bytes::default(),
         waiting: Vec::new(),
         commit_at: None,
         checkpoint_at: unsealed.then(Instant::now),
@@ -301,7 +327,7 @@ impl Writer {
         if self.rows.is_empty() {
             // Nothing new: all of it is committed already.
             self.answer(&Ok(()));
-        } else if self.rows.len() >= COMMIT_RECORDS_MAX || self.rows_bytes >= COMMIT_BYTES_MAX {
+        } else if self.rows.len() >= COMMIT_RECORDS_MAX || self.rows_bytes.fill_a_commit() {
             blocking(|| self.commit());
         } else {
             let due = Instant::now() + self.cadence.commit.min(patience);
@@ -403,12 +429,12 @@ impl Writer {
         {
             self.retiring.calendar().hear(newest);
         }
+        self.rows_bytes.add(source, fresh.iter().map(|frame| frame.bytes.len()).sum());
         for (frame, record) in fresh.into_iter().zip(&records) {
             let index = self.staged.frontier.size();
             self.staged.frontier.push(merkle::leaf(&frame.bytes));
             let at = ChainState { seq: frame.seq, chain: frame.chain };
             self.known.note(source, at, record.body.environment());
-            self.rows_bytes += frame.bytes.len();
             self.rows.push(Row::new(index, record, frame.bytes, &frame.chain.0));
         }
         head.seq
@@ -431,7 +457,7 @@ impl Writer {
     }
 
     fn write(&mut self) -> Result<(), StoreError> {
-        self.rows_bytes = 0;
+        self.rows_bytes = Bytes::default();
         let mut rows = std::mem::take(&mut self.rows);
         let now = self.retiring.calendar().received((self.clock)());
         if now.0.abs_diff(self.received.0) > CLOCK_SET_US {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use writ_audit::{ChainHash, Framed};
+use writ_audit::{ChainHash, DecisionKind, Framed};
+use writ_audit_lake::ingest::SOURCE_BYTES_MAX;
 use writ_audit_lake::table::Table;
 use writ_audit_lake::{Cadence, IngestError, IngestPort, verify};
 
 use crate::files::{Files, append, count, files_of, parquet_files};
-use crate::source::{Source, event};
+use crate::source::{Source, event, intent};
 
 #[tokio::test]
 async fn a_restart_goes_on_where_it_was_and_shipping_again_changes_nothing() {
@@ -118,6 +119,29 @@ async fn waiting_batches_of_all_sources_are_one_commit() {
     drop(ingest);
     lake.close().await.expect("closed");
     assert_eq!(files_of(&files.lake().join("checkpoints"), "json").len(), 1, "sealed at the end");
+}
+
+#[tokio::test]
+async fn a_source_that_can_send_no_more_does_not_wait_for_the_time_of_a_commit() {
+    let (files, hour) = (Files::new(), Duration::from_secs(3_600));
+    let lake = files.open_with(Cadence { commit: hour, checkpoint: hour }).await;
+    let (ingest, half) = (lake.ingest(), "x".repeat(SOURCE_BYTES_MAX / 2));
+    let (mut one, mut other) = (Source::new("edge-1"), Source::new("edge-2"));
+    let mut pending = Vec::new();
+    for (name, framed) in [
+        ("edge-1", one.all([intent("stm_1", &half, DecisionKind::Allow)])),
+        ("edge-2", other.all([intent("stm_2", &half, DecisionKind::Allow)])),
+        ("edge-1", one.all([intent("stm_3", &half, DecisionKind::Allow)])),
+    ] {
+        pending.push(ingest.submit(name, None, framed).await.expect("queued"));
+    }
+    for pending in pending {
+        let committed = tokio::time::timeout(Duration::from_secs(120), pending.committed());
+        committed.await.expect("long before the hour").expect("committed");
+    }
+    assert_eq!(parquet_files(&files.lake()).len(), 1, "as much of two sources waited");
+    drop(ingest);
+    lake.close().await.expect("closed");
 }
 
 #[tokio::test]
