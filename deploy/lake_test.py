@@ -19,7 +19,7 @@ WRIT, WORK = os.path.abspath(sys.argv[1]), pathlib.Path(sys.argv[2])
 PORTS, WORKER_PORTS, HTTPS_PORT, SYSLOG_PORT = 20480, [20490, 20491, 20492], 20493, 20494
 DATA, CERTIFICATE, KEY = WORK / "dev", WORK / "siem.crt", WORK / "siem.key"
 PATIENCE_SECONDS = 120
-BY_PERSON = "SELECT actor_user, decision, count(*) FROM statements GROUP BY 1, 2 ORDER BY 1, 2"
+BY_PERSON = "SELECT actor_user, decision, count(*), sum(count(*)) OVER (PARTITION BY actor_user) FROM statements GROUP BY 1, 2 ORDER BY 1, 2"
 dev, started = {}, []
 
 

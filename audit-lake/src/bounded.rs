@@ -352,12 +352,14 @@ impl ScalarUDFImpl for Bounded {
 /// How many bytes a value has in so many `rows`. A constant is there once for each.
 fn bytes(value: &ColumnarValue, rows: usize) -> usize {
     match value {
-        ColumnarValue::Array(array) => {
-            let exact = array.to_data().get_slice_memory_size();
-            exact.unwrap_or_else(|_| array.get_array_memory_size())
-        }
+        ColumnarValue::Array(array) => bytes_of(array),
         ColumnarValue::Scalar(value) => length(value).saturating_mul(rows),
     }
+}
+
+/// How many bytes the values of an array have, which may be a part of a larger one.
+pub(crate) fn bytes_of(array: &dyn Array) -> usize {
+    array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
 }
 
 fn length(value: &ScalarValue) -> usize {

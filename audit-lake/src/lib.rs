@@ -45,6 +45,7 @@ mod proofs;
 mod provider;
 mod read_back;
 mod reading;
+mod resident;
 pub mod retention;
 pub mod row;
 mod scan;
@@ -64,6 +65,7 @@ mod upkeep;
 pub mod verify;
 pub mod views;
 mod visible;
+mod windows;
 pub mod workers;
 
 pub use calendar::Uptime;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A value of more bytes is long.
 const SHORT_BYTES_MAX: u64 = 4 * 1024;
 /// How many bytes of long values are worked on at once.
-const AT_ONCE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const AT_ONCE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// The long values of some rows. Of files of earlier versions none are known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,6 +36,11 @@ impl Long {
     /// With those of other rows.
     pub(crate) fn and(self, other: Self) -> Self {
         Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
+    }
+
+    /// How many bytes they have together.
+    pub(crate) fn bytes(self) -> u64 {
+        self.bytes
     }
 
     pub(crate) fn is_none(&self) -> bool {
@@ -83,7 +88,7 @@ mod tests {
         assert!(of(&[4_096; 3_000]).is_none());
         assert_eq!(of(&[10, MIB, MIB, 10]).rows_at_once(), usize::MAX, "all of them fit");
         let many = of(&[MIB; 5]).and(of(&[MIB / 2; 8]));
-        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (4, 1));
+        assert_eq!((many.rows_at_once(), of(&[9 * MIB]).rows_at_once()), (2, 1));
         assert_eq!(many.to_string().parse(), Ok(many));
     }
 }

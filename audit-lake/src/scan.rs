@@ -97,18 +97,24 @@ pub(crate) struct Scan<'s> {
 #[derive(Debug)]
 pub(crate) struct ForWorkers;
 
-/// What the engine is told of so many columns of these files, where one of so many rows is read. Never exact: an answer is made of rows that were read.
+/// What the engine is told of rows of `schema` from these files, where one of so many rows is `read` with some columns. Never exact: an answer is
+/// made of rows that were read. A join gathers the side with fewer bytes, which is not the one with texts of a megabyte.
 pub(crate) fn statistics(
     schema: &Schema,
-    columns: usize,
+    read: &Schema,
     files: &[Scanned],
     one_of: usize,
 ) -> Statistics {
-    let rows = usize::try_from(files.iter().map(|file| file.rows).sum::<u64>());
-    let rows = rows.unwrap_or(usize::MAX).div_ceil(one_of);
+    let sum = |of: fn(&Scanned) -> u64| {
+        usize::try_from(files.iter().map(of).sum::<u64>()).unwrap_or(usize::MAX).div_ceil(one_of)
+    };
+    let (rows, columns) = (sum(|file| file.rows), read.fields());
+    let has_texts = columns.iter().any(|column| may_be_long(column));
+    let long = if has_texts { sum(|file| file.long.bytes()) } else { 0 };
+    let bytes = rows.saturating_mul(VALUE_BYTES * columns.len()).saturating_add(long);
     Statistics::new_unknown(schema)
         .with_num_rows(Precision::Inexact(rows))
-        .with_total_byte_size(Precision::Inexact(rows.saturating_mul(VALUE_BYTES * columns)))
+        .with_total_byte_size(Precision::Inexact(bytes))
 }
 
 /// The columns with few values of which a filter asks nothing but how they compare with constants.
@@ -217,7 +223,7 @@ impl Scan<'_> {
         let columns = self.read_columns();
         let config = FileScanConfigBuilder::new(url, Arc::new(source))
             .with_file_groups(groups.collect::<Result<Vec<FileGroup>>>()?)
-            .with_statistics(statistics(schema, columns.len(), files, 1))
+            .with_statistics(statistics(schema, &schema.project(&columns)?, files, 1))
             .with_projection_indices(Some(columns))?
             .with_limit(self.limit.filter(|_| self.filter.is_none()))
             .build();

@@ -17,6 +17,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 pub(crate) const STATEMENTS_PER_PERSON_MAX: usize = 8;
 /// One person may have so many times what is free for everybody: three quarters of all where nobody else asks.
 const TIMES_FREE: usize = 3;
+/// What the engine calls the part of a sort that gathers rows, and the part that merges what was sorted.
+const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
 
 /// All memory that queries have, and who has how much of it.
 #[derive(Debug)]
@@ -67,6 +69,16 @@ impl Share {
     }
 }
 
+/// Whether a consumer takes whatever it is given, and can do with less. A merge reads from as many files as it gets memory for.
+fn is_greedy(consumer: &MemoryConsumer) -> bool {
+    consumer.can_spill() || consumer.name().starts_with(SORT.1)
+}
+
+/// How many parts of the memory it stands for. A sort has one, for gathering and then for merging.
+fn parts(consumer: &MemoryConsumer) -> usize {
+    usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT.0))
+}
+
 impl Drop for Share {
     fn drop(&mut self) {
         let mut people = self.all.people.lock();
@@ -89,11 +101,11 @@ impl MemoryPool for Share {
     }
 
     fn register(&self, consumer: &MemoryConsumer) {
-        self.person.spilling.fetch_add(usize::from(consumer.can_spill()), Ordering::Relaxed);
+        self.person.spilling.fetch_add(parts(consumer), Ordering::Relaxed);
     }
 
     fn unregister(&self, consumer: &MemoryConsumer) {
-        self.person.spilling.fetch_sub(usize::from(consumer.can_spill()), Ordering::Relaxed);
+        self.person.spilling.fetch_sub(parts(consumer), Ordering::Relaxed);
     }
 
     fn grow(&self, _: &MemoryReservation, additional: usize) {
@@ -114,8 +126,10 @@ impl MemoryPool for Share {
         let free = self.all.bytes_max.checked_sub(*all + additional);
         // What can go on with the disk has half of it, each the same: none fails for what another one holds.
         let each = self.all.bytes_max / 2 / self.person.spilling.load(Ordering::Relaxed).max(1);
-        let is_unfair =
-            reservation.consumer().can_spill() && reservation.size() + additional > each;
+        // Whoever has nothing yet has nothing to put there.
+        let is_unfair = is_greedy(reservation.consumer())
+            && reservation.size() > 0
+            && reservation.size() + additional > each;
         if is_unfair || free.is_none_or(|free| theirs > free.saturating_mul(TIMES_FREE)) {
             let text = format!(
                 "your statements want {theirs} bytes of memory for {}, and of {} bytes for everybody {} are taken; ask for \
@@ -188,6 +202,18 @@ mod tests {
         );
         let joined = context.sql(&sql).await.expect("planned").collect().await.expect("joined");
         assert_eq!(joined.iter().map(RecordBatch::num_rows).sum::<usize>(), 1);
+    }
+
+    #[tokio::test]
+    async fn the_merge_of_one_sort_leaves_memory_for_the_others() {
+        let pool = Shares::new(128 * MIB).of("user:erin");
+        let runtime = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc();
+        let config = SessionConfig::new().with_target_partitions(2).with_batch_size(2);
+        let context = SessionContext::new_with_config_rt(config, runtime.expect("a runtime"));
+        let texts =
+            "SELECT md5(value::text) || repeat('x', 1000000) AS t FROM generate_series(1, 900)";
+        let sql = format!("SELECT max(length(t)) FROM ({texts} ORDER BY 1 OFFSET 1)");
+        context.sql(&sql).await.expect("planned").collect().await.expect("sorted");
     }
 
     #[tokio::test]

@@ -40,13 +40,15 @@ use crate::session_times::SessionTimes;
 use crate::shares::{Share, Shares};
 use crate::views::{EVENTS, VIEWS};
 use crate::visible::Visible;
+use crate::windows::CountWindows;
 use crate::workers::{Spread, Workers};
 use crate::{bundles, columns, proofs, reading};
 
 /// The database's name as clients see it.
 pub const DATABASE: &str = "writ";
-/// The most memory that all queries together use, in bytes; beyond it they spill or fail.
-pub const QUERY_MEMORY_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// The most memory that all queries together ask for, in bytes; beyond it they spill or fail. They take twice that: what a sort, a join or a
+/// window has gathered is copied into one piece without asking.
+pub const QUERY_MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The most that they spill to the disk, in bytes: what is taken in may need the same one.
 pub const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// So many checkpoints are read at once.
@@ -189,6 +191,7 @@ impl SqlEngine {
             analyzer.rules.push(Arc::new(BoundResults));
         }
         let builder = builder
+            .with_physical_optimizer_rule(Arc::new(CountWindows))
             .with_physical_optimizer_rule(Arc::new(PaceJoins))
             .with_query_planner(Arc::new(Spread(Arc::clone(&self.workers))));
         let mut state = builder.with_type_planner(Arc::new(types)).build();

@@ -35,8 +35,13 @@ const SOCKET: &str = "sql.sock";
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The directories below the data directory where queries put what does not fit into memory: auditors', and those of others.
 const SPILLS: [&str; 2] = ["sql-spill", "sql-spill-others"];
-/// After so many milliseconds the allocator gives back what is free. With its own second, one large question would add to the one before.
-const GIVE_BACK: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "50");
+/// The allocator gives back what is free after so many milliseconds, and in small pages; the C library's gives back what is large at once. Otherwise one
+/// large question would add to the one before.
+const GIVE_BACK: [(&str, &str); 3] = [
+    ("MIMALLOC_PURGE_DELAY", "50"),
+    ("MIMALLOC_ALLOW_THP", "0"),
+    ("MALLOC_MMAP_THRESHOLD_", "524288"),
+];
 /// The variables that the process gets of ours: they say how to log.
 const VARIABLES: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
 
@@ -164,7 +169,8 @@ impl SqlHost {
     ) -> Result<(Connector, Option<Supervisors>), LakeError> {
         let others_came = CancellationToken::new();
         let Self::Process(program) = self else {
-            let here = || Way::Here(SqlSessions::new(engine.clone()));
+            // What this process has is not theirs alone.
+            let here = || Way::Here(SqlSessions::new(engine.clone(), || None));
             return Ok((Connector { auditors: here(), others: here(), others_came }, None));
         };
         let [auditors, others] = SPILLS.map(|spill| {
@@ -250,7 +256,7 @@ impl Supervisor {
             .env_clear()
             .envs(VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
             .env("TMPDIR", &self.spill)
-            .env(GIVE_BACK.0, GIVE_BACK.1)
+            .envs(GIVE_BACK)
             .env(KEY_VARIABLE, self.key.to_string())
             .stdin(Stdio::from(self.listener.try_clone()?))
             .stdout(Stdio::from(watched))

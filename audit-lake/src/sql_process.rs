@@ -16,6 +16,7 @@ use writ_audit::PublicKey;
 use crate::error::LakeError;
 use crate::follower::Follower;
 use crate::pg::session::SqlSessions;
+use crate::resident;
 use crate::sql::SqlEngine;
 use crate::workers::Workers;
 
@@ -65,7 +66,7 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     let engine = SqlEngine::new(Arc::<Follower>::clone(&follower))?.with_workers(workers);
     // The first session is the slow one.
     drop(engine.session().await?);
-    let sessions = SqlSessions::new(engine);
+    let sessions = SqlSessions::new(engine, resident::of_this_process);
     tokio::select! {
         () = pulse.beat() => Ok(()),
         () = catch_up(follower) => Ok(()),

@@ -1,5 +1,5 @@
 //! What ends a statement before its last row: a request to cancel, the time that its client gives it, and the lake's own
-//! bound. Whoever runs it drops it then, and with it all that the engine does for it.
+//! bounds of time and memory. Whoever runs it drops it then, and with it all that the engine does for it.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -10,7 +10,9 @@ use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
 use futures::FutureExt;
 use writ_model::sqlstate::SqlState;
 
+use super::sql_states::OUT_OF_MEMORY;
 use super::timeout;
+use crate::resident::{RESIDENT_BYTES_MAX, Resident, outgrown};
 use crate::table::MERGED_KEPT;
 
 /// How long one statement may run, with the time that its client takes to read the answer.
@@ -29,9 +31,11 @@ pub(super) struct Cancellable(pub(super) Arc<ConnectionHandle>);
 
 /// A request begins now, with its `text` where it may have several statements. What comes back returns when it has to end, with what its client is told.
 pub(super) async fn end_of_statement<C: ClientInfo + Sync>(
-    client: &C,
+    client: &mut C,
     text: &str,
+    resident: Resident,
 ) -> impl Future<Output = PgWireError> + Send + use<C> {
+    timeout::settle(client);
     let given = timeout::of(text, client.metadata()).filter(|given| *given < STATEMENT_MAX);
     let session = client.session_extensions().get::<Cancellable>();
     let cancelled = match session {
@@ -50,6 +54,11 @@ pub(super) async fn end_of_statement<C: ClientInfo + Sync>(
             }
         };
         tokio::select! {
+            () = outgrown(resident) => error(OUT_OF_MEMORY, format!(
+                "canceling statement: while it ran, the lake's SQL grew beyond the {} MiB of memory that it has; ask for a shorter time, \
+                 for fewer columns or for smaller windows, or again when others are done",
+                RESIDENT_BYTES_MAX / (1024 * 1024)
+            )),
             () = cancelled => ended("canceling statement due to user request".to_owned()),
             () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => ended(match given {
                 Some(_) => "canceling statement due to statement timeout".to_owned(),
@@ -67,11 +76,14 @@ pub(super) async fn end_of_statement<C: ClientInfo + Sync>(
 pub(super) async fn survive<T>(run: impl Future<Output = PgWireResult<T>>) -> PgWireResult<T> {
     AssertUnwindSafe(run).catch_unwind().await.unwrap_or_else(|_| {
         let text = "the engine gave up this statement; it may need more memory than there is, so ask for less at once";
-        let error = ErrorInfo::new("ERROR".into(), GIVEN_UP.0.into(), text.to_owned());
-        Err(PgWireError::UserError(Box::new(error)))
+        Err(error(GIVEN_UP, text.to_owned()))
     })
 }
 
 fn ended(text: String) -> PgWireError {
-    PgWireError::UserError(Box::new(ErrorInfo::new("ERROR".into(), ENDED.0.into(), text)))
+    error(ENDED, text)
+}
+
+fn error(state: SqlState, text: String) -> PgWireError {
+    PgWireError::UserError(Box::new(ErrorInfo::new("ERROR".into(), state.0.into(), text)))
 }

@@ -53,6 +53,7 @@ use super::{catalog_queries, limits};
 use crate::asking::Asking;
 use crate::bounded::rows_at_once;
 use crate::functions;
+use crate::resident::Resident;
 use crate::shares::Share;
 use crate::sql::SqlEngine;
 
@@ -64,6 +65,7 @@ const CANCEL_BYTES_MAX: usize = 512;
 pub(crate) struct SqlSessions {
     engine: SqlEngine,
     starter: Arc<Starter>,
+    resident: Resident,
 }
 
 impl Debug for SqlSessions {
@@ -73,9 +75,9 @@ impl Debug for SqlSessions {
 }
 
 impl SqlSessions {
-    /// Sessions of this engine.
-    pub(crate) fn new(engine: SqlEngine) -> Self {
-        Self { engine, starter: Arc::new(Starter::new()) }
+    /// Sessions of this engine, which take the memory that `resident` tells of.
+    pub(crate) fn new(engine: SqlEngine, resident: Resident) -> Self {
+        Self { engine, starter: Arc::new(Starter::new()), resident }
     }
 
     /// Serves one connection until it ends: a session, or a request to cancel what another one runs.
@@ -113,6 +115,7 @@ impl SqlSessions {
                 cursors,
                 share,
                 questions,
+                resident: self.resident,
             }),
             starter: Arc::clone(&self.starter),
         };
@@ -220,6 +223,7 @@ struct Limited {
     cursors: Arc<Cursors>,
     share: Arc<Share>,
     questions: Questions,
+    resident: Resident,
 }
 
 impl Limited {
@@ -313,7 +317,7 @@ impl Limited {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let end = end_of_statement(client, &query.query).await;
+        let end = end_of_statement(client, &query.query, self.resident).await;
         let run = async {
             let _turn = self.share.turn().await;
             SimpleQueryHandler::_on_query(self, client, query).await
@@ -372,7 +376,7 @@ impl Limited {
         C::Error: Debug,
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
-        let end = end_of_statement(client, "").await;
+        let end = end_of_statement(client, "", self.resident).await;
         let run = async {
             let _turn = self.share.turn().await;
             ExtendedQueryHandler::_on_execute(self, client, message).await

@@ -20,7 +20,7 @@ const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
 const WRONG_TYPE: SqlState = SqlState("42804");
 /// A statement that cannot be planned for another reason.
 const WRONG_STATEMENT: SqlState = SqlState("42000");
-const OUT_OF_MEMORY: SqlState = SqlState("53200");
+pub(super) const OUT_OF_MEMORY: SqlState = SqlState("53200");
 const FILE_ERROR: SqlState = SqlState("58030");
 const INTERNAL: SqlState = SqlState("XX000");
 

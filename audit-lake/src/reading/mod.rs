@@ -114,7 +114,7 @@ impl ReadExec {
         let conditions = parts.map(|part| Condition::new(part, &table)).collect::<Result<_>>()?;
         let schema = Arc::new(table.project(&columns)?);
         let one_of = if filter.is_some() { FILTERED_TIMES } else { 1 };
-        let statistics = crate::scan::statistics(&schema, columns.len(), files, one_of);
+        let statistics = crate::scan::statistics(&schema, &schema, files, one_of);
         let cores = state.config().target_partitions().min(files.len()).max(1);
         let properties = PlanProperties::new(
             EquivalenceProperties::new(schema),

@@ -1,4 +1,4 @@
-//! What of a plan is the lake's own, on its way to a worker: paced joins, bounded functions and the session's settings. A statement has the
+//! What of a plan is the lake's own, on its way to a worker: paced joins, counted windows, bounded functions and the session's settings. A statement has the
 //! same limits and the same meaning there.
 
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 use crate::around::{Around, Way};
 use crate::bounded::Bounds;
 use crate::paced::Paced;
+use crate::windows::Gathered;
 
 /// Has the [`Settings`] of a plan, as JSON.
 const SETTINGS_HEADER: &str = "writ-settings";
@@ -77,29 +78,34 @@ fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusion
     DataFusionError::External(Box::new(error))
 }
 
-/// Writes and reads the one step of plans that the library does not know. It has nothing but its input.
+/// Writes and reads the steps of plans that the library does not know. They have nothing but their name and their input.
 #[derive(Debug)]
 struct Codec;
 
 impl PhysicalExtensionCodec for Codec {
     fn try_decode(
         &self,
-        _: &[u8],
+        name: &[u8],
         inputs: &[Arc<dyn ExecutionPlan>],
         _: &TaskContext,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let input = inputs.first().ok_or_else(|| internal_datafusion_err!("nothing to pace"))?;
-        Ok(Paced.around(Arc::clone(input)))
+        let input =
+            inputs.first().ok_or_else(|| internal_datafusion_err!("a step without input"))?;
+        Ok(match name == Gathered::NAME.as_bytes() {
+            true => Gathered.around(Arc::clone(input)),
+            false => Paced.around(Arc::clone(input)),
+        })
     }
 
     fn try_encode(
         &self,
         node: Arc<dyn ExecutionPlan>,
-        _: &mut Vec<u8>,
+        name: &mut Vec<u8>,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        if node.is::<Around<Paced>>() {
+        if node.is::<Around<Paced>>() || node.is::<Around<Gathered>>() {
+            name.extend(node.name().bytes());
             Ok(())
         } else {
             not_impl_err!("{} on a worker", node.name())

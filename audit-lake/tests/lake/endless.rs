@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::service::{Service, batch, ship};
 use crate::source::Source;
@@ -137,6 +137,46 @@ async fn a_join_that_needs_too_much_memory_is_an_error_and_no_more() {
         assert!(code.as_db_error().is_some_and(|error| error.severity() == "ERROR"), "{code:?}");
         client.simple_query("SELECT count(*) FROM records").await.expect("the session goes on");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_that_the_engine_does_not_count_ends_the_statement_and_not_the_process() {
+    let service = with_process().await;
+    let client = erin(&service).await;
+    let ahead = |rows: u32| {
+        format!(
+            "SELECT count(*) FROM (SELECT t, lead(t, {rows}) OVER () AS l FROM \
+             (SELECT repeat((100000 + value)::text, 500) AS t FROM generate_series(0, {rows}))) WHERE t <> l"
+        )
+    };
+    let refused = client.simple_query(&ahead(400_000)).await.expect_err("more than a gigabyte");
+    let said = refused.as_db_error().map(|error| error.message()).unwrap_or_default();
+    assert!(code(&refused) == Some("53200") && said.contains("grew beyond"), "{refused:?}");
+    let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
+    tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
+    let row = client.query_one(&ahead(4_000), &[]).await.expect("the control, in the same session");
+    assert_eq!(row.get::<_, i64>(0), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_that_was_set_for_a_transaction_ends_with_it() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    let shown = async || {
+        let said = client.simple_query("SHOW statement_timeout").await.expect("shown");
+        let value = |said: &SimpleQueryMessage| match said {
+            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+            _ => None,
+        };
+        said.iter().find_map(value).expect("a value")
+    };
+    client.simple_query("SET statement_timeout = 70000").await.expect("set");
+    let of_session = shown().await;
+    client.simple_query("BEGIN; SET LOCAL statement_timeout = 80000").await.expect("set");
+    client.simple_query("SET LOCAL statement_timeout = 90000").await.expect("set");
+    assert_ne!(shown().await, of_session);
+    client.simple_query("COMMIT").await.expect("ended");
+    assert_eq!(shown().await, of_session);
 }
 
 #[tokio::test(flavor = "multi_thread")]

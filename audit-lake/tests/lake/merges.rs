@@ -10,7 +10,7 @@ use writ_audit_lake::table::Table;
 use writ_audit_lake::verify::{self, Finding};
 
 use crate::files::{Files, append, count, parquet_files, query};
-use crate::source::{Source, intent};
+use crate::source::{Source, intent, outcome};
 
 /// Far longer than a merge takes.
 const IN_TIME: Duration = Duration::from_secs(60);
@@ -171,4 +171,21 @@ async fn statements_of_a_megabyte_pass_through_little_memory() {
     assert!(grown < 400, "{grown} MiB");
     lake.close().await.expect("closed");
     assert!(check(&files).is_intact());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_texts_are_not_gathered_to_find_how_their_statements_ended() {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let lake = files.open().await;
+    append(&lake, "edge-1", edge.statements(2)).await.expect("appended");
+    let text = "x".repeat(1024 * 1024);
+    let long = |id| [intent(id, &text, DecisionKind::Allow), outcome(id, None)];
+    let framed = edge.all(["st-a", "st-b", "st-c"].into_iter().flat_map(long));
+    append(&lake, "edge-1", framed).await.expect("appended");
+    let plan =
+        query(&lake, "EXPLAIN SELECT statement_text, ended_at FROM statements").await.join("");
+    let (_, sides) = plan.split_once("HashJoinExec").expect("a join");
+    let (gathered, _) = sides.split_once("PacedExec").expect("two sides");
+    assert!(gathered.contains("= outcome") && !gathered.contains("= intent"), "{plan}");
+    lake.close().await.expect("closed");
 }
