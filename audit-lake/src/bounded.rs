@@ -182,7 +182,7 @@ impl Bounds {
 }
 
 /// What the expressions of a node are about.
-fn inputs(node: &LogicalPlan) -> DFSchema {
+pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
     match &node.inputs()[..] {
         [] => node.schema().as_ref().clone(),
         inputs => merge_schema(inputs),

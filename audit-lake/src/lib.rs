@@ -20,6 +20,7 @@ mod compaction;
 mod data_files;
 mod delta_checkpoints;
 mod derived;
+mod durations;
 pub mod erasure;
 pub mod error;
 mod follower;

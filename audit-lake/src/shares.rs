@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 pub(crate) const STATEMENTS_PER_PERSON_MAX: usize = 8;
 /// One person may have so many times what is free for everybody: three quarters of all where nobody else asks.
 const TIMES_FREE: usize = 3;
+const MIB: usize = 1024 * 1024;
 /// What the engine calls the part of a sort that gathers rows, and the part that merges what was sorted.
 const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
 
@@ -132,11 +133,12 @@ impl MemoryPool for Share {
             && reservation.size() + additional > each;
         if is_unfair || free.is_none_or(|free| theirs > free.saturating_mul(TIMES_FREE)) {
             let text = format!(
-                "your statements want {theirs} bytes of memory for {}, and of {} bytes for everybody {} are taken; ask for \
-                 a shorter time, for fewer columns, or for less at once",
+                "your statements want {} MiB for {}; everybody together has {} MiB, of which others have taken {}, and one person \
+                 gets three quarters of the rest at most; ask for a shorter period, for fewer columns, or for less at once",
+                theirs.div_ceil(MIB),
                 reservation.consumer().name(),
-                self.all.bytes_max,
-                *all,
+                self.all.bytes_max / MIB,
+                (*all + additional).saturating_sub(theirs) / MIB,
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }
@@ -160,8 +162,6 @@ mod tests {
     use datafusion::arrow::array::RecordBatch;
     use datafusion::execution::runtime_env::RuntimeEnvBuilder;
     use datafusion::prelude::{SessionConfig, SessionContext};
-
-    const MIB: usize = 1024 * 1024;
 
     fn take(share: &Arc<Share>) -> MemoryReservation {
         let pool: Arc<dyn MemoryPool> = Arc::<Share>::clone(share);

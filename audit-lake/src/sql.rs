@@ -27,6 +27,7 @@ use writ_proto::places::DATABASE_SET;
 
 use crate::bounded::{BoundResults, ROWS_AT_ONCE};
 use crate::derived::{self, Table};
+use crate::durations::Durations;
 use crate::functions;
 use crate::json::{Json, JsonTypes};
 use crate::log::Served;
@@ -188,6 +189,7 @@ impl SqlEngine {
             analyzer.rules.insert(0, Arc::new(SessionTimes));
             analyzer.rules.insert(0, Arc::new(OneSnapshot));
             analyzer.rules.push(Arc::new(Minutes));
+            analyzer.rules.push(Arc::new(Durations));
             analyzer.rules.push(Arc::new(BoundResults));
         }
         let builder = builder

@@ -20,6 +20,7 @@ pub(crate) mod session;
 mod sql_states;
 mod time_zone;
 mod timeout;
+mod undo;
 mod watcher;
 mod wire;
 

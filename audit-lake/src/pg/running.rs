@@ -31,11 +31,10 @@ pub(super) struct Cancellable(pub(super) Arc<ConnectionHandle>);
 
 /// A request begins now, with its `text` where it may have several statements. What comes back returns when it has to end, with what its client is told.
 pub(super) async fn end_of_statement<C: ClientInfo + Sync>(
-    client: &mut C,
+    client: &C,
     text: &str,
     resident: Resident,
 ) -> impl Future<Output = PgWireError> + Send + use<C> {
-    timeout::settle(client);
     let given = timeout::of(text, client.metadata()).filter(|given| *given < STATEMENT_MAX);
     let session = client.session_extensions().get::<Cancellable>();
     let cancelled = match session {
@@ -55,7 +54,7 @@ pub(super) async fn end_of_statement<C: ClientInfo + Sync>(
         };
         tokio::select! {
             () = outgrown(resident) => error(OUT_OF_MEMORY, format!(
-                "canceling statement: while it ran, the lake's SQL grew beyond the {} MiB of memory that it has; ask for a shorter time, \
+                "canceling statement: while it ran, the lake's SQL grew beyond the {} MiB of memory that it has; ask for a shorter period, \
                  for fewer columns or for smaller windows, or again when others are done",
                 RESIDENT_BYTES_MAX / (1024 * 1024)
             )),

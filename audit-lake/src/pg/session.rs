@@ -49,6 +49,7 @@ use super::running::{Cancellable, end_of_statement, survive};
 use super::sql_states::SqlStates;
 use super::time_zone::{self, TimeZone};
 use super::timeout::Timeout;
+use super::undo::Undo;
 use super::{catalog_queries, limits};
 use crate::asking::Asking;
 use crate::bounded::rows_at_once;
@@ -100,6 +101,7 @@ impl SqlSessions {
         let cursors = Arc::new(Cursors::default());
         let own = Hooks(vec![
             Arc::new(ReadOnlyHook),
+            Arc::new(Undo::default()),
             Arc::new(Savepoints),
             Arc::<Cursors>::clone(&cursors),
             Arc::new(CopyOut),

@@ -22,7 +22,7 @@ pub(super) const INVALID_VALUE: &str = "22023";
 pub(super) struct TimeZone;
 
 /// What a statement sets the zone to.
-fn wanted(statement: &Statement) -> Option<&Expr> {
+pub(super) fn wanted(statement: &Statement) -> Option<&Expr> {
     match statement {
         Statement::Set(Set::SetTimeZone { value, .. }) => Some(value),
         Statement::Set(Set::SingleAssignment { variable, values, .. })
@@ -67,6 +67,21 @@ async fn set(
             return Some(Err(PgWireError::UserError(Box::new(error))));
         }
     };
+    put(zone, context, client).await
+}
+
+/// The zone that a session has now.
+pub(super) fn of(context: &SessionContext) -> String {
+    let zone = context.state_ref().read().config().options().execution.time_zone.clone();
+    zone.unwrap_or_else(|| UTC.to_owned())
+}
+
+/// Gives it one that the engine knows.
+pub(super) async fn put(
+    zone: String,
+    context: &SessionContext,
+    client: &mut dyn HookClient,
+) -> Option<PgWireResult<Response>> {
     // As a statement, so that functions hear of it too.
     let set = context.sql(&format!("SET datafusion.execution.time_zone = '{zone}'")).await;
     if let Err(error) = set {

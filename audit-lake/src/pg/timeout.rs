@@ -4,14 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use datafusion::common::DFSchemaRef;
-use datafusion::sql::sqlparser::ast::{ContextModifier, ObjectName, Reset, Set, Statement};
+use datafusion::sql::sqlparser::ast::{ObjectName, Reset, Set, Statement};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_postgres::hooks::HookClient;
-use datafusion_postgres::pgwire::api::ClientInfo;
 use datafusion_postgres::pgwire::api::results::{Response, Tag};
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
-use datafusion_postgres::pgwire::messages::response::TransactionStatus;
 
 use super::hooks::{Answer, Hook, Run};
 use super::limits;
@@ -19,9 +17,7 @@ use super::time_zone::INVALID_VALUE;
 
 const NAME: &str = "statement_timeout";
 /// Where a session has it, in milliseconds; the library's SHOW reads it there.
-const KEY: &str = "statement_timeout_ms";
-/// Where the session's own waits while that of a transaction holds; empty: it has none.
-const KEY_OF_SESSION: &str = "statement_timeout_of_session_ms";
+pub(super) const KEY: &str = "statement_timeout_ms";
 /// PostgreSQL's units of time, in seconds.
 const UNITS: [(&str, f64); 7] = [
     ("", 1e-3),
@@ -51,7 +47,7 @@ fn milliseconds(said: &str) -> Option<u64> {
 }
 
 /// What a statement sets it to, in milliseconds; 0: to none. An error: what was said.
-fn wanted(statement: &Statement) -> Option<Result<u64, String>> {
+pub(super) fn wanted(statement: &Statement) -> Option<Result<u64, String>> {
     let is_it = |name: &ObjectName| name.to_string().trim_matches('"').eq_ignore_ascii_case(NAME);
     match statement {
         Statement::Set(Set::SingleAssignment { variable, values, .. }) if is_it(variable) => {
@@ -87,31 +83,10 @@ pub(super) fn of(text: &str, settings: &HashMap<String, String>) -> Option<Durat
     (all > 0 && !each.contains(&0)).then(|| Duration::from_millis(all))
 }
 
-/// A request begins: what `SET LOCAL` said has ended with its transaction.
-pub(super) fn settle(client: &mut impl ClientInfo) {
-    if matches!(client.transaction_status(), TransactionStatus::Idle)
-        && let Some(own) = client.metadata_mut().remove(KEY_OF_SESSION)
-    {
-        match own.is_empty() {
-            true => client.metadata_mut().remove(KEY),
-            false => client.metadata_mut().insert(KEY.to_owned(), own),
-        };
-    }
-}
-
 fn set(statement: &Statement, client: &mut dyn HookClient) -> Option<PgWireResult<Response>> {
-    let (wanted, settings) = (wanted(statement)?, client.metadata_mut());
-    match statement {
-        Statement::Set(Set::SingleAssignment { scope: Some(ContextModifier::Local), .. }) => {
-            let own = settings.get(KEY).cloned().unwrap_or_default();
-            settings.entry(KEY_OF_SESSION.to_owned()).or_insert(own);
-        }
-        _ if wanted.is_ok() => drop(settings.remove(KEY_OF_SESSION)),
-        _ => {}
-    }
-    match wanted {
-        Ok(0) => drop(settings.remove(KEY)),
-        Ok(ms) => drop(settings.insert(KEY.to_owned(), ms.to_string())),
+    match wanted(statement)? {
+        Ok(0) => drop(client.metadata_mut().remove(KEY)),
+        Ok(ms) => drop(client.metadata_mut().insert(KEY.to_owned(), ms.to_string())),
         Err(said) => {
             let text = format!(
                 "invalid value for parameter \"{NAME}\": {said}; write it as '30s' or '2min'"

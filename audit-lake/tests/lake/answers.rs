@@ -164,3 +164,45 @@ async fn answers_are_copied_and_say_who_asked() {
     let refused = client.simple_query("COPY records FROM STDIN").await.expect_err("read-only");
     assert_eq!(refused.as_db_error().map(|error| error.code().code()), Some("42501"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_go_with_their_transaction() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    for (name, [own, other, third]) in [
+        ("statement_timeout", ["70000ms", "80000ms", "90000ms"]),
+        ("timezone", ["Europe/Berlin", "Asia/Tokyo", "America/Lima"]),
+    ] {
+        let (set, local) = (format!("SET {name} ="), format!("SET LOCAL {name} ="));
+        for (text, then) in [
+            (format!("{set} '{own}'"), own),
+            (format!("{local} '{other}'"), own),
+            (format!("BEGIN; {local} '{third}'; {local} '{other}'"), other),
+            (format!("SAVEPOINT a; {set} '{third}'; ROLLBACK TO a"), other),
+            ("COMMIT".to_owned(), own),
+            (format!("BEGIN; {set} '{other}'; ROLLBACK"), own),
+            (format!("BEGIN; {set} '{other}'; {local} '{third}'; COMMIT"), other),
+        ] {
+            client.simple_query(&text).await.expect(&text);
+            assert_eq!(value(&client, &format!("SHOW {name}")).await, then, "{text}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    let from = "FROM (SELECT timestamp '2026-01-03 04:05:26.25' - timestamp '2026-01-01' AS d)";
+    for (part, expected) in [
+        ("epoch", "187526.25"),
+        ("day", "2"),
+        ("hour", "4"),
+        ("minute", "5"),
+        ("milliseconds", "26250"),
+    ] {
+        let sql =
+            format!("SELECT max(extract({part} FROM d)) {from} GROUP BY extract({part} FROM d)");
+        assert_eq!(value(&client, &sql).await, expected, "{part}");
+    }
+}

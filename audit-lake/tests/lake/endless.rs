@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
-use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
+use tokio_postgres::{Client, NoTls};
 
 use crate::service::{Service, batch, ship};
 use crate::source::Source;
@@ -156,27 +156,6 @@ async fn memory_that_the_engine_does_not_count_ends_the_statement_and_not_the_pr
     tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
     let row = client.query_one(&ahead(4_000), &[]).await.expect("the control, in the same session");
     assert_eq!(row.get::<_, i64>(0), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_time_that_was_set_for_a_transaction_ends_with_it() {
-    let service = Service::start().await;
-    let client = erin(&service).await;
-    let shown = async || {
-        let said = client.simple_query("SHOW statement_timeout").await.expect("shown");
-        let value = |said: &SimpleQueryMessage| match said {
-            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
-            _ => None,
-        };
-        said.iter().find_map(value).expect("a value")
-    };
-    client.simple_query("SET statement_timeout = 70000").await.expect("set");
-    let of_session = shown().await;
-    client.simple_query("BEGIN; SET LOCAL statement_timeout = 80000").await.expect("set");
-    client.simple_query("SET LOCAL statement_timeout = 90000").await.expect("set");
-    assert_ne!(shown().await, of_session);
-    client.simple_query("COMMIT").await.expect("ended");
-    assert_eq!(shown().await, of_session);
 }
 
 #[tokio::test(flavor = "multi_thread")]
