@@ -8,6 +8,8 @@ use crate::output::{Format, document, say};
 
 /// What narrows nearly every question; the list says it once.
 const COMMON: [&str; 3] = ["since", "until", "limit"];
+/// Before all records.
+const EVER: &str = "1970-01-01";
 /// What is looked for by its name.
 const NAMES: [&str; 6] = ["table", "schema", "column", "person", "database", "environment"];
 
@@ -34,6 +36,11 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
             Failure::usage(format!("`{value}` is not NAME=VALUE, such as since=30d"))
         })?);
     }
+    // The last 30 days may have begun after it: that would be an empty answer that looks true.
+    let is_said = |name: &str| pairs.iter().any(|(said, _)| *said == name);
+    if is_said("until") && !is_said("since") && question.sql(&pairs).is_ok() {
+        pairs.push(("since", EVER));
+    }
     let query = question.sql(&pairs).map_err(usage)?;
     let Some(limit) = question.limit(&pairs) else {
         return Ok(Asked { question, one_more: query.clone(), query, limit: usize::MAX });
@@ -50,7 +57,7 @@ pub(super) fn of_no_rows(values: &[String]) -> Option<String> {
     let names: Vec<&str> = values.iter().map(String::as_str).filter(is_name).collect();
     (!names.is_empty()).then(|| {
         let names = names.join(" ");
-        format!("A name that is misspelt finds nothing either: check {names}, and the time in the SQL below.")
+        format!("Names are looked for as written, capitals and `agent:` too, in the records that you may read: check {names}, and the period in the SQL below.")
     })
 }
 
@@ -130,6 +137,18 @@ mod tests {
         let asked = find("gaps", &["limit=7".to_owned()]).expect("a question");
         assert!(asked.query.ends_with("\nLIMIT 7") && asked.one_more.ends_with("\nLIMIT 8"));
         assert_eq!(asked.limit, 7);
+    }
+
+    #[test]
+    fn until_alone_is_about_all_time_before_it() {
+        let has_until = |one: &&Question| one.parameters.iter().any(|it| it.name == "until");
+        for question in QUESTIONS.iter().filter(has_until) {
+            let needed = question.parameters.iter().filter(|one| one.is_needed);
+            let needed = needed.map(|one| format!("{}=x", one.name));
+            let values: Vec<String> = needed.chain(["until=2026-01-01".to_owned()]).collect();
+            let query = find(question.name, &values).expect("a question").query;
+            assert!(query.contains(EVER), "{query}");
+        }
     }
 
     #[test]
