@@ -88,8 +88,9 @@ def add(step, smoke):
     """Adds this file's other steps."""
 
     def edge_bytes():
+        """What it has allocated. Its program and the spool's next 32 MiB are files, which come into memory when they please."""
         with open(f"/proc/{smoke.ENV['WRIT_PID_EDGE']}/status", encoding="ascii") as file:
-            return next(int(line.split()[1]) << 10 for line in file if line.startswith("VmRSS"))
+            return next(int(line.split()[1]) << 10 for line in file if line.startswith("RssAnon"))
 
     @step
     def a_client_that_reads_nothing_is_waited_for():
