@@ -125,8 +125,11 @@ impl MemoryPool for Share {
         let mut all = self.all.used_bytes.lock();
         let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
         let free = self.all.bytes_max.checked_sub(*all + additional);
-        // What can go on with the disk has half of it, each the same: none fails for what another one holds.
-        let each = self.all.bytes_max / 2 / self.person.spilling.load(Ordering::Relaxed).max(1);
+        // What can go on with the disk has half of what others leave, each the same: none fails for what another one holds.
+        let others = (*all + additional).saturating_sub(theirs);
+        let each = self.all.bytes_max.saturating_sub(others)
+            / 2
+            / self.person.spilling.load(Ordering::Relaxed).max(1);
         // Whoever has nothing yet has nothing to put there.
         let is_unfair = is_greedy(reservation.consumer())
             && reservation.size() > 0
@@ -138,7 +141,7 @@ impl MemoryPool for Share {
                 theirs.div_ceil(MIB),
                 reservation.consumer().name(),
                 self.all.bytes_max / MIB,
-                (*all + additional).saturating_sub(theirs) / MIB,
+                others / MIB,
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }

@@ -3,22 +3,23 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::array::{RecordBatch, UInt64Array};
+use datafusion::arrow::compute::take_record_batch;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowAggExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::around::Way;
 use crate::bounded::bytes_of;
 
-/// Counts the input of every such window of a plan.
+/// Counts what goes into and what comes out of every such window of a plan.
 #[derive(Debug)]
 pub(crate) struct CountWindows;
 
@@ -34,7 +35,8 @@ impl PhysicalOptimizerRule for CountWindows {
             };
             let children = vec![Gathered.around(Arc::clone(window.input()))];
             let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
-            step.replace_children(children, same).map(Transformed::yes)
+            // It answers with all of them in one piece, which a cursor may keep for long.
+            Ok(Transformed::yes(Gathered.around(step.replace_children(children, same)?)))
         };
         Ok(plan.transform_up(count)?.data)
     }
@@ -48,7 +50,7 @@ impl PhysicalOptimizerRule for CountWindows {
     }
 }
 
-/// Hands on rows to a step that keeps all of them.
+/// Counts rows until the last one is handed on. Of a large piece it hands on copies, so that nobody keeps all of it for the sake of a few rows.
 #[derive(Debug, Clone)]
 pub(crate) struct Gathered;
 
@@ -62,14 +64,26 @@ impl Way for Gathered {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         let memory = MemoryConsumer::new("a window").register(context.memory_pool());
+        let most = context.session_config().batch_size();
         let count = move |batch: Result<RecordBatch>| {
             let batch = batch?;
             memory.try_grow(batch.columns().iter().map(|column| bytes_of(column)).sum())?;
-            Ok(batch)
+            Ok::<_, DataFusionError>(stream::iter(pieces(batch, most)))
         };
-        let rows = input.execute(partition, context)?.map(count);
+        let rows = input.execute(partition, context)?.map(count).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), rows)))
     }
+}
+
+fn pieces(batch: RecordBatch, rows_max: usize) -> impl Iterator<Item = Result<RecordBatch>> {
+    let rows = batch.num_rows();
+    (0..rows).step_by(rows_max).map(move |first| {
+        if rows <= rows_max || batch.num_columns() == 0 {
+            return Ok(batch.slice(first, rows_max.min(rows - first)));
+        }
+        let wanted = UInt64Array::from_iter_values(first as u64..rows.min(first + rows_max) as u64);
+        Ok(take_record_batch(&batch, &wanted)?)
+    })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 mod admission;
 mod asked;
 mod auditor;
+mod bound;
 mod catalog_queries;
 mod copy_out;
 mod cursors;

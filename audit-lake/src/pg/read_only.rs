@@ -5,11 +5,14 @@ use datafusion::common::DFSchemaRef;
 use datafusion::sql::sqlparser::ast::{
     CopySource, CopyTarget, ObjectName, Query, Reset, Set, SetExpr, Statement,
 };
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_postgres::hooks::HookClient;
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
-use writ_model::sqlstate::REFUSED;
+use writ_model::sqlstate::{NOT_SUPPORTED, REFUSED};
 
 use super::hooks::{Answer, Hook, Run};
+use super::limits;
 
 /// Stands before all other hooks.
 #[derive(Debug)]
@@ -88,21 +91,46 @@ pub(super) fn is_read_only(statement: &Statement) -> bool {
     }
 }
 
+/// What runs is the statement as it is printed and read again, and the printer does not write all as it was read: a quote in a name may end it,
+/// and the rest become SQL. So that text is the one that has to be small, to read only, and to be what was asked.
+fn check_printed(statement: &Statement) -> PgWireResult<()> {
+    let printed = statement.to_string();
+    limits::check(&printed)?;
+    // What is no SQL is for the engine to say.
+    let Ok(again) = Parser::parse_sql(&PostgreSqlDialect {}, &printed) else { return Ok(()) };
+    if !again.iter().all(is_read_only) {
+        return Err(refusal());
+    }
+    let may_differ = ["\\", "\"\"", "''", "--", "/*"].iter().any(|mark| printed.contains(mark));
+    if may_differ && !matches!(&again[..], [again] if again.to_string() == printed) {
+        let text = "the lake cannot read a name or a typed constant that has a backslash before a quote, or two quotes in a row; choose another \
+                    name, or write the constant as '…'::type";
+        let error = ErrorInfo::new("ERROR".into(), NOT_SUPPORTED.0.into(), text.into());
+        return Err(PgWireError::UserError(Box::new(error)));
+    }
+    Ok(())
+}
+
 impl Hook for ReadOnlyHook {
     fn describe(&self, statement: &Statement) -> Option<PgWireResult<DFSchemaRef>> {
         (!is_read_only(statement)).then(|| Err(refusal()))
     }
 
     fn answer<'a>(&'a self, run: Run<'a>, _: &'a mut dyn HookClient) -> Answer<'a> {
-        Box::pin(std::future::ready((!is_read_only(run.statement)).then(|| Err(refusal()))))
+        let is_printed = run.bound.is_none()
+            || matches!(run.statement, Statement::Declare { .. } | Statement::Copy { .. });
+        let checked = match is_read_only(run.statement) {
+            false => Err(refusal()),
+            true if is_printed => check_printed(run.statement),
+            true => Ok(()),
+        };
+        Box::pin(std::future::ready(checked.err().map(Err)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-    use datafusion::sql::sqlparser::parser::Parser;
 
     #[test]
     fn the_engines_own_settings_stay() {

@@ -50,7 +50,7 @@ use super::sql_states::SqlStates;
 use super::time_zone::{self, TimeZone};
 use super::timeout::Timeout;
 use super::undo::Undo;
-use super::{catalog_queries, limits};
+use super::{bound, catalog_queries, limits};
 use crate::asking::Asking;
 use crate::bounded::rows_at_once;
 use crate::functions;
@@ -347,6 +347,7 @@ impl Limited {
     {
         limits::check(query)?;
         let planned = catalog_queries::planned(query);
+        planned.as_deref().map_or(Ok(()), limits::check)?;
         let query = planned.as_deref().unwrap_or(query);
         self.begin(query, &[])?;
         let answer = self.run(client, query).await;
@@ -366,6 +367,7 @@ impl Limited {
     {
         limits::check(&message.query)?;
         if let Some(planned) = catalog_queries::planned(&message.query) {
+            limits::check(&planned)?;
             message.query = planned;
         }
         self.inner.on_parse(client, message).await
@@ -429,6 +431,9 @@ impl Limited {
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
         self.begin(&portal.statement.statement.0, &portal.parameters)?;
+        let planned = || self.inner.query_parser().get_parameter_types(&portal.statement.statement);
+        let meant = bound::as_meant(portal, planned)?;
+        let portal = meant.as_ref().unwrap_or(portal);
         let mut answer = self.execute(client, portal, max_rows).await;
         let is_query = matches!(&portal.statement.statement.1, Some((Statement::Query(_), _)));
         if answer.as_ref().is_err_and(is_too_large) && is_query {

@@ -1,5 +1,6 @@
 //! Answers as PostgreSQL gives them: errors that tools understand, times in a session's zone, COPY, and who asks.
 
+use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_stream::StreamExt;
 
@@ -205,4 +206,77 @@ async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
             format!("SELECT max(extract({part} FROM d)) {from} GROUP BY extract({part} FROM d)");
         assert_eq!(value(&client, &sql).await, expected, "{part}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quote_in_a_name_does_not_begin_another_statement() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    let sum = "+1".repeat(30_000);
+    for (sql, state) in [
+        (r#"SELECT kind AS "a\"", seq INTO loot FROM records --""#.to_owned(), "42501"),
+        (r#"SELECT 1 AS "a\"", 42 AS y --""#.to_owned(), "0A000"),
+        (r#"DECLARE c CURSOR FOR SELECT 1 AS "a\"", 42 AS y --""#.to_owned(), "0A000"),
+        (r"SELECT text 'a\'' AS x, 42 AS y --'".to_owned(), "0A000"),
+        (format!(r#"SELECT 1 AS "a\"", 1{sum} --""#), writ_model::sqlstate::TOO_LARGE.0),
+        (format!(r#"SELECT 1::int AS "a\"", , 1{sum} --""#), writ_model::sqlstate::TOO_LARGE.0),
+    ] {
+        let refused = client.simple_query(&sql).await.expect_err("another statement");
+        assert_eq!(refused.code().map(|code| code.code()), Some(state), "{sql:.60}: {refused:?}");
+    }
+    assert_eq!(value(&client, r#"SELECT 'it''s \ -- ' AS "a""b""#).await, r"it's \ -- ");
+}
+
+/// A value as drivers send it that know no types.
+#[derive(Debug)]
+struct AsText(&'static str);
+
+impl ToSql for AsText {
+    fn to_sql(
+        &self,
+        _: &Type,
+        out: &mut bytes::BytesMut,
+    ) -> Result<IsNull, Box<dyn std::error::Error + Sync + Send>> {
+        out.extend_from_slice(self.0.as_bytes());
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    fn encode_format(&self, _: &Type) -> Format {
+        Format::Text
+    }
+
+    to_sql_checked!();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_that_are_bound_as_text_stay_what_they_are() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    for value in ["a''b", "a'''b'", r#"{"a"}"#] {
+        let row = client.query_one("SELECT $1::text", &[&AsText(value)]).await.expect(value);
+        assert_eq!(row.get::<_, &str>(0), value);
+    }
+    let sql =
+        "SELECT count(*) FROM (VALUES ('user:ada'), ('b, c'), ('b')) t(name) WHERE name = ANY($1)";
+    let row = client.query_one(sql, &[&AsText(r#"{"user:ada","b, c"}"#)]).await.expect("counted");
+    assert_eq!(row.get::<_, i64>(0), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_window_in_an_open_cursor_stays_counted() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    let window = "SELECT t, count(*) OVER () FROM (SELECT value || repeat('x', 1000) AS t FROM generate_series(1, 50000))";
+    let open = async |name: u8| {
+        client.simple_query(&format!("DECLARE c{name} CURSOR FOR {window}")).await?;
+        client.simple_query(&format!("FETCH 1 FROM c{name}")).await
+    };
+    client.simple_query("BEGIN").await.expect("begun");
+    open(0).await.expect("the control");
+    let refused = futures::future::try_join_all((1..8).map(&open)).await;
+    assert_eq!(refused.expect_err("400 MB").code().map(|code| code.code()), Some("53200"));
 }
