@@ -47,13 +47,15 @@ fn part(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
     let unit = unit.as_literal()?.try_as_str()??.trim_matches('\'').to_lowercase();
     let DataType::Duration(_) = of.get_type(schema).ok()? else { return None };
     let us = cast(cast(of.clone(), DataType::Duration(TimeUnit::Microsecond)), DataType::Int64);
-    let part = match unit.trim_end_matches('s') {
+    let part = match unit.as_str() {
         "epoch" => cast(us, DataType::Float64) / lit(SECOND_US as f64),
-        "hour" => us % lit(24 * HOUR_US) / lit(HOUR_US),
-        "minute" => us % lit(HOUR_US) / lit(MINUTE_US),
-        "second" => us % lit(MINUTE_US) / lit(SECOND_US),
-        "millisecond" => us % lit(MINUTE_US) / lit(1_000_i64),
-        "microsecond" => us % lit(MINUTE_US),
+        "hour" | "hours" | "h" | "hr" | "hrs" => us % lit(24 * HOUR_US) / lit(HOUR_US),
+        "minute" | "minutes" | "m" | "min" | "mins" => us % lit(HOUR_US) / lit(MINUTE_US),
+        "second" | "seconds" | "s" | "sec" | "secs" => us % lit(MINUTE_US) / lit(SECOND_US),
+        "millisecond" | "milliseconds" | "ms" | "msec" | "msecs" => {
+            us % lit(MINUTE_US) / lit(1_000_i64)
+        }
+        "microsecond" | "microseconds" | "us" | "usec" | "usecs" => us % lit(MINUTE_US),
         _ => return None,
     };
     Some(cast(part, expr.get_type(schema).ok()?))

@@ -205,7 +205,12 @@ fn with_a_backslash(expr: &Expr) -> Option<Expr> {
         return None;
     };
     let escape = escape_char.take().map(|escape| escape.to_string())?;
-    let text = format!(r"replace(replace({pattern}, '\', '\\'), {escape}, '\')");
+    if escape == r"'\'" {
+        return Some(expr);
+    }
+    // Twice in a row it stands for itself: a letter that nobody writes keeps that place meanwhile.
+    let kept = format!(r"replace(replace({pattern}, '\', '\\'), {escape} || {escape}, chr(1))");
+    let text = format!(r"replace(replace({kept}, {escape}, '\'), chr(1), '\' || {escape})");
     **pattern = parsed(&text)?;
     Some(expr)
 }

@@ -9,10 +9,10 @@ use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion_postgres::hooks::HookClient;
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
-use writ_model::sqlstate::{NOT_SUPPORTED, REFUSED};
+use writ_model::sqlstate::REFUSED;
 
 use super::hooks::{Answer, Hook, Run};
-use super::limits;
+use super::{limits, printed};
 
 /// Stands before all other hooks.
 #[derive(Debug)]
@@ -96,17 +96,17 @@ pub(super) fn is_read_only(statement: &Statement) -> bool {
 fn check_printed(statement: &Statement) -> PgWireResult<()> {
     let printed = statement.to_string();
     limits::check(&printed)?;
-    // What is no SQL is for the engine to say.
-    let Ok(again) = Parser::parse_sql(&PostgreSqlDialect {}, &printed) else { return Ok(()) };
+    let Ok(again) = Parser::parse_sql(&PostgreSqlDialect {}, &printed) else {
+        // Of these a part is run, which may be SQL where the whole is none. Of others the engine says what is wrong.
+        let is_in_parts = matches!(statement, Statement::Declare { .. } | Statement::Copy { .. });
+        return if is_in_parts { Err(printed::refusal()) } else { Ok(()) };
+    };
     if !again.iter().all(is_read_only) {
         return Err(refusal());
     }
     let may_differ = ["\\", "\"\"", "''", "--", "/*"].iter().any(|mark| printed.contains(mark));
     if may_differ && !matches!(&again[..], [again] if again.to_string() == printed) {
-        let text = "the lake cannot read a name or a typed constant that has a backslash before a quote, or two quotes in a row; choose another \
-                    name, or write the constant as '…'::type";
-        let error = ErrorInfo::new("ERROR".into(), NOT_SUPPORTED.0.into(), text.into());
-        return Err(PgWireError::UserError(Box::new(error)));
+        return Err(printed::refusal());
     }
     Ok(())
 }

@@ -50,7 +50,7 @@ use super::sql_states::SqlStates;
 use super::time_zone::{self, TimeZone};
 use super::timeout::Timeout;
 use super::undo::Undo;
-use super::{bound, catalog_queries, limits};
+use super::{bound, catalog_queries, limits, printed};
 use crate::asking::Asking;
 use crate::bounded::rows_at_once;
 use crate::functions;
@@ -346,6 +346,7 @@ impl Limited {
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
         limits::check(query)?;
+        printed::check(query)?;
         let planned = catalog_queries::planned(query);
         planned.as_deref().map_or(Ok(()), limits::check)?;
         let query = planned.as_deref().unwrap_or(query);
@@ -366,6 +367,7 @@ impl Limited {
         PgWireError: From<<C as Sink<PgWireBackendMessage>>::Error>,
     {
         limits::check(&message.query)?;
+        printed::check(&message.query)?;
         if let Some(planned) = catalog_queries::planned(&message.query) {
             limits::check(&planned)?;
             message.query = planned;

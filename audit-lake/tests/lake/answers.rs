@@ -212,17 +212,18 @@ async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
 async fn a_quote_in_a_name_does_not_begin_another_statement() {
     let service = Service::start().await;
     let client = erin(&service).await;
-    let sum = "+1".repeat(30_000);
-    for (sql, state) in [
-        (r#"SELECT kind AS "a\"", seq INTO loot FROM records --""#.to_owned(), "42501"),
-        (r#"SELECT 1 AS "a\"", 42 AS y --""#.to_owned(), "0A000"),
-        (r#"DECLARE c CURSOR FOR SELECT 1 AS "a\"", 42 AS y --""#.to_owned(), "0A000"),
-        (r"SELECT text 'a\'' AS x, 42 AS y --'".to_owned(), "0A000"),
-        (format!(r#"SELECT 1 AS "a\"", 1{sum} --""#), writ_model::sqlstate::TOO_LARGE.0),
-        (format!(r#"SELECT 1::int AS "a\"", , 1{sum} --""#), writ_model::sqlstate::TOO_LARGE.0),
+    for sql in [
+        r#"SELECT kind AS "a\"", seq INTO loot FROM records --""#,
+        r#"COPY (SELECT kind AS "a\"", seq INTO loot FROM records --") TO STDOUT"#,
+        r#"DECLARE c CURSOR FOR SELECT 1 AS "a\"", 42 AS y --""#,
+        r#"SELECT 'a' LIKE (SELECT 'a' AS "a\"" --") ESCAPE '/'"#,
+        r"SELECT text 'a\'' AS x, 42 AS y --'",
+        r"SELECT N'a'' AS x, 42 AS y --'",
     ] {
-        let refused = client.simple_query(&sql).await.expect_err("another statement");
-        assert_eq!(refused.code().map(|code| code.code()), Some(state), "{sql:.60}: {refused:?}");
+        let simple = client.simple_query(sql).await.expect_err(sql);
+        for refused in [simple, client.prepare(sql).await.expect_err(sql)] {
+            assert_eq!(refused.code().map(|code| code.code()), Some("0A000"), "{sql}: {refused:?}");
+        }
     }
     assert_eq!(value(&client, r#"SELECT 'it''s \ -- ' AS "a""b""#).await, r"it's \ -- ");
 }
@@ -279,4 +280,20 @@ async fn a_window_in_an_open_cursor_stays_counted() {
     open(0).await.expect("the control");
     let refused = futures::future::try_join_all((1..8).map(&open)).await;
     assert_eq!(refused.expect_err("400 MB").code().map(|code| code.code()), Some("53200"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_letter_escapes_in_a_pattern() {
+    let service = Service::start().await;
+    let client = erin(&service).await;
+    for (condition, holds) in [
+        (r"'a_b' LIKE 'a\_b' ESCAPE '\'", "t"),
+        (r"'axb' LIKE 'a\_b' ESCAPE '\'", "f"),
+        ("'a/b' LIKE 'a//b' ESCAPE '/'", "t"),
+        ("'a/_' LIKE 'a///_' ESCAPE '/'", "t"),
+        ("'a/x' LIKE 'a///_' ESCAPE '/'", "f"),
+        (r"'a\x' LIKE 'a\_' ESCAPE '/'", "t"),
+    ] {
+        assert_eq!(value(&client, &format!("SELECT {condition}")).await, holds, "{condition}");
+    }
 }
