@@ -204,7 +204,9 @@ fn with_a_backslash(expr: &Expr) -> Option<Expr> {
     else {
         return None;
     };
-    let escape = escape_char.take().map(|escape| escape.to_string())?;
+    // It is written out several times, so it must not hold another of its kind.
+    let escape = escape_char.take().map(|escape| escape.to_string());
+    let escape = escape.filter(|escape| !escape.contains(" ESCAPE "))?;
     if escape == r"'\'" {
         return Some(expr);
     }
@@ -414,7 +416,7 @@ mod tests {
             ),
             (
                 "SELECT 1 FROM s WHERE a NOT LIKE 'pg/_' || '%' ESCAPE '/'",
-                r"SELECT 1 FROM s WHERE a NOT LIKE replace(replace('pg/_' || '%', '\', '\\'), '/', '\')",
+                r"SELECT 1 FROM s WHERE a NOT LIKE replace(replace(replace(replace('pg/_' || '%', '\', '\\'), '/' || '/', chr(1)), '/', '\'), chr(1), '\' || '/')",
             ),
         ] {
             assert_eq!(planned(text).as_deref(), Some(expected));
