@@ -12,8 +12,11 @@ use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError, PgWireResult};
 use writ_model::sqlstate::NOT_SUPPORTED;
 
-/// The names and constants of a text that have a quote in them, sorted; `None`: it is no SQL.
-fn with_quotes(text: &str) -> Option<Vec<String>> {
+/// What can end a name or a constant that is printed wrongly. The modifiers of a type are printed without any quotes.
+const ENDS: [&str; 5] = ["'", "\"", ")", "--", "/*"];
+
+/// The names and constants of a text that have any of it, sorted; `None`: it is no SQL.
+fn delicate(text: &str) -> Option<Vec<String>> {
     let inside = |token| match token {
         Token::Word(word) => Some(word.value),
         Token::DollarQuotedString(text) => Some(text.value),
@@ -28,21 +31,20 @@ fn with_quotes(text: &str) -> Option<Vec<String>> {
         _ => None,
     };
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize().ok()?;
-    let mut all: Vec<String> =
-        tokens.into_iter().filter_map(inside).filter(|it| it.contains(['\'', '"'])).collect();
+    let may_end = |it: &String| ENDS.iter().any(|mark| it.contains(mark));
+    let mut all: Vec<String> = tokens.into_iter().filter_map(inside).filter(may_end).collect();
     all.sort_unstable();
     Some(all)
 }
 
-/// Refuses a client's text where a name or a constant would end early when it is printed, so that its rest became SQL. Any part of a text that
-/// passes may be printed, by whoever and however often.
+/// Refuses a client's text where a name or a constant would end early when it is printed, so that its rest became SQL.
 pub(super) fn check(text: &str) -> PgWireResult<()> {
-    let Some(said) = with_quotes(text).filter(|said| !said.is_empty()) else { return Ok(()) };
+    let Some(said) = delicate(text).filter(|said| !said.is_empty()) else { return Ok(()) };
     let stays = match Parser::parse_sql(&PostgreSqlDialect {}, text) {
         Ok(mut statements) => {
             keep(&mut statements);
             let printed: Vec<String> = statements.iter().map(ToString::to_string).collect();
-            with_quotes(&printed.join("; ")) == Some(said)
+            delicate(&printed.join("; ")) == Some(said)
         }
         // The library reads some texts of tools that the parser alone does not.
         Err(_) => !said

@@ -218,6 +218,7 @@ async fn a_quote_in_a_name_does_not_begin_another_statement() {
         r#"DECLARE c CURSOR FOR SELECT 1 AS "a\"", 42 AS y --""#,
         r#"SELECT 'a' LIKE (SELECT 'a' AS "a\"" --") ESCAPE '/'"#,
         r"SELECT text 'a\'' AS x, 42 AS y --'",
+        "SELECT NULL::oid(') AS a, 42 AS b, (1')",
         r"SELECT N'a'' AS x, 42 AS y --'",
     ] {
         let simple = client.simple_query(sql).await.expect_err(sql);
