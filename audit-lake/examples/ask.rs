@@ -119,7 +119,8 @@ async fn main() -> Result<(), Error> {
     std::fs::write(directory.join("asked.json"), serde_json::to_vec(&asked)?)?;
     for table in SMALL {
         let file = directory.join(format!("{table}.parquet"));
-        lake.engine().query(&format!("COPY {table} TO '{}'", file.display())).await?;
+        let copy = format!("COPY {table} TO '{}'", file.display());
+        lake.engine().session().await?.sql(&copy).await?.collect().await?;
     }
     lake.close().await?;
     Ok(())

@@ -6,9 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use datafusion::arrow::array::Array;
-use datafusion::arrow::compute::{cast, max};
 use datafusion::arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::cast::as_int64_array;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -22,6 +20,8 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::AnalyzerRule;
 use serde::{Deserialize, Serialize};
 
+use crate::dialect::functions;
+
 /// How many rows statements work on at once.
 pub(crate) const ROWS_AT_ONCE: usize = 2_048;
 /// What all calls of a statement together make for so many rows, in bytes.
@@ -31,79 +31,26 @@ const CONSTANTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Functions whose result is no longer than what it is made of, and those that the engine writes in another way before they run.
 const SHORT: &[&str] = &[
-    "array_distinct",
+    functions::PLAIN,
     "array_element",
-    "array_except",
-    "array_intersect",
-    "array_pop_back",
-    "array_pop_front",
-    "array_remove",
-    "array_remove_all",
-    "array_remove_n",
-    "array_reverse",
-    "array_slice",
     "array_sort",
-    "arrow_field",
-    "arrow_metadata",
-    "arrow_typeof",
     "btrim",
-    "cast_to_type",
     "coalesce",
-    "current_setting",
     "get_field",
     "greatest",
-    "initcap",
-    "json_object_field",
-    "json_object_field_text",
     "least",
     "left",
-    "lower",
     "ltrim",
     "md5",
-    "nullif",
-    "nvl",
-    "nvl2",
-    "pg_size_pretty",
-    "regexp_match",
     "reverse",
     "right",
     "rtrim",
-    "session_scope",
-    "session_user",
     "sha224",
     "sha256",
     "sha384",
     "sha512",
-    "split_part",
-    "substr",
-    "substr_index",
-    "translate",
-    "try_cast_to_type",
-    "upper",
-    "version",
+    "uuid",
 ];
-/// Functions whose result is as long as their arguments together.
-const SUMS: &[&str] = &[
-    "array_append",
-    "array_concat",
-    "array_prepend",
-    "concat",
-    "concat_ws",
-    "json_build_object",
-    "make_array",
-    "map",
-    "named_struct",
-    "overlay",
-    "string_to_array",
-    "struct",
-    "to_char",
-];
-/// Functions whose first argument may be in the result as often, or as long, as this other one says. Where a function is in none of these
-/// lists, any of them may say it.
-const TIMES: [(&str, usize); 4] =
-    [("array_to_string", 1), ("regexp_replace", 2), ("repeat", 1), ("replace", 2)];
-/// Functions whose result has as many letters as their second argument says.
-const LENGTHS: [&str; 2] = ["lpad", "rpad"];
 
 /// How many rows a statement works on at once whose text and values have so many bytes: each constant is there once for each row.
 pub(crate) fn rows_at_once(bytes: usize) -> usize {
@@ -283,34 +230,13 @@ impl Bounded {
             return Ok(());
         }
         let (name, most) = (self.call.name(), self.bytes_max);
-        let name = if name == Itself::NAME { "||" } else { name };
+        let name =
+            if [Itself::NAME, functions::GROWING].contains(&name) { "a function" } else { name };
         let text = format!(
             "{name} makes texts or lists of {bytes} bytes for the rows that are worked on at once, {most} are the most here; ask for \
              shorter ones, or for fewer in one statement"
         );
         Err(DataFusionError::ResourcesExhausted(text))
-    }
-
-    /// How long the result can be.
-    fn expected(&self, args: &[ColumnarValue], rows: usize) -> Result<usize> {
-        let name = self.call.name();
-        if name == Itself::NAME || SUMS.contains(&name) {
-            return Ok(args.iter().map(|arg| bytes(arg, rows)).fold(0, usize::saturating_add));
-        }
-        if LENGTHS.contains(&name) {
-            return Ok(args.get(1).map_or(Ok(0), times)?.saturating_mul(rows));
-        }
-        let Some((first, others)) = args.split_first() else { return Ok(0) };
-        let known = TIMES.iter().find(|(known, _)| *known == name);
-        let others = match known.and_then(|(_, at)| args.get(*at)) {
-            Some(other) => std::slice::from_ref(other),
-            None => others,
-        };
-        let most = others
-            .iter()
-            .map(times)
-            .try_fold(1, |most, times| Ok::<_, DataFusionError>(times?.max(most)))?;
-        Ok(bytes(first, rows).saturating_mul(most))
     }
 }
 
@@ -342,8 +268,17 @@ impl ScalarUDFImpl for Bounded {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         // Files without long values are read in larger parts than the others.
         let rows = args.config_options.execution.batch_size.get().max(args.number_rows);
-        self.check(self.expected(&args.args, rows)?)?;
-        let result = self.call.invoke_with_args(args)?;
+        let result = match self.call.name() {
+            // These count while they make it.
+            functions::GROWING => functions::invoke(&args, self.bytes_max)?,
+            // The engine's that auditors can call make about as much as they are given.
+            _ => {
+                self.check(
+                    args.args.iter().map(|arg| bytes(arg, rows)).fold(0, usize::saturating_add),
+                )?;
+                self.call.invoke_with_args(args)?
+            }
+        };
         self.check(bytes(&result, rows))?;
         Ok(result)
     }
@@ -366,24 +301,6 @@ fn length(value: &ScalarValue) -> usize {
     value.try_as_str().flatten().map_or_else(|| value.size(), str::len).max(1)
 }
 
-/// How many times something may be in a result by this argument: as often as a number says, or as often as a text has letters.
-fn times(value: &ColumnarValue) -> Result<usize> {
-    if !value.data_type().is_numeric() {
-        return Ok(match value {
-            ColumnarValue::Scalar(value) => length(value),
-            ColumnarValue::Array(array) => bytes(value, 1) / array.len().max(1),
-        });
-    }
-    let most = match value {
-        ColumnarValue::Scalar(value) => match value.cast_to(&DataType::Int64)? {
-            ScalarValue::Int64(most) => most,
-            _ => None,
-        },
-        ColumnarValue::Array(array) => max(as_int64_array(&cast(array, &DataType::Int64)?)?),
-    };
-    Ok(usize::try_from(most.unwrap_or(0)).unwrap_or(0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -394,25 +311,13 @@ mod tests {
 
     #[tokio::test]
     async fn no_function_makes_more_than_there_is_room_for() {
-        let session = empty().session().await.expect("a session");
-        let functions = session.state().scalar_functions().clone();
-        let patterns = [
-            "'ab', #",
-            "'ab', #, 'c'",
-            "ARRAY[1], #",
-            "ARRAY[1], #, 7",
-            "1, #",
-            "#, 1",
-            "#, 'ab'",
-            "7, 1, #",
-            "#",
-        ];
+        let (engine, functions) = (empty(), functions::names());
+        let patterns = ["'ab', #", "'ab', #, 'c'", "1, #", "7, 1, #", "'%#s', 1", "#"];
         let (mut answered, mut refused) = (0, Vec::new());
-        for name in functions.keys() {
+        for name in functions {
             for pattern in patterns {
                 let sql = format!("SELECT {name}({})", pattern.replace('#', MANY));
-                let Ok(planned) = session.sql(&sql).await else { continue };
-                match planned.collect().await {
+                match engine.query(&sql).await {
                     Ok(rows) => {
                         let bytes: usize =
                             rows.iter().map(|batch| batch.get_array_memory_size()).sum();
@@ -420,22 +325,22 @@ mod tests {
                         answered += 1;
                     }
                     Err(error) if error.to_string().contains("worked on at once") => {
-                        refused.push(name.as_str())
+                        refused.push(name)
                     }
                     Err(_) => {}
                 }
             }
         }
         assert!(answered > 50, "the control: {answered}");
-        for name in ["repeat", "lpad", "rpad", "array_repeat", "array_resize"] {
+        for name in ["repeat", "lpad", "rpad", "format", "generate_series"] {
             assert!(refused.contains(&name), "{name}: {refused:?}");
         }
     }
 
     #[tokio::test]
     async fn what_grows_step_by_step_has_an_end_and_ordinary_texts_are_made() {
-        let session = empty().session().await.expect("a session");
-        let run = async |sql: String| session.sql(&sql).await?.collect().await;
+        let engine = empty();
+        let run = async |sql: String| engine.query(&sql).await;
         for twice in
             ["x || x", "concat(x, x)", "replace(x, 'a', 'aa')", "regexp_replace(x, 'a', 'aa', 'g')"]
         {

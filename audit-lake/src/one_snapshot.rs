@@ -28,7 +28,8 @@ impl AnalyzerRule for OneSnapshot {
     }
 }
 
-fn at_one_moment(
+/// The plan over the lake as it was `now`; where that is nothing yet, it becomes this moment.
+pub(crate) fn at_one_moment(
     plan: LogicalPlan,
     now: &mut Option<Arc<Snapshot>>,
 ) -> Result<Transformed<LogicalPlan>> {

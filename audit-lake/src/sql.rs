@@ -14,7 +14,6 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
-use datafusion::logical_expr::registry::FunctionRegistry;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
@@ -27,17 +26,15 @@ use writ_proto::places::DATABASE_SET;
 
 use crate::bounded::{BoundResults, ROWS_AT_ONCE};
 use crate::derived::{self, Table};
-use crate::durations::Durations;
+use crate::dialect::values::Zone;
+use crate::dialect::{self, Scene, catalog, tokens};
 use crate::functions;
-use crate::json::{Json, JsonTypes};
 use crate::log::Served;
-use crate::minutes::Minutes;
 use crate::one_snapshot::OneSnapshot;
 use crate::paced::PaceJoins;
 use crate::provider::{Files, Listed, Selection, register_stores};
 use crate::row::bigint;
 use crate::scope::Scope;
-use crate::session_times::SessionTimes;
 use crate::shares::{Share, Shares};
 use crate::views::{EVENTS, VIEWS};
 use crate::visible::Visible;
@@ -78,15 +75,6 @@ struct Template(SessionState);
 impl std::fmt::Debug for Template {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Template").finish_non_exhaustive()
-    }
-}
-
-impl Drop for Template {
-    /// `pg_catalog` holds the list of catalogs that holds `pg_catalog`: neither would ever be freed.
-    fn drop(&mut self) {
-        if let Some(catalog) = self.0.catalog_list().catalog(DATABASE) {
-            let _removed = catalog.deregister_schema(PG_CATALOG, true);
-        }
     }
 }
 
@@ -154,7 +142,8 @@ impl SqlEngine {
 
     async fn template(&self, scope: &Scope) -> Result<Template> {
         let config = reading::config()
-            .with_information_schema(true)
+            // `SELECT * FROM (… ORDER BY n) t LIMIT 10` has the first ten in PostgreSQL, and tools count on it.
+            .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)
             .with_batch_size(ROWS_AT_ONCE);
@@ -182,23 +171,18 @@ impl SqlEngine {
             context.register_table(*name, table?)?;
         }
         context.deregister_table(EVENTS_TABLE)?;
-        functions::register(&context)?;
+        functions::register(&context);
+        describe(&context).await?;
         let mut builder = SessionStateBuilder::new_from_existing(context.state());
-        let types = JsonTypes(builder.type_planner().take());
         if let Some(analyzer) = builder.analyzer() {
-            analyzer.rules.insert(0, Arc::new(SessionTimes));
             analyzer.rules.insert(0, Arc::new(OneSnapshot));
-            analyzer.rules.push(Arc::new(Minutes));
-            analyzer.rules.push(Arc::new(Durations));
             analyzer.rules.push(Arc::new(BoundResults));
         }
         let builder = builder
             .with_physical_optimizer_rule(Arc::new(CountWindows))
             .with_physical_optimizer_rule(Arc::new(PaceJoins))
             .with_query_planner(Arc::new(Spread(Arc::clone(&self.workers))));
-        let mut state = builder.with_type_planner(Arc::new(types)).build();
-        state.register_expr_planner(Arc::new(Json))?;
-        Ok(Template(state))
+        Ok(Template(builder.build()))
     }
 
     /// What was derived, and the same of the records that are newer.
@@ -256,10 +240,34 @@ impl SqlEngine {
         Ok(times.into_iter().flat_map(|times| times.iter()).flatten().next().map(Timestamp))
     }
 
-    /// Runs one query in a session of its own and returns all of its rows.
+    /// Runs one query in a session of its own, as an auditor's is run, and returns all of its rows.
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
-        self.session().await?.sql(sql).await?.collect().await
+        let (session, now) = (self.session().await?, dialect::now());
+        let scene =
+            Scene { zone: Zone::UTC, began: (now, now), settings: Vec::new(), who: Arc::default() };
+        let planned =
+            dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new()).await?;
+        let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;
+        let named = |batch: RecordBatch| {
+            let columns = planned.columns().into_iter().zip(batch.columns());
+            RecordBatch::try_from_iter_with_nullable(
+                columns.map(|((name, _), column)| (name, Arc::clone(column), true)),
+            )
+        };
+        Ok(rows.into_iter().map(named).collect::<Result<_, _>>()?)
     }
+}
+
+/// Adds the schema that describes the tables of a session.
+async fn describe(context: &SessionContext) -> Result<()> {
+    let database = context
+        .catalog(DATABASE)
+        .ok_or_else(|| DataFusionError::Internal("no catalog".to_owned()))?;
+    let mut tables = BTreeMap::new();
+    for name in database.schema("public").map(|public| public.table_names()).unwrap_or_default() {
+        tables.insert(name.clone(), context.table_provider(name).await?.schema());
+    }
+    database.register_schema(PG_CATALOG, catalog::Schema::of(tables)).map(drop)
 }
 
 /// Records as auditors read them: where databases are, and their credentials, is for administrators, who see it in

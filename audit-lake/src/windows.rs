@@ -12,7 +12,7 @@ use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::windows::WindowAggExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -30,11 +30,15 @@ impl PhysicalOptimizerRule for CountWindows {
         _config: &ConfigOptions,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let count = |step: Arc<dyn ExecutionPlan>| {
+            let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
+            if let Some(window) = step.downcast_ref::<BoundedWindowAggExec>() {
+                let children = vec![Turns.around(Arc::clone(window.input()))];
+                return step.replace_children(children, same).map(Transformed::yes);
+            }
             let Some(window) = step.downcast_ref::<WindowAggExec>() else {
                 return Ok(Transformed::no(step));
             };
             let children = vec![Gathered.around(Arc::clone(window.input()))];
-            let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
             // It answers with all of them in one piece, which a cursor may keep for long.
             Ok(Transformed::yes(Gathered.around(step.replace_children(children, same)?)))
         };
@@ -47,6 +51,29 @@ impl PhysicalOptimizerRule for CountWindows {
 
     fn schema_check(&self) -> bool {
         true
+    }
+}
+
+/// Frees its thread before each batch. A window that looks far ahead gives no row for long, and where its input is always ready, nothing
+/// could end it meanwhile.
+#[derive(Debug, Clone)]
+pub(crate) struct Turns;
+
+impl Way for Turns {
+    const NAME: &'static str = "TurnsExec";
+
+    fn run(
+        &self,
+        input: &dyn ExecutionPlan,
+        partition: usize,
+        context: Arc<TaskContext>,
+    ) -> Result<SendableRecordBatchStream> {
+        let in_turn = async |batch| {
+            tokio::task::yield_now().await;
+            batch
+        };
+        let batches = input.execute(partition, context)?.then(in_turn);
+        Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), batches)))
     }
 }
 
@@ -96,7 +123,7 @@ mod tests {
         let of = |rows: usize| {
             format!(
                 "SELECT max(length(t) + n) FROM (SELECT t, count(*) OVER () AS n FROM \
-                 (SELECT value || repeat('x', 10000) AS t FROM generate_series(1, {rows})))"
+                 (SELECT value || repeat('x', 10000) AS t FROM generate_series(1, {rows}) value))"
             )
         };
         let refused = engine.query(&of(30_000)).await.expect_err("300 MB").to_string();

@@ -11,9 +11,9 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
-use datafusion_postgres::pgwire::messages::PgWireBackendMessage;
-use datafusion_postgres::pgwire::messages::response::NotificationResponse;
 use parking_lot::Mutex;
+use pgwire::messages::PgWireBackendMessage;
+use pgwire::messages::response::NotificationResponse;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_audit::{BindValue, BindValues};
@@ -57,6 +57,14 @@ impl Asked {
         };
         let binds = values.iter().map(bound).collect();
         Self { text: text.to_owned(), zone: zone.to_owned(), binds }
+    }
+
+    /// How long it is.
+    pub(super) fn bytes(&self) -> usize {
+        let length = |bound: &Bound| {
+            if let Bound::Text(value) | Bound::Binary(value) = bound { value.len() } else { 0 }
+        };
+        self.text.len() + self.binds.iter().map(length).sum::<usize>()
     }
 
     /// The text as records have it.

@@ -3,25 +3,10 @@
 mod admission;
 mod asked;
 mod auditor;
-mod bound;
-mod catalog_queries;
-mod copy_out;
-mod cursors;
-mod hooks;
-mod larger;
-mod limits;
-mod lists;
 mod login;
-mod printed;
-mod read_only;
 pub(crate) mod recorder;
 mod relay;
-mod running;
 pub(crate) mod session;
-mod sql_states;
-mod time_zone;
-mod timeout;
-mod undo;
 mod watcher;
 mod wire;
 
@@ -50,7 +35,7 @@ use watcher::Watcher;
 
 pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
 pub use relay::MESSAGE_BYTES_MAX;
-pub use running::STATEMENT_MAX;
+pub use session::STATEMENT_MAX;
 
 /// How long a client may take from its connection to its password.
 pub const LOGIN_MAX: Duration = Duration::from_secs(15);

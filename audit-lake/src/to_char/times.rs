@@ -1,12 +1,12 @@
 //! Patterns for times, with the words that PostgreSQL knows in them. Everything else stands for itself.
 
+use chrono::{DateTime, TimeZone};
+use chrono_tz::Tz;
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, Int32Array};
 use datafusion::arrow::compute::{DatePart, date_part};
 use datafusion::arrow::datatypes::{DataType, Int32Type};
 use datafusion::error::{DataFusionError, Result};
 use time::{Date, Month};
-
-use super::refused;
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 const SECONDS_PER_DAY: i64 = 86_400;
@@ -21,13 +21,15 @@ pub(super) struct Local {
     micros: i64,
     /// How far the clocks are ahead of UTC.
     offset_minutes: i64,
-    is_utc: bool,
+    /// What they are called then.
+    zone: String,
 }
 
 /// The clocks of a column's time zone.
 pub(super) struct Clock {
     parts: [Int32Array; 5],
-    is_utc: bool,
+    /// `None`: the times have none, or it has no name.
+    zone: Option<Tz>,
 }
 
 impl Clock {
@@ -42,11 +44,12 @@ impl Clock {
             part(DatePart::Hour)?,
             part(DatePart::Minute)?,
         ];
-        let is_utc = match times.data_type() {
-            DataType::Timestamp(_, Some(zone)) => matches!(&**zone, "UTC" | "Etc/UTC" | "+00:00"),
-            _ => true,
+        let zone = if let DataType::Timestamp(_, Some(zone)) = times.data_type() {
+            zone.parse().ok()
+        } else {
+            None
         };
-        Ok(Self { parts, is_utc })
+        Ok(Self { parts, zone })
     }
 
     /// What they show at `micros` of Unix time, the value of this row.
@@ -61,7 +64,12 @@ impl Clock {
         let days = i64::from(date.to_julian_day()) - UNIX_EPOCH_JULIAN_DAY;
         let offset_minutes = (days * SECONDS_PER_DAY + seconds - second) / 60;
         let micros = micros.rem_euclid(MICROS_PER_SECOND);
-        Ok(Local { date, seconds, micros, offset_minutes, is_utc: self.is_utc })
+        let moment = DateTime::from_timestamp(second, 0).unwrap_or_default().naive_utc();
+        let zone = self
+            .zone
+            .map(|zone| zone.offset_from_utc_datetime(&moment).to_string())
+            .unwrap_or_default();
+        Ok(Local { date, seconds, micros, offset_minutes, zone })
     }
 }
 
@@ -75,7 +83,7 @@ enum Field {
     /// A name, with spaces up to this length; FM takes them away.
     Name(usize, fn(&Local) -> String),
     /// The abbreviation of the time zone.
-    Zone(&'static str),
+    Zone(fn(&str) -> String),
 }
 
 enum Part<'p> {
@@ -171,11 +179,7 @@ fn written(field: Field, fills: bool, local: &Local) -> Result<(String, bool)> {
         Field::Digits(width, get) => (format!("{:0width$}", get(local)), true),
         Field::Name(width, get) if fills => (format!("{:width$}", get(local)), false),
         Field::Name(_, get) => (get(local), false),
-        Field::Zone(name) if local.is_utc => (name.to_owned(), false),
-        Field::Zone(_) => {
-            let text = "to_char writes TZ for UTC alone; write OF, the distance to UTC";
-            return Err(refused(text.to_owned()));
-        }
+        Field::Zone(cased) => (cased(&local.zone), false),
     })
 }
 
@@ -343,8 +347,8 @@ const FIELDS: &[(&str, Field)] = &[
     ("q", Number(1, |l| (i64::from(u8::from(l.date.month())) + 2) / 3)),
     ("J", Number(1, |l| i64::from(l.date.to_julian_day()))),
     ("j", Number(1, |l| i64::from(l.date.to_julian_day()))),
-    ("TZ", Zone("UTC")),
-    ("tz", Zone("utc")),
+    ("TZ", Zone(str::to_uppercase)),
+    ("tz", Zone(str::to_lowercase)),
     ("TZH", Name(3, offset_hours)),
     ("tzh", Name(3, offset_hours)),
     ("TZM", Digits(2, |l| l.offset_minutes.abs() % 60)),

@@ -18,7 +18,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 use crate::around::{Around, Way};
 use crate::bounded::Bounds;
 use crate::paced::Paced;
-use crate::windows::Gathered;
+use crate::windows::{Gathered, Turns};
 
 /// Has the [`Settings`] of a plan, as JSON.
 const SETTINGS_HEADER: &str = "writ-settings";
@@ -26,7 +26,6 @@ const SETTINGS_HEADER: &str = "writ-settings";
 /// What a plan does not say itself.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
-    time_zone: Option<String>,
     rows_at_once: usize,
     /// Functions travel by their names alone.
     bounds: Bounds,
@@ -34,8 +33,7 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn of(plan: &LogicalPlan, config: &SessionConfig) -> Result<Self> {
-        let time_zone = config.options().execution.time_zone.clone();
-        Ok(Self { time_zone, rows_at_once: config.batch_size(), bounds: Bounds::of(plan)? })
+        Ok(Self { rows_at_once: config.batch_size(), bounds: Bounds::of(plan)? })
     }
 
     /// Has a session say them with each plan.
@@ -59,15 +57,9 @@ impl Settings {
         functions: &[Arc<ScalarUDF>],
     ) -> Result<SessionState> {
         let config = session.config().take().unwrap_or_default();
-        let mut config = config.with_batch_size(self.rows_at_once.max(1));
-        config.options_mut().execution.time_zone.clone_from(&self.time_zone);
-        let options = Arc::clone(config.options());
+        let config = config.with_batch_size(self.rows_at_once.max(1));
         let mut state = session.with_config(config).with_distributed_user_codec(Codec).build();
-        let in_zone = |function: &Arc<ScalarUDF>| {
-            let updated = function.inner().with_updated_config(&options);
-            updated.map_or_else(|| Arc::clone(function), Arc::new)
-        };
-        for function in self.bounds.around(functions.iter().map(in_zone)) {
+        for function in self.bounds.around(functions.iter().cloned()) {
             state.register_udf(function)?;
         }
         Ok(state)
@@ -92,9 +84,10 @@ impl PhysicalExtensionCodec for Codec {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let input =
             inputs.first().ok_or_else(|| internal_datafusion_err!("a step without input"))?;
-        Ok(match name == Gathered::NAME.as_bytes() {
-            true => Gathered.around(Arc::clone(input)),
-            false => Paced.around(Arc::clone(input)),
+        Ok(match std::str::from_utf8(name) {
+            Ok(Gathered::NAME) => Gathered.around(Arc::clone(input)),
+            Ok(Turns::NAME) => Turns.around(Arc::clone(input)),
+            _ => Paced.around(Arc::clone(input)),
         })
     }
 
@@ -104,7 +97,8 @@ impl PhysicalExtensionCodec for Codec {
         name: &mut Vec<u8>,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        if node.is::<Around<Paced>>() || node.is::<Around<Gathered>>() {
+        if node.is::<Around<Paced>>() || node.is::<Around<Gathered>>() || node.is::<Around<Turns>>()
+        {
             name.extend(node.name().bytes());
             Ok(())
         } else {

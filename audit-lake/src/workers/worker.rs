@@ -90,7 +90,7 @@ fn worker(tables: &std::path::Path, others: Arc<Workers>) -> Result<Worker, Lake
     let runtime = sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX))?;
     // A plan names its files itself: it finds none but the lake's.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
-    let functions = functions::all()?;
+    let functions = functions::all();
     let session = move |WorkerQueryContext { builder, headers }| {
         let builder = builder.with_distributed_channel_resolver(Channels(Arc::clone(&others)));
         let until = UntilEnded::of_request();

@@ -171,7 +171,7 @@ async fn settings_go_with_their_transaction() {
     let service = Service::start().await;
     let client = erin(&service).await;
     for (name, [own, other, third]) in [
-        ("statement_timeout", ["70000ms", "80000ms", "90000ms"]),
+        ("statement_timeout", ["70s", "80s", "90s"]),
         ("timezone", ["Europe/Berlin", "Asia/Tokyo", "America/Lima"]),
     ] {
         let (set, local) = (format!("SET {name} ="), format!("SET LOCAL {name} ="));
@@ -196,11 +196,11 @@ async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
     let client = erin(&service).await;
     let from = "FROM (SELECT timestamp '2026-01-03 04:05:26.25' - timestamp '2026-01-01' AS d)";
     for (part, expected) in [
-        ("epoch", "187526.25"),
+        ("epoch", "187526.250000"),
         ("day", "2"),
         ("hour", "4"),
         ("minute", "5"),
-        ("milliseconds", "26250"),
+        ("milliseconds", "26250.000"),
     ] {
         let sql =
             format!("SELECT max(extract({part} FROM d)) {from} GROUP BY extract({part} FROM d)");
@@ -212,19 +212,18 @@ async fn the_time_between_two_has_the_parts_that_postgresql_gives_it() {
 async fn a_quote_in_a_name_does_not_begin_another_statement() {
     let service = Service::start().await;
     let client = erin(&service).await;
-    for sql in [
-        r#"SELECT kind AS "a\"", seq INTO loot FROM records --""#,
-        r#"COPY (SELECT kind AS "a\"", seq INTO loot FROM records --") TO STDOUT"#,
-        r#"DECLARE c CURSOR FOR SELECT 1 AS "a\"", 42 AS y --""#,
-        r#"SELECT 'a' LIKE (SELECT 'a' AS "a\"" --") ESCAPE '/'"#,
-        r"SELECT text 'a\'' AS x, 42 AS y --'",
-        "SELECT NULL::oid(') AS a, 42 AS b, (1')",
-        r"SELECT N'a'' AS x, 42 AS y --'",
+    // Each is one name or one text to PostgreSQL, and was SQL here while statements were printed and read again.
+    for (sql, expected) in [
+        (r#"SELECT 1 AS "a\"", seq INTO loot FROM records --""#, "1"),
+        (r#"BEGIN; DECLARE c CURSOR FOR SELECT 2 AS "a\"", 42 AS y --"; FETCH c; COMMIT"#, "2"),
+        (r#"SELECT 'a' LIKE (SELECT 'a' AS "a\"" --") ESCAPE '/'"#, "t"),
+        (r"SELECT text 'a\'' AS x, 42 AS y --'", r"a\' AS x, 42 AS y --"),
+        (r"SELECT N'a'' AS x, 42 AS y --'", "a' AS x, 42 AS y --"),
     ] {
-        let simple = client.simple_query(sql).await.expect_err(sql);
-        for refused in [simple, client.prepare(sql).await.expect_err(sql)] {
-            assert_eq!(refused.code().map(|code| code.code()), Some("0A000"), "{sql}: {refused:?}");
-        }
+        assert_eq!(value(&client, sql).await, expected, "{sql}");
+    }
+    for sql in ["SELECT NULL::oid(') AS a, 42 AS b, (1')", "SELECT * FROM loot"] {
+        client.simple_query(sql).await.expect_err(sql);
     }
     assert_eq!(value(&client, r#"SELECT 'it''s \ -- ' AS "a""b""#).await, r"it's \ -- ");
 }
@@ -272,7 +271,7 @@ async fn values_that_are_bound_as_text_stay_what_they_are() {
 async fn a_window_in_an_open_cursor_stays_counted() {
     let service = Service::start().await;
     let client = erin(&service).await;
-    let window = "SELECT t, count(*) OVER () FROM (SELECT value || repeat('x', 1000) AS t FROM generate_series(1, 50000))";
+    let window = "SELECT t, count(*) OVER () FROM (SELECT value || repeat('x', 1000) AS t FROM generate_series(1, 50000) value)";
     let open = async |name: u8| {
         client.simple_query(&format!("DECLARE c{name} CURSOR FOR {window}")).await?;
         client.simple_query(&format!("FETCH 1 FROM c{name}")).await

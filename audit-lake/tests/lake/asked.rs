@@ -170,7 +170,7 @@ async fn no_error_and_no_plan_tells_of_other_environments() {
             let error =
                 error.as_db_error().map(|error| error.message().to_owned()).unwrap_or_default();
             // With the text of one of the rows.
-            assert!(error.contains("Cannot cast string"), "{sql}: {error}");
+            assert!(error.contains("invalid input syntax for type integer: \""), "{sql}: {error}");
         }
         let explain =
             format!("EXPLAIN ANALYZE SELECT count(*) FROM {table} WHERE source = 'edge-1'");

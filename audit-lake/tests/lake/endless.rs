@@ -146,7 +146,7 @@ async fn memory_that_the_engine_does_not_count_ends_the_statement_and_not_the_pr
     let ahead = |rows: u32| {
         format!(
             "SELECT count(*) FROM (SELECT t, lead(t, {rows}) OVER () AS l FROM \
-             (SELECT repeat((100000 + value)::text, 500) AS t FROM generate_series(0, {rows}))) WHERE t <> l"
+             (SELECT repeat((100000 + value)::text, 500) AS t FROM generate_series(0, {rows}) value)) WHERE t <> l"
         )
     };
     let refused = client.simple_query(&ahead(400_000)).await.expect_err("more than a gigabyte");
@@ -164,7 +164,7 @@ async fn a_join_that_does_not_fit_into_memory_goes_on_with_the_disk() {
     let client = erin(&service).await;
     let side = |letter: char| {
         format!(
-            "(SELECT value AS k, repeat('{letter}', 12000 + value % 7) AS t FROM generate_series(1, 45000))"
+            "(SELECT value AS k, repeat('{letter}', 12000 + value % 7) AS t FROM generate_series(1, 45000) value)"
         )
     };
     let (one, other) = (side('x'), side('y'));
@@ -179,7 +179,7 @@ async fn a_join_that_does_not_fit_into_memory_goes_on_with_the_disk() {
 async fn a_long_answer_comes_whole_however_it_is_asked_for() {
     let service = Service::start().await;
     let client = erin(&service).await;
-    let sql = "SELECT value FROM generate_series(1, 20000)";
+    let sql = "SELECT value FROM generate_series(1, 20000) value";
     assert_eq!(client.query(sql, &[]).await.expect("an answer").len(), 20_000);
     client.simple_query(&format!("BEGIN; DECLARE c CURSOR FOR {sql}")).await.expect("declared");
     assert_eq!(client.query("FETCH 5 FROM c", &[]).await.expect("five").len(), 5);

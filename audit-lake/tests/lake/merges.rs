@@ -182,8 +182,12 @@ async fn long_texts_are_not_gathered_to_find_how_their_statements_ended() {
     let long = |id| [intent(id, &text, DecisionKind::Allow), outcome(id, None)];
     let framed = edge.all(["st-a", "st-b", "st-c"].into_iter().flat_map(long));
     append(&lake, "edge-1", framed).await.expect("appended");
-    let plan =
-        query(&lake, "EXPLAIN SELECT statement_text, ended_at FROM statements").await.join("");
+    let session = lake.engine().session().await.expect("a session");
+    let plan = session
+        .sql("EXPLAIN SELECT statement_text, ended_at FROM statements")
+        .await
+        .expect("planned");
+    let plan = crate::files::rows(&plan.collect().await.expect("explained")).join("");
     let (_, sides) = plan.split_once("HashJoinExec").expect("a join");
     let (gathered, _) = sides.split_once("PacedExec").expect("two sides");
     assert!(gathered.contains("= outcome") && !gathered.contains("= intent"), "{plan}");

@@ -86,12 +86,12 @@ async fn events_are_read_as_json() {
     append(&lake, "control-plane:1", framed).await.expect("appended");
     for (expression, expected) in [
         ("payload::json->>'type'", "policies_applied"),
-        ("payload->'type'", r#""policies_applied""#),
+        ("(payload->'type')::text", r#""policies_applied""#),
         ("payload::jsonb->'files'->> -1", "b"),
-        ("payload->'files'->0", r#""a""#),
+        ("(payload->'files'->0)::text", r#""a""#),
         ("(payload->>'n')::int + 1", "8"),
         ("(payload->>'nothing') IS NULL", "true"),
-        ("json_build_object('n', 1)", r#"{"n":1}"#),
+        ("json_build_object('n', 1)::text", r#"{"n" : 1}"#),
         ("json_build_object('s', 'x', 'b', true)->>'b'", "true"),
     ] {
         let sql = format!("SELECT {expression} FROM control_events");

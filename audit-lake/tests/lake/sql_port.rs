@@ -71,8 +71,8 @@ async fn no_statement_ends_the_lake() {
     }
     // Nor does one whose answer would be longer than the memory, and it is short.
     for text in [
-        "SELECT array_length(array_repeat(1, 2000000000))",
-        "SELECT sum(length(repeat('x', 100000000 + value))) FROM generate_series(1, 100)",
+        "SELECT cardinality(ARRAY(SELECT generate_series(1, 2000000000)))",
+        "SELECT sum(length(repeat('x', 100000000 + value))) FROM generate_series(1, 100) value",
         "SELECT length(repeat('x', 2000000000))",
     ] {
         let refused = driver.simple_query(text).await.expect_err("it has no room");
@@ -80,7 +80,8 @@ async fn no_statement_ends_the_lake() {
         assert_eq!(code.as_deref(), Some("53200"), "{refused}");
     }
     let constant = "x".repeat(900_000);
-    let each = format!("SELECT sum(length('{constant}' || value)) FROM generate_series(1, 2000)");
+    let each =
+        format!("SELECT sum(length('{constant}' || value)) FROM generate_series(1, 2000) value");
     driver.simple_query(&each).await.expect("a few rows at once");
     let changed = driver.simple_query("SET datafusion.runtime.memory_limit = '100G'").await;
     changed.expect_err("the limits are for all");

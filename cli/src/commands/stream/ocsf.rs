@@ -51,7 +51,7 @@ pub(super) fn rows() -> String {
     let whole = NUMBERS.iter().chain(&TEXTS).map(|(column, _)| (*column).to_owned());
     let cut = LONG.map(|(column, _)| format!("left({column}, {TEXT_CHARS_MAX}) AS {column}"));
     format!(
-        "SELECT * FROM (SELECT metadata_sequence AS lake_index, CAST(time AS bigint) / 1000 AS time, src_endpoint, \
+        "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS time, src_endpoint, \
          octet_length(query_info_query_string) AS bytes, {} FROM ocsf_datastore_activity) events",
         whole.chain(cut).collect::<Vec<_>>().join(", ")
     )

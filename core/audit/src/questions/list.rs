@@ -358,7 +358,7 @@ LIMIT {limit}",
         sql: "
 SELECT time, approval_id, actor_user, on_behalf_of, approved_by, database, statement_text
 FROM approvals
-WHERE array_has_any(string_to_array(approved_by, ','), string_to_array(concat_ws(',', actor_user, on_behalf_of), ','))
+WHERE string_to_array(approved_by, ',') && string_to_array(concat_ws(',', actor_user, on_behalf_of), ',')
   AND time >= {since}
   AND time < {until}
 ORDER BY time DESC

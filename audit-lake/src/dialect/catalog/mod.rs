@@ -1,0 +1,161 @@
+//! `pg_catalog` and `information_schema`, as tools read them: PostgreSQL's own rows, from a library, and those of the lake's tables. It is the
+//! same for all sessions, and is made when the first one asks.
+
+pub(super) mod describe;
+mod lake;
+mod table;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::{MemTable, SchemaProvider, TableProvider};
+use datafusion::common::internal_datafusion_err;
+use datafusion::error::Result;
+use datafusion_pg_catalog::pg_catalog::{ArrowTable, PgCatalogStaticTables};
+
+pub(super) use table::{Row, Table};
+
+/// Queries that stand for views and for functions that give tables, each behind a line `--- name`.
+const VIEWS: &str = include_str!("views.sql");
+
+/// The lake's tables, by their names.
+static LAKE: OnceLock<BTreeMap<String, SchemaRef>> = OnceLock::new();
+
+type Exported = fn(&PgCatalogStaticTables) -> &Arc<ArrowTable>;
+
+macro_rules! exported {
+    ($($name:ident)*) => { &[$((stringify!($name), |all| &all.$name)),*] };
+}
+
+/// Tables of which PostgreSQL's own rows hold here too.
+const FILLED: &[(&str, Exported)] = exported!(
+    pg_aggregate pg_am pg_amop pg_amproc pg_cast pg_collation pg_description pg_get_keywords pg_language pg_opclass pg_operator pg_opfamily pg_proc
+    pg_range pg_tablespace pg_type
+);
+/// Those that begin empty.
+const EMPTY: &[(&str, Exported)] = exported!(
+    pg_constraint pg_index pg_attrdef pg_auth_members pg_conversion pg_db_role_setting pg_default_acl pg_depend pg_enum pg_event_trigger pg_extension
+    pg_foreign_data_wrapper pg_foreign_server pg_foreign_table pg_inherits pg_init_privs pg_largeobject pg_largeobject_metadata
+    pg_partitioned_table pg_policy pg_publication pg_publication_namespace pg_publication_rel pg_rewrite pg_seclabel pg_sequence pg_shdepend
+    pg_shdescription pg_shseclabel pg_statistic pg_statistic_ext pg_statistic_ext_data pg_subscription pg_subscription_rel pg_trigger pg_ts_config
+    pg_ts_dict pg_ts_parser pg_ts_template pg_user_mapping
+);
+
+/// Those that the library does not give, with their columns: `name:type`, or the name alone for a text.
+const OWN: [(&str, &str); 3] = [
+    ("pg_namespace", "oid:oid nspname nspowner:oid nspacl:text[]"),
+    (
+        "pg_class",
+        "oid:oid relname relnamespace:oid reltype:oid reloftype:oid relowner:oid relam:oid relfilenode:oid reltablespace:oid relpages:int4 \
+         reltuples:float4 relallvisible:int4 reltoastrelid:oid relhasindex:bool relisshared:bool relpersistence relkind relnatts:int2 \
+         relchecks:int2 relhasrules:bool relhastriggers:bool relhassubclass:bool relrowsecurity:bool relforcerowsecurity:bool relispopulated:bool \
+         relreplident relispartition:bool relrewrite:oid relfrozenxid:int4 relminmxid:int4 relacl:text[] reloptions:text[] relpartbound",
+    ),
+    (
+        "pg_attribute",
+        "attrelid:oid attname atttypid:oid attlen:int2 attnum:int2 attcacheoff:int4 atttypmod:int4 attndims:int2 attbyval:bool attalign attstorage \
+         attcompression attnotnull:bool atthasdef:bool atthasmissing:bool attidentity attgenerated attisdropped:bool attislocal:bool \
+         attinhcount:int2 attcollation:oid attstattarget:int2 attacl:text[] attoptions:text[] attfdwoptions:text[] attmissingval",
+    ),
+];
+
+fn names() -> impl Iterator<Item = &'static str> {
+    FILLED.iter().chain(EMPTY).map(|(name, _)| *name).chain(OWN.map(|(name, _)| name))
+}
+
+/// Whether `pg_catalog` has a table or a view of this name.
+pub(super) fn has(name: &str) -> bool {
+    names().any(|known| known == name) || view(&format!("pg_catalog.{name}")).is_some()
+}
+
+/// Its query, by its name with the schema.
+pub(super) fn view(name: &str) -> Option<&'static str> {
+    VIEWS.split("\n--- ").find_map(|view| view.strip_prefix(name)?.strip_prefix('\n'))
+}
+
+/// All tables.
+pub(super) struct Catalog {
+    tables: BTreeMap<&'static str, Table>,
+    /// The names of all of PostgreSQL's functions, by their numbers: other tables name also those that cannot be called here.
+    functions: BTreeMap<i64, String>,
+}
+
+impl Catalog {
+    pub(super) fn get() -> Result<&'static Self> {
+        static IT: LazyLock<Result<Catalog>> = LazyLock::new(Catalog::new);
+        LAKE.get().ok_or_else(|| internal_datafusion_err!("a worker has no catalog"))?;
+        IT.as_ref()
+            .map_err(|error| internal_datafusion_err!("the catalog could not be made: {error}"))
+    }
+
+    fn new() -> Result<Self> {
+        let exported = PgCatalogStaticTables::try_new()?;
+        let filled = FILLED.iter().map(|(name, table)| {
+            Ok((*name, Table::read(&table(&exported).schema(), table(&exported).data())?))
+        });
+        let empty = EMPTY
+            .iter()
+            .map(|(name, table)| Ok((*name, Table::read(&table(&exported).schema(), &[])?)));
+        let mut catalog = Self {
+            tables: filled
+                .chain(empty)
+                .chain(OWN.map(|(name, columns)| Ok((name, Table::new(columns)))))
+                .collect::<Result<_>>()?,
+            functions: BTreeMap::new(),
+        };
+        catalog.functions = catalog
+            .rows("pg_proc")
+            .map(|row| (row.int("oid"), row.text("proname").to_owned()))
+            .collect();
+        catalog.give_types();
+        catalog.add_itself()?;
+        catalog.add_lake(LAKE.get().into_iter().flatten())?;
+        catalog.tables.values_mut().try_for_each(Table::finish)?;
+        Ok(catalog)
+    }
+
+    pub(super) fn rows(&self, table: &str) -> impl Iterator<Item = Row<'_>> {
+        self.tables.get(table).into_iter().flat_map(Table::rows)
+    }
+
+    /// Those that have this number in their first column.
+    pub(super) fn of(&self, table: &str, number: i64) -> impl Iterator<Item = Row<'_>> {
+        self.tables.get(table).into_iter().flat_map(move |table| table.of(number))
+    }
+
+    pub(super) fn row(&self, table: &str, number: i64) -> Option<Row<'_>> {
+        self.of(table, number).next()
+    }
+}
+
+/// `pg_catalog`, for the engine.
+#[derive(Debug)]
+pub(crate) struct Schema;
+
+impl Schema {
+    /// Of a lake with these tables. All lakes have the same.
+    pub(crate) fn of(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
+        LAKE.get_or_init(|| tables);
+        Arc::new(Self)
+    }
+}
+
+#[async_trait]
+impl SchemaProvider for Schema {
+    fn table_names(&self) -> Vec<String> {
+        names().map(str::to_owned).collect()
+    }
+
+    async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
+        let Some(rows) = Catalog::get()?.tables.get(name).and_then(Table::batch) else {
+            return Ok(None);
+        };
+        Ok(Some(Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows]])?)))
+    }
+
+    fn table_exist(&self, name: &str) -> bool {
+        has(name)
+    }
+}

@@ -1,0 +1,115 @@
+//! Errors with the SQLSTATE that PostgreSQL gives them. Tools tell by it whether to ask again, to ask otherwise, or to show the text.
+
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::SchemaError;
+use datafusion::error::DataFusionError;
+use writ_model::sqlstate::{
+    NOT_SUPPORTED, SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_FUNCTION, UNDEFINED_TABLE,
+};
+
+pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
+pub(crate) const OUT_OF_RANGE: SqlState = SqlState("22003");
+pub(crate) const INVALID_TIME: SqlState = SqlState("22007");
+pub(crate) const TIME_OUT_OF_RANGE: SqlState = SqlState("22008");
+pub(crate) const DIVISION_BY_ZERO: SqlState = SqlState("22012");
+pub(crate) const INVALID_PATTERN: SqlState = SqlState("2201B");
+pub(crate) const INVALID_VALUE: SqlState = SqlState("22023");
+pub(crate) const INVALID_TEXT: SqlState = SqlState("22P02");
+pub(crate) const INVALID_BINARY: SqlState = SqlState("22P03");
+/// A statement that cannot be planned, for no reason that has a state of its own.
+pub(crate) const WRONG_STATEMENT: SqlState = SqlState("42000");
+pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
+pub(crate) const UNDEFINED_OBJECT: SqlState = SqlState("42704");
+pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
+pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
+pub(crate) const OUT_OF_MEMORY: SqlState = SqlState("53200");
+const FILE_ERROR: SqlState = SqlState("58030");
+pub(crate) const INTERNAL: SqlState = SqlState("XX000");
+
+/// How much of a value an error quotes, in characters.
+const QUOTED_CHARS_MAX: usize = 200;
+
+/// An error as a client is told it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub(crate) struct Fault {
+    pub(crate) state: SqlState,
+    pub(crate) text: String,
+}
+
+/// An error of this state, which the engine hands on as it is.
+pub(crate) fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError {
+    DataFusionError::External(Box::new(Fault { state, text: text.into() }))
+}
+
+/// What PostgreSQL has, and the lake cannot answer in the same way.
+pub(crate) fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
+    fault(NOT_SUPPORTED, format!("the lake does not support {what}"))
+}
+
+/// A value as errors name it.
+pub(crate) fn quoted(text: &str) -> String {
+    let shown: String = text.chars().take(QUOTED_CHARS_MAX).collect();
+    format!("\"{shown}{}\"", if shown.len() < text.len() { "…" } else { "" })
+}
+
+impl Fault {
+    /// What an error of the engine, or one of ours that went through it, is to a client.
+    pub(crate) fn of(error: &DataFusionError) -> Self {
+        let root = error.find_root();
+        if let DataFusionError::External(cause) = root
+            && let Some(own) = cause.downcast_ref::<Self>()
+        {
+            return own.clone();
+        }
+        let text = root.message().replace(super::MARK, "#");
+        match state_of(root, &text) {
+            NOT_SUPPORTED if text.contains("Physical plan does not support") => {
+                let text = "the lake cannot run this subquery once for each row; write it as a join, or compare with = alone in it";
+                Self { state: NOT_SUPPORTED, text: text.to_owned() }
+            }
+            state => Self { state, text },
+        }
+    }
+}
+
+fn state_of(error: &DataFusionError, text: &str) -> SqlState {
+    match error {
+        DataFusionError::SQL(..) => SYNTAX_ERROR,
+        DataFusionError::SchemaError(error, _) => match **error {
+            SchemaError::FieldNotFound { .. } => UNDEFINED_COLUMN,
+            SchemaError::AmbiguousReference { .. } => AMBIGUOUS_COLUMN,
+            _ => WRONG_STATEMENT,
+        },
+        DataFusionError::Plan(_) => of_plan(text),
+        DataFusionError::NotImplemented(_) => NOT_SUPPORTED,
+        DataFusionError::ResourcesExhausted(_) => OUT_OF_MEMORY,
+        DataFusionError::Execution(_) if text.contains("more than one row") => SEVERAL_ROWS,
+        DataFusionError::Execution(_) | DataFusionError::Configuration(_) => INVALID_VALUE,
+        DataFusionError::ArrowError(error, _) => match **error {
+            ArrowError::DivideByZero => DIVISION_BY_ZERO,
+            ArrowError::ArithmeticOverflow(_) => OUT_OF_RANGE,
+            ArrowError::CastError(_) | ArrowError::ParseError(_) => INVALID_TEXT,
+            ArrowError::InvalidArgumentError(_) => INVALID_VALUE,
+            _ => INTERNAL,
+        },
+        DataFusionError::IoError(_) | DataFusionError::External(_) => FILE_ERROR,
+        _ => INTERNAL,
+    }
+}
+
+/// The engine has only words for what is wrong with a statement.
+fn of_plan(text: &str) -> SqlState {
+    let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    if text.contains("table '") && text.contains("not found") {
+        UNDEFINED_TABLE
+    } else if says(&["Invalid function", "No function matches", "failed to match any signature"]) {
+        UNDEFINED_FUNCTION
+    } else if says(&["must be in GROUP BY", "must appear in the GROUP BY"]) {
+        NOT_GROUPED
+    } else if says(&["oerce", "annot cast", "incompatible"]) {
+        WRONG_TYPE
+    } else {
+        WRONG_STATEMENT
+    }
+}

@@ -1,0 +1,281 @@
+//! JSON.
+
+use datafusion::error::Result;
+use writ_model::sqlstate::SqlState;
+
+use super::{Call, Entry, ok, rows};
+use crate::dialect::fault::{INVALID_VALUE, fault, unsupported};
+use crate::dialect::values::json::{self, Json};
+use crate::dialect::values::{Decimal, Kind, Value};
+
+pub(super) const ALL: &[Entry] = &[
+    rows("->(JSON, text) JSON", |a| part(a, Json::of(a.text(0))?.member(a.text(1)))),
+    rows("->>(JSON, text) text", |a| part(a, Json::of(a.text(0))?.member(a.text(1)))),
+    rows("->(JSON, int4) JSON", element),
+    rows("->>(JSON, int4) text", element),
+    rows("#>(JSON, text[]) JSON", |a| below(a, a.items(1))),
+    rows("#>>(JSON, text[]) text", |a| below(a, a.items(1))),
+    rows("JSON_extract_path(JSON, text...) JSON", |a| below(a, &a.values[1..])),
+    rows("JSON_extract_path_text(JSON, text...) text", |a| below(a, &a.values[1..])),
+    rows("JSON_typeof(JSON) text", |a| {
+        ok(match a.text(0).trim_ascii().bytes().next() {
+            Some(b'{') => "object",
+            Some(b'[') => "array",
+            Some(b'"') => "string",
+            Some(b't' | b'f') => "boolean",
+            Some(b'n') => "null",
+            _ => "number",
+        })
+    }),
+    rows("JSON_array_length(JSON) int4", |a| ok(elements(a)?.len())),
+    rows("JSON_array_elements(JSON) JSON[]", |a| {
+        a.list(elements(a)?.into_iter().map(|element| part(a, Some(element))))
+    })
+    .growing(),
+    rows("JSON_array_elements_text(JSON) text[]", |a| {
+        a.list(elements(a)?.into_iter().map(|element| part(a, Some(element))))
+    })
+    .growing(),
+    rows("JSON_object_keys(JSON) text[]", |a| {
+        a.list(members(a)?.into_iter().map(|(name, _)| Ok(name)))
+    })
+    .growing(),
+    rows("JSON_each(JSON) JSON[]", |a| {
+        a.list(members(a)?.into_iter().map(|(_, value)| part(a, Some(value))))
+    })
+    .growing(),
+    rows("JSON_each_text(JSON) text[]", |a| {
+        a.list(members(a)?.into_iter().map(|(_, value)| part(a, Some(value))))
+    })
+    .growing(),
+    rows("to_JSON(any) JSON", |a| made(a, json::of(a.value(0), a.kind(0), a.zone())?)).growing(),
+    rows("array_to_json(list) json", |a| ok(json::of(a.value(0), a.kind(0), a.zone())?)).growing(),
+    rows("JSON_build_array(any...) JSON", |a| {
+        made(
+            a,
+            format!(
+                "[{}]",
+                a.joined(
+                    a.values.iter().zip(a.kinds).map(|(value, kind)| json::of(
+                        value,
+                        kind,
+                        a.zone()
+                    )),
+                    ", "
+                )?
+            ),
+        )
+    })
+    .with_null()
+    .growing(),
+    rows("JSON_build_object(any...) JSON", |a| built(a, ", ", " : ")).with_null().growing(),
+    rows("json of row(any...) json", |a| built(a, ",", ":")).with_null().growing(),
+    rows("JSON_agg of(list) JSON", |a| {
+        made(
+            a,
+            format!(
+                "[{}]",
+                a.joined(
+                    a.items(0).iter().map(|item| json::of(item, item_kind(a, 0), a.zone())),
+                    ", "
+                )?
+            ),
+        )
+    })
+    .growing(),
+    rows("JSON_object_agg of(any, any) JSON", |a| {
+        let members = a.items(0).iter().zip(a.items(1)).map(|(name, value)| {
+            member(a, (name, item_kind(a, 0)), (value, item_kind(a, 1)), " : ")
+        });
+        made(a, format!("{{ {} }}", a.joined(members, ", ")?))
+    })
+    .growing(),
+    rows("@>(jsonb, jsonb) bool", |a| ok(contains(a.text(0), a.text(1), true)?)),
+    rows("<@(jsonb, jsonb) bool", |a| ok(contains(a.text(1), a.text(0), true)?)),
+    rows("? jsonb_exists(jsonb, text) bool", |a| ok(has(&Json::of(a.text(0))?, a.text(1)))),
+    rows("?| jsonb_exists_any(jsonb, text[]) bool", |a| ok(has_each(a)?.any(|is_there| is_there))),
+    rows("?& jsonb_exists_all(jsonb, text[]) bool", |a| ok(has_each(a)?.all(|is_there| is_there))),
+    rows("||(jsonb, jsonb) jsonb", merged).growing(),
+    rows("-(jsonb, text) jsonb", |a| match Json::of(a.text(0))? {
+        Json::Object(members) => {
+            object(a, members.into_iter().filter(|(name, _)| name != a.text(1)))
+        }
+        Json::Array(all) => {
+            array(a, all.into_iter().filter(|element| *element != json::string(a.text(1))))
+        }
+        Json::Scalar(_) => Err(fault(INVALID_VALUE, "cannot delete from scalar")),
+    }),
+];
+
+/// As JSON or as text, whichever the function gives.
+fn part<'a>(a: &Call<'a>, found: Option<&'a str>) -> Result<Value<'a>> {
+    match (found, a.gives().item().unwrap_or(a.gives())) {
+        (Some(found), Kind::Text) => ok(json::unquoted(found)?),
+        _ => ok(found),
+    }
+}
+
+/// To `jsonb` what is no array or object is an array of one.
+fn element<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    match Json::of(a.text(0))? {
+        Json::Scalar(alone) if *a.kind(0) == Kind::Jsonb => {
+            part(a, Json::Array(vec![alone]).element(a.int(1)))
+        }
+        json => part(a, json.element(a.int(1))),
+    }
+}
+
+fn below<'a>(a: &Call<'a>, path: &[Value<'_>]) -> Result<Value<'a>> {
+    let mut found = Some(a.text(0).trim_ascii());
+    for step in path {
+        let Some(level) = found.filter(|_| !step.is_null()).map(Json::of).transpose()? else {
+            return Ok(Value::Null);
+        };
+        found = level
+            .member(step.text())
+            .or_else(|| level.element(step.text().parse::<i32>().ok()?.into()));
+    }
+    part(a, found)
+}
+
+fn elements<'a>(a: &Call<'a>) -> Result<Vec<&'a str>> {
+    match Json::of(a.text(0))? {
+        Json::Array(elements) => Ok(elements),
+        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on what is no array", a.name()))),
+    }
+}
+
+fn members<'a>(a: &Call<'a>) -> Result<Vec<(String, &'a str)>> {
+    match Json::of(a.text(0))? {
+        Json::Object(members) => Ok(members),
+        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on what is no object", a.name()))),
+    }
+}
+
+fn made<'a>(a: &Call<'a>, text: String) -> Result<Value<'a>> {
+    ok(if *a.gives() == Kind::Jsonb { json::normal(&text)? } else { text })
+}
+
+fn item_kind<'a>(a: &Call<'a>, at: usize) -> &'a Kind {
+    a.kind(at).item().unwrap_or(&Kind::Unknown)
+}
+
+fn member(
+    a: &Call<'_>,
+    (name, of_name): (&Value<'_>, &Kind),
+    (value, kind): (&Value<'_>, &Kind),
+    colon: &str,
+) -> Result<String> {
+    if name.is_null() {
+        return Err(fault(SqlState("22004"), "null value not allowed for object key"));
+    }
+    if matches!(of_name, Kind::Json | Kind::Jsonb | Kind::List(_)) {
+        return Err(fault(
+            INVALID_VALUE,
+            "key value must be scalar, not array, composite, or json",
+        ));
+    }
+    let name = json::of(name, of_name, a.zone())?;
+    Ok(format!(
+        "{}{colon}{}",
+        if name.starts_with('"') { name } else { json::string(&name) },
+        json::of(value, kind, a.zone())?
+    ))
+}
+
+fn built<'a>(a: &Call<'a>, comma: &str, colon: &str) -> Result<Value<'a>> {
+    if !a.values.len().is_multiple_of(2) {
+        return Err(fault(INVALID_VALUE, "argument list must have even number of elements"));
+    }
+    let members = a
+        .values
+        .chunks(2)
+        .zip(a.kinds.chunks(2))
+        .map(|(pair, kinds)| member(a, (&pair[0], &kinds[0]), (&pair[1], &kinds[1]), colon));
+    made(a, format!("{{{}}}", a.joined(members, comma)?))
+}
+
+fn object<'a, 'j>(
+    a: &Call<'a>,
+    members: impl Iterator<Item = (String, &'j str)>,
+) -> Result<Value<'a>> {
+    made(
+        a,
+        format!(
+            "{{{}}}",
+            a.joined(
+                members.map(|(name, value)| Ok(format!("{}:{value}", json::string(&name)))),
+                ","
+            )?
+        ),
+    )
+}
+
+fn array<'a, 'j>(a: &Call<'a>, elements: impl Iterator<Item = &'j str>) -> Result<Value<'a>> {
+    ok(format!("[{}]", a.joined(elements.map(Ok), ", ")?))
+}
+
+fn merged<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let elements = |json, at| match json {
+        Json::Array(elements) => elements,
+        _ => vec![a.text(at)],
+    };
+    match (Json::of(a.text(0))?, Json::of(a.text(1))?) {
+        (Json::Object(first), Json::Object(then)) => object(a, first.into_iter().chain(then)),
+        (first, then) => array(a, elements(first, 0).into_iter().chain(elements(then, 1))),
+    }
+}
+
+/// As the name of a member, or as a text in an array.
+fn has(json: &Json<'_>, name: &str) -> bool {
+    match json {
+        Json::Object(_) => json.member(name).is_some(),
+        Json::Array(elements) => elements.contains(&json::string(name).as_str()),
+        Json::Scalar(text) => *text == json::string(name),
+    }
+}
+
+fn has_each<'a>(a: &Call<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
+    let json = Json::of(a.text(0))?;
+    Ok(a.items(1).iter().filter(|name| !name.is_null()).map(move |name| has(&json, name.text())))
+}
+
+/// Only at the top does an array contain what is none.
+fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
+    /// Each element of one is held against each of the other.
+    const PAIRS_MAX: usize = 1_000_000;
+    let among = |all: &[&str], part| {
+        all.iter().try_fold(false, |is_there, whole| {
+            Result::<_>::Ok(is_there || contains(whole, part, false)?)
+        })
+    };
+    match (Json::of(whole)?, Json::of(part)?) {
+        (whole @ Json::Object(_), Json::Object(members)) => {
+            members.iter().try_fold(true, |all, (name, part)| {
+                Ok(all
+                    && whole
+                        .member(name)
+                        .map_or(Ok(false), |whole| contains(whole, part, false))?)
+            })
+        }
+        (Json::Array(all), Json::Array(parts)) if all.len() * parts.len() > PAIRS_MAX => {
+            Err(unsupported("@> between two such long arrays"))
+        }
+        (Json::Array(all), Json::Array(parts)) => {
+            parts.iter().try_fold(true, |are_there, part| Ok(are_there && among(&all, part)?))
+        }
+        (Json::Array(all), Json::Scalar(part)) if is_top => among(&all, part),
+        (Json::Scalar(one), Json::Scalar(other)) => {
+            let number = |text: &str| {
+                text.starts_with(|first: char| first.is_ascii_digit() || first == '-')
+                    .then(|| Decimal::read(text).ok())
+                    .flatten()
+            };
+            Ok(one == other
+                || number(one)
+                    .zip(number(other))
+                    .is_some_and(|(one, other)| one.compare(other).is_eq()))
+        }
+        _ => Ok(false),
+    }
+}

@@ -1,0 +1,183 @@
+//! Arrays. They have one dimension, and begin at 1.
+
+use std::cmp::Ordering;
+
+use datafusion::error::Result;
+
+use super::texts::count;
+use super::{Call, Entry, ok, rows};
+use crate::dialect::fault::{INVALID_VALUE, fault};
+use crate::dialect::values::{Decimal, Value, text};
+
+pub(super) const ALL: &[Entry] = &[
+    rows("array(item...) list", |a| a.list(a.values.iter().cloned().map(Ok))).with_null().growing(),
+    rows("|| array_cat(list, list) list", |a| match (a.given(0), a.given(1)) {
+        (None, None) => Ok(Value::Null),
+        _ => chained(a, a.items(0), a.items(1)),
+    })
+    .with_null()
+    .growing(),
+    rows("|| array_append(list, item) list", |a| chained(a, a.items(0), &a.values[1..]))
+        .with_null()
+        .growing(),
+    rows("|| array_prepend(item, list) list", |a| chained(a, &a.values[..1], a.items(1)))
+        .with_null()
+        .growing(),
+    rows("[](list, int4) item", |a| {
+        ok(usize::try_from(a.int(1) - 1).ok().and_then(|at| a.items(0).get(at)).cloned())
+    }),
+    rows("[:](list, int4, int4) list", |a| {
+        Ok(a.items(0).iter().take(count(a.int(2))).skip(count(a.int(1) - 1)).cloned().collect())
+    }),
+    rows("cardinality(list) int4", |a| ok(a.items(0).len())),
+    rows("array_length|array_upper(list, int4) int4", |a| ok(length(a).filter(|_| a.int(1) == 1))),
+    rows("array_lower(list, int4) int4", |a| ok(length(a).filter(|_| a.int(1) == 1).map(|_| 1))),
+    rows("array_ndims(list) int4", |a| ok(length(a).map(|_| 1))),
+    rows("array_dims(list) text", |a| ok(length(a).map(|length| format!("[1:{length}]")))),
+    rows("generate_subscripts(list, int4) int4[]", |a| {
+        Ok((1..=a.items(0).len()).filter(|_| a.int(1) == 1).collect())
+    }),
+    rows("array_position(list, item) int4", |a| ok(places(a).next())).with_null(),
+    rows("array_position(list, item, int4) int4", |a| {
+        ok(places(a).find(|place| *place >= count(a.int(2))))
+    })
+    .with_null(),
+    rows("array_positions(list, item) int4[]", |a| {
+        ok(a.given(0).map(|_| places(a).collect::<Value<'_>>()))
+    })
+    .with_null(),
+    rows("array_remove(list, item) list", |a| {
+        ok(a.given(0).map(|_| {
+            a.items(0)
+                .iter()
+                .filter(|item| !is_same(item, a.value(1)))
+                .cloned()
+                .collect::<Value<'_>>()
+        }))
+    })
+    .with_null(),
+    rows("array_replace(list, item, item) list", |a| {
+        let items = a
+            .items(0)
+            .iter()
+            .map(|item| Ok(if is_same(item, a.value(1)) { a.value(2) } else { item }.clone()));
+        a.given(0).map_or(Ok(Value::Null), |_| a.list(items))
+    })
+    .with_null()
+    .growing(),
+    rows("@>(list, list) bool", |a| ok(found(a.items(1), a.items(0)).all(|is_there| is_there))),
+    rows("<@(list, list) bool", |a| ok(found(a.items(0), a.items(1)).all(|is_there| is_there))),
+    rows("&&(list, list) bool", |a| ok(found(a.items(0), a.items(1)).any(|is_there| is_there))),
+    rows(
+        "=any <>any <any <=any >any >=any =all <>all <all <=all >all >=all(item, list) bool",
+        quantified,
+    )
+    .with_null(),
+    rows("array_to_string(list, text) text", joined).growing(),
+    rows("array_to_string(list, text, text) text", joined).with_null().growing(),
+    rows("string_to_array(text, text) text[]", split).with_null().growing(),
+    rows("string_to_array(text, text, text) text[]", split).with_null().growing(),
+    rows("generate_series(INT, INT) INT[]", series).growing(),
+    rows("generate_series(INT, INT, INT) INT[]", series).growing(),
+    rows("generate_series(numeric, numeric) numeric[]", series).growing(),
+    rows("generate_series(numeric, numeric, numeric) numeric[]", series).growing(),
+    rows("generate_series(STAMP, STAMP, interval) STAMP[]", series).growing(),
+    rows("mode of(list) item", |a| {
+        ok(a.items(0)
+            .chunk_by(is_same)
+            .rev()
+            .max_by_key(|alike| alike.len())
+            .and_then(<[_]>::first)
+            .cloned())
+    }),
+];
+
+fn chained<'a>(a: &Call<'a>, first: &[Value<'a>], then: &[Value<'a>]) -> Result<Value<'a>> {
+    a.list(first.iter().chain(then).cloned().map(Ok))
+}
+
+/// An empty one has no dimension.
+fn length(a: &Call<'_>) -> Option<usize> {
+    Some(a.items(0).len()).filter(|length| *length > 0)
+}
+
+/// NULL is the same as NULL.
+fn is_same(one: &Value<'_>, other: &Value<'_>) -> bool {
+    one.compare(other).map_or(one.is_null() && other.is_null(), Ordering::is_eq)
+}
+
+fn places<'a>(a: &'a Call<'a>) -> impl Iterator<Item = usize> {
+    a.items(0).iter().zip(1..).filter(|(item, _)| is_same(item, a.value(1))).map(|(_, place)| place)
+}
+
+/// For each of `wanted`, whether it is among `all`. NULL never is.
+fn found<'a>(wanted: &'a [Value<'a>], all: &'a [Value<'a>]) -> impl Iterator<Item = bool> {
+    let mut sorted: Vec<&Value<'a>> = all.iter().filter(|item| !item.is_null()).collect();
+    sorted.sort_by(|one, other| one.compare(other).unwrap_or(Ordering::Equal));
+    wanted.iter().map(move |item| {
+        sorted.binary_search_by(|other| other.compare(item).unwrap_or(Ordering::Less)).is_ok()
+    })
+}
+
+/// One item that decides does; else one that is NULL leaves it open.
+fn quantified<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let (operator, quantifier) = a.name().split_at(a.name().len() - 3);
+    let (is_any, mut is_open) = (quantifier == "any", a.value(1).is_null());
+    for item in a.items(1) {
+        let holds = a.value(0).compare(item).map(|order| match order {
+            Ordering::Less => operator.starts_with('<'),
+            Ordering::Equal => operator.ends_with('='),
+            Ordering::Greater => operator.contains('>'),
+        });
+        if holds == Some(is_any) {
+            return ok(is_any);
+        }
+        is_open |= holds.is_none();
+    }
+    ok((!is_open).then_some(!is_any))
+}
+
+fn joined<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let kind = a.kind(0).item().unwrap_or(a.kind(0));
+    let items = a.items(0).iter().filter_map(|item| {
+        Some(text::write(if item.is_null() { a.given(2)? } else { item }, kind, a.zone()))
+    });
+    ok(a.given(0).and(a.given(1)).map(|between| a.joined(items, between.text())).transpose()?)
+}
+
+fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let item = |item: &'a str| {
+        Ok(Some(item).filter(|item| a.given(2).is_none_or(|null| null.text() != *item)))
+    };
+    match (a.given(0).map(Value::text), a.given(1).map(Value::text)) {
+        (None, _) => Ok(Value::Null),
+        (Some(""), _) => Ok(Value::List(Vec::new())),
+        (Some(text), None) => a.list(text.split_inclusive(|_| true).map(item)),
+        (Some(text), Some("")) => a.list(std::iter::once(item(text))),
+        (Some(text), Some(between)) => match between.as_bytes() {
+            // Much quicker to look for.
+            [letter] => a.list(text.split(char::from(*letter)).map(item)),
+            _ => a.list(text.split(between).map(item)),
+        },
+    }
+}
+
+fn series<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let step = a.given(2).unwrap_or(&Value::Int(1));
+    let direction = match step {
+        Value::Interval(step) => step.span().cmp(&0),
+        number => number.numeric().compare(Decimal::default()),
+    };
+    if direction.is_eq() {
+        return Err(fault(INVALID_VALUE, "step size cannot equal zero"));
+    }
+    let next = |last: &Result<Value<'a>>| match (last.as_ref().ok()?, step) {
+        (Value::Numeric(last), _) => Some(last.plus(step.numeric()).map(Value::from)),
+        (last, Value::Interval(step)) => Some(step.after(last.int(), a.clocks(0)).map(Value::from)),
+        (last, _) => last.int().checked_add(step.int()).map(ok),
+    };
+    let is_within = |item: &Result<Value<'a>>| {
+        item.as_ref().map_or(true, |item| item.compare(a.value(1)) != Some(direction))
+    };
+    a.list(std::iter::successors(Some(Ok(a.value(0).clone())), next).take_while(is_within))
+}

@@ -1,0 +1,164 @@
+//! What tools ask about the server and its catalog.
+
+use datafusion::error::Result;
+
+use super::{Call, Entry, engine, ok, rows};
+use crate::dialect::catalog::Catalog;
+use crate::dialect::catalog::describe::{self, OWNER};
+use crate::dialect::fault::{SEVERAL_ROWS, fault};
+use crate::dialect::values::{Kind, Value};
+
+/// Which server's catalog and functions there are, as far as there are any.
+const VERSION: &str = "PostgreSQL 17.0 (the audit lake of Writ)";
+/// PostgreSQL's number for UTF-8.
+const UTF8: i64 = 6;
+
+pub(super) const ALL: &[Entry] = &[
+    rows("version() text", |_| ok(VERSION)),
+    rows("current_schema() text", |_| ok("public")),
+    rows("current_schemas(bool) text[]", |a| {
+        Ok(["pg_catalog", "public"].into_iter().skip(usize::from(a.int(0) == 0)).collect())
+    }),
+    rows("pg_is_in_recovery() bool", |_| ok(false)),
+    rows("pg_advisory_unlock_all() text", |_| ok("")),
+    rows("pg_client_encoding|getdatabaseencoding() text", |_| ok("UTF8")),
+    rows("pg_encoding_to_char(int4) text", |a| ok(if a.int(0) == UTF8 { "UTF8" } else { "" })),
+    rows("pg_char_to_encoding(text) int4", |a| {
+        ok(if a.text(0).eq_ignore_ascii_case("utf8") { UTF8 } else { -1 })
+    }),
+    engine("gen_random_uuid() text", "uuid"),
+    rows("num_nulls(any, any...) int4", |a| {
+        ok(a.values.iter().filter(|value| value.is_null()).count())
+    })
+    .with_null(),
+    rows("num_nonnulls(any, any...) int4", |a| {
+        ok(a.values.iter().filter(|value| !value.is_null()).count())
+    })
+    .with_null(),
+    rows("one row(int8) bool", |a| match a.int(0) {
+        2.. => Err(fault(
+            SEVERAL_ROWS,
+            "more than one row returned by a subquery used as an expression",
+        )),
+        _ => ok(true),
+    }),
+    rows("parse_ident(text) text[]", |a| Ok(describe::parts(a.text(0))?.into_iter().collect()))
+        .growing(),
+    rows("number as(text, oid) oid", |a| ok(a.int(1))),
+    rows("number as(text, text) oid", |a| ok(Catalog::get()?.number(a.text(0), a.text(1))?)),
+    rows("number as(text, text, bool) oid", |a| {
+        ok(Catalog::get()?.number(a.text(0), a.text(1)).ok())
+    }),
+    rows("name as(text, oid) text", |a| {
+        ok(Catalog::get()?.name(a.text(0), a.int(1)).unwrap_or_else(|| a.int(1).to_string()))
+    }),
+    rows("format_type(int8, int8) text", |a| {
+        ok(a.given(0)
+            .map(|kind| {
+                Catalog::get()
+                    .map(|catalog| catalog.type_name(kind.int(), a.given(1).map(Value::int)))
+            })
+            .transpose()?)
+    })
+    .with_null(),
+    rows("pg_get_userbyid(int8) text", |a| {
+        ok(if a.int(0) == OWNER.0 {
+            OWNER.1.to_owned()
+        } else {
+            format!("unknown (OID={})", a.int(0))
+        })
+    }),
+    rows("pg_get_indexdef(int8) text", |a| ok(Catalog::get()?.index(a.int(0), 0))),
+    rows("pg_get_indexdef(int8, int8, bool) text", |a| {
+        ok(Catalog::get()?.index(a.int(0), a.int(1)))
+    }),
+    rows("pg_get_constraintdef(int8, bool...) text", |a| ok(Catalog::get()?.constraint(a.int(0)))),
+    rows("pg_get_function_arguments|pg_get_function_identity_arguments(int8) text", |a| {
+        ok(Catalog::get()?.arguments(a.int(0)))
+    }),
+    rows("pg_get_function_result(int8) text", |a| {
+        let catalog = Catalog::get()?;
+        ok(catalog
+            .row("pg_proc", a.int(0))
+            .map(|function| catalog.type_name(function.int("prorettype"), None)))
+    }),
+    rows("obj_description(int8, text...) text", |a| {
+        ok(Catalog::get()?.row("pg_description", a.int(0)).map(|row| row.text("description")))
+    }),
+    rows(
+        "pg_table_is_visible(int8) bool",
+        |a| ok(Catalog::get()?.is_visible("pg_class", a.int(0))),
+    ),
+    rows("pg_function_is_visible(int8) bool", |a| {
+        ok(Catalog::get()?.is_visible("pg_proc", a.int(0)))
+    }),
+    rows(
+        "pg_type_is_visible|pg_operator_is_visible|pg_collation_is_visible|pg_opclass_is_visible|pg_opfamily_is_visible(int8) bool",
+        |a| ok(Catalog::get()?.is_visible(a.name().trim_end_matches("_is_visible"), a.int(0))),
+    ),
+    rows(
+        "has_table_privilege|has_any_column_privilege|has_column_privilege(any, any, any...) bool",
+        |a| {
+            let is_of_column = a.name() == "has_column_privilege";
+            let table = a.values.len().saturating_sub(2 + usize::from(is_of_column));
+            if *a.kind(table) == Kind::Text {
+                Catalog::get()?.number("regclass", a.text(table))?;
+            }
+            may(a)
+        },
+    ),
+    rows(
+        "has_schema_privilege|has_database_privilege|has_function_privilege|has_type_privilege(any, any, any...) bool",
+        may,
+    ),
+    rows("pg_has_role(any, any, any...) bool", |_| ok(false)),
+    rows("pg_size_pretty(int8) text", |a| ok(size_pretty(a.int(0)))),
+    rows("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
+    rows("pg_stat_get_numscans(int8) int8", |_| ok(0)),
+    rows("pg_partition_ancestors(oid) oid[]", |_| Ok(Value::List(Vec::new()))),
+    // Of things that the lake has none of, or does not say.
+    rows(
+        "col_description|shobj_description|pg_describe_object|pg_get_expr|pg_get_functiondef|pg_get_function_sqlbody|pg_get_partkeydef|\
+         pg_get_partition_constraintdef|pg_get_ruledef|pg_get_serial_sequence|pg_get_statisticsobjdef_columns|pg_get_triggerdef|pg_get_viewdef|\
+         pg_tablespace_location(any, any...) text",
+        nothing,
+    ),
+    rows(
+        "pg_database_size|pg_indexes_size|pg_relation_size|pg_table_size|pg_tablespace_size|pg_total_relation_size(any) int8",
+        nothing,
+    ),
+    rows(
+        "pg_conversion_is_visible|pg_relation_is_publishable|pg_statistics_obj_is_visible|pg_ts_config_is_visible|pg_ts_dict_is_visible|\
+         pg_ts_parser_is_visible|pg_ts_template_is_visible(any) bool",
+        nothing,
+    ),
+];
+
+fn nothing<'a>(_: &'a Call<'a>) -> Result<Value<'a>> {
+    Ok(Value::Null)
+}
+
+/// Everybody may read, and nobody anything else.
+fn may<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let reads = |right: &str| {
+        ["select", "usage", "connect", "execute"]
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(right.trim()))
+    };
+    ok(a.values.last().is_some_and(|rights| rights.text().split(',').any(reads)))
+}
+
+/// In the smallest unit of which it has less than 10,240, rounded away from zero.
+fn size_pretty(bytes: i64) -> String {
+    if bytes.unsigned_abs() < 10_240 {
+        return format!("{bytes} bytes");
+    }
+    let (mut halves, mut units) = (bytes / 512, &["kB", "MB", "GB", "TB", "PB"][..]);
+    while let [_, larger @ ..] = units
+        && !larger.is_empty()
+        && halves.unsigned_abs() >= 2 * 10_240 - 1
+    {
+        (halves, units) = (halves / 1_024, larger);
+    }
+    format!("{} {}", (halves + halves.signum()) / 2, units.first().unwrap_or(&""))
+}

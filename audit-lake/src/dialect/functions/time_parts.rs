@@ -1,0 +1,159 @@
+//! `extract`, `date_trunc` and `date_bin`.
+
+use chrono::Datelike;
+use datafusion::error::{DataFusionError, Result};
+
+use super::{Call, Entry, ok, rows, times};
+use crate::dialect::fault::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
+use crate::dialect::values::interval::{DAYS_PER_MONTH, Unit};
+use crate::dialect::values::time::{self, DAY, HOUR, MINUTE, SECOND};
+use crate::dialect::values::{Decimal, Interval, Kind, Value, Zone};
+
+/// Where an interval has to be seconds.
+const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
+
+pub(super) const ALL: &[Entry] = &[
+    rows("extract(text, STAMP) field", of_time),
+    rows("extract(text, date) field", of_time),
+    rows("extract(text, time) field", of_time),
+    rows("extract(text, interval) field", of_interval),
+    rows("date_part(text, STAMP) float8", of_time),
+    rows("date_part(text, date) float8", of_time),
+    rows("date_part(text, time) float8", of_time),
+    rows("date_part(text, interval) float8", of_interval),
+    rows("date_trunc(text, STAMP) STAMP", |a| truncated(a, a.clocks(1))),
+    rows("date_trunc(text, timestamptz, text) timestamptz", |a| truncated(a, times::zone(a, 2)?)),
+    rows("date_trunc(text, interval) interval", |a| {
+        let (Interval { months, days, micros }, length) = (
+            a.interval(1),
+            unit(a).filter(|unit| *unit != Unit::Week).ok_or_else(|| no_unit(a))?.length(),
+        );
+        ok(match length {
+            Interval { months: 0, days: 0, .. } => {
+                Interval { months, days, micros: micros - micros % length.micros }
+            }
+            Interval { months: 0, .. } => Interval { months, days, micros: 0 },
+            _ => Interval { months: months - months % length.months, days: 0, micros: 0 },
+        })
+    }),
+    rows("date_bin(interval, STAMP, STAMP) STAMP", |a| {
+        match (a.interval(0).months, i64::try_from(a.interval(0).span())) {
+            (0, Ok(stride @ 1..)) => ok(a.int(1) - (a.int(1) - a.int(2)).rem_euclid(stride)),
+            (0, _) => Err(fault(TIME_OUT_OF_RANGE, "stride must be greater than zero")),
+            _ => Err(unsupported("bins of months or years; write date_trunc")),
+        }
+    }),
+];
+
+/// Fields are in small letters when they get here.
+fn unit(a: &Call<'_>) -> Option<Unit> {
+    Unit::named(a.text(0))
+}
+
+fn no_unit(a: &Call<'_>) -> DataFusionError {
+    let others = [
+        "epoch",
+        "dow",
+        "isodow",
+        "doy",
+        "isoyear",
+        "julian",
+        "timezone",
+        "timezone_hour",
+        "timezone_minute",
+    ];
+    match unit(a).is_some() || others.contains(&a.text(0)) {
+        true => unsupported(format!("the unit {} for type {}", quoted(a.text(0)), a.kind(1))),
+        false => fault(
+            INVALID_VALUE,
+            format!("unit {} not recognized for type {}", quoted(a.text(0)), a.kind(1)),
+        ),
+    }
+}
+
+/// Of a time of day, or of the time of an interval.
+fn of_clock(unit: Unit, micros: i64) -> Option<Value<'static>> {
+    let of_minute = |scale| Decimal { digits: (micros % MINUTE).into(), scale }.into();
+    Some(match unit {
+        Unit::Microsecond => of_minute(0),
+        Unit::Millisecond => of_minute(3),
+        Unit::Second => of_minute(6),
+        Unit::Minute => (micros % HOUR / MINUTE).into(),
+        Unit::Hour => (micros / HOUR).into(),
+        _ => return None,
+    })
+}
+
+fn of_time<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let (kind, unit) = (a.kind(1), unit(a));
+    let moment = if *kind == Kind::Date { a.int(1) * DAY } else { a.int(1) };
+    let local = a.clocks(1).local(moment);
+    let has_clock = *kind != Kind::Date || a.name() == "date_part";
+    if let Some(part) =
+        unit.and_then(|unit| of_clock(unit, local.rem_euclid(DAY))).filter(|_| has_clock)
+    {
+        return Ok(part);
+    }
+    let (date, has_zone) = (|| time::civil(local), *kind == Kind::Timestamptz);
+    // The first day of 1970 was a Thursday.
+    let weekday = (local.div_euclid(DAY) + 4).rem_euclid(7);
+    Ok(match (unit, a.text(0)) {
+        (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
+        _ if *kind == Kind::Time => return Err(no_unit(a)),
+        (Some(Unit::Day), _) => date()?.day().into(),
+        (Some(Unit::Week), _) => date()?.iso_week().week().into(),
+        (Some(Unit::Month), _) => date()?.month().into(),
+        (Some(Unit::Quarter), _) => date()?.quarter().into(),
+        (Some(Unit::Year), _) => date()?.year().into(),
+        (Some(Unit::Decade), _) => (date()?.year() / 10).into(),
+        (Some(Unit::Century), _) => ((date()?.year() + 99) / 100).into(),
+        (Some(Unit::Millennium), _) => ((date()?.year() + 999) / 1_000).into(),
+        (_, "dow") => weekday.into(),
+        (_, "isodow") => ((weekday + 6) % 7 + 1).into(),
+        (_, "doy") => date()?.ordinal().into(),
+        (_, "isoyear") => date()?.iso_week().year().into(),
+        (_, "timezone") if has_zone => ((local - moment) / SECOND).into(),
+        (_, "timezone_hour") if has_zone => ((local - moment) / HOUR).into(),
+        (_, "timezone_minute") if has_zone => ((local - moment) % HOUR / MINUTE).into(),
+        _ => return Err(no_unit(a)),
+    })
+}
+
+fn of_interval<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let Interval { months, days, micros } = a.interval(1);
+    Ok(match (unit(a), a.text(0)) {
+        (_, "epoch") => {
+            let days = i128::from(months % 12 * DAYS_PER_MONTH) + i128::from(days);
+            Decimal {
+                digits: i128::from(months / 12) * YEAR
+                    + days * i128::from(DAY)
+                    + i128::from(micros),
+                scale: 6,
+            }
+            .into()
+        }
+        (Some(Unit::Day), _) => days.into(),
+        (Some(Unit::Month), _) => (months % 12).into(),
+        (Some(Unit::Quarter), _) => (months % 12 / 3 + 1).into(),
+        (Some(unit), _) if unit >= Unit::Year => (months / unit.length().months).into(),
+        (unit, _) => unit.and_then(|unit| of_clock(unit, micros)).ok_or_else(|| no_unit(a))?,
+    })
+}
+
+fn truncated<'a>(a: &Call<'a>, zone: Zone) -> Result<Value<'a>> {
+    let (unit, local) = (unit(a).ok_or_else(|| no_unit(a))?, zone.local(a.int(1)));
+    let (day, length) = (local.div_euclid(DAY), unit.length());
+    ok(match unit {
+        // The clocks stay as far ahead as they are.
+        _ if unit < Unit::Day => a.int(1) - local.rem_euclid(length.micros),
+        Unit::Day => zone.moment(day * DAY),
+        Unit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),
+        _ => {
+            // Centuries and millennia begin with their year 1.
+            let (date, first) = (time::civil(local)?, if unit > Unit::Decade { 12 } else { 0 });
+            let months = date.year() * 12 + date.month0() as i32;
+            let months = i64::from(months - (months - first) % length.months);
+            zone.moment(time::day(months / 12, months % 12 + 1, 1)?)
+        }
+    })
+}

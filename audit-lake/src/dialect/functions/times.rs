@@ -1,0 +1,305 @@
+//! Reckoning with dates, times and intervals.
+
+use chrono::Datelike;
+use datafusion::error::Result;
+
+use super::{Call, Entry, ok, rows};
+use crate::dialect::fault::{INVALID_TIME, fault, quoted, unsupported};
+use crate::dialect::values::decimal::by_zero;
+use crate::dialect::values::interval::DAYS_PER_MONTH;
+use crate::dialect::values::time::{self, DAY, HOUR, MINUTE, MONTHS, SECOND};
+use crate::dialect::values::{Decimal, Interval, Kind, Value, Zone};
+
+pub(super) const ALL: &[Entry] = &[
+    rows("+(date, int4) date", |a| ok(a.int(0) + a.int(1))),
+    rows("+(int4, date) date", |a| ok(a.int(0) + a.int(1))),
+    rows("-(date, int4) date", |a| ok(a.int(0) - a.int(1))),
+    rows("-(date, date) int4", |a| ok(a.int(0) - a.int(1))),
+    rows("+(date, time) timestamp", |a| ok(a.int(0) * DAY + a.int(1))),
+    rows("+(date, interval) timestamp", |a| ok(a.interval(1).after(a.int(0) * DAY, Zone::UTC)?)),
+    rows("+(interval, date) timestamp", |a| ok(a.interval(0).after(a.int(1) * DAY, Zone::UTC)?)),
+    rows("-(date, interval) timestamp", |a| {
+        ok(a.interval(1).negated()?.after(a.int(0) * DAY, Zone::UTC)?)
+    }),
+    rows("+(STAMP, interval) STAMP", |a| ok(a.interval(1).after(a.int(0), a.clocks(0))?)),
+    rows("+(interval, STAMP) STAMP", |a| ok(a.interval(0).after(a.int(1), a.clocks(1))?)),
+    rows("-(STAMP, interval) STAMP", |a| {
+        ok(a.interval(1).negated()?.after(a.int(0), a.clocks(0))?)
+    }),
+    rows("-(STAMP, STAMP) interval", |a| ok(Interval::between(a.int(0).saturating_sub(a.int(1)))?)),
+    rows("+(time, interval) time", |a| ok((a.int(0) + a.interval(1).micros).rem_euclid(DAY))),
+    rows("-(time, interval) time", |a| ok((a.int(0) - a.interval(1).micros).rem_euclid(DAY))),
+    rows("-(time, time) interval", |a| ok(Interval::new(0, 0, a.int(0) - a.int(1))?)),
+    rows("+(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1))?)),
+    rows("-(interval, interval) interval", |a| ok(a.interval(0).plus(a.interval(1).negated()?)?)),
+    rows("-(interval) interval", |a| ok(a.interval(0).negated()?)),
+    rows("*(interval, float8) interval", |a| ok(a.interval(0).scaled(|part| part * a.float(1))?)),
+    rows("*(float8, interval) interval", |a| ok(a.interval(1).scaled(|part| part * a.float(0))?)),
+    rows("/(interval, float8) interval", |a| {
+        if a.float(1) == 0.0 {
+            Err(by_zero())
+        } else {
+            ok(a.interval(0).scaled(|part| part / a.float(1))?)
+        }
+    }),
+    rows("span of(interval) numeric.0", |a| ok(Decimal { digits: a.interval(0).span(), scale: 0 })),
+    rows("greatest of(interval...) interval", |a| {
+        ok(known(a).max_by_key(|interval| interval.span()))
+    })
+    .with_null(),
+    rows("least of(interval...) interval", |a| ok(known(a).min_by_key(|interval| interval.span())))
+        .with_null(),
+    rows("interval of(float8) interval", |a| {
+        ok(Interval::between(a.float(0).round_ties_even() as i64)?)
+    }),
+    rows("months of(interval) int8", |a| ok(a.interval(0).months)),
+    rows("days of(interval) int8", |a| ok(a.interval(0).days)),
+    rows("microseconds of(interval) numeric.0", |a| ok(a.interval(0).micros)),
+    rows("interval of(int8, int8, int8) interval", |a| {
+        ok(Interval::new(a.int(0), a.int(1), a.int(2))?)
+    }),
+    rows("with precision(STAMP, int4) STAMP", |a| {
+        let unit = 10_i64.pow(6 - a.int(1).clamp(0, 6) as u32);
+        ok((a.int(0) + unit / 2).div_euclid(unit) * unit)
+    }),
+    rows("justify_hours(interval) interval", |a| {
+        let Interval { months, days, micros } = a.interval(0);
+        let (days, micros) = justified(days.into(), micros, DAY);
+        ok(Interval::new(months.into(), days, micros)?)
+    }),
+    rows("justify_days(interval) interval", |a| {
+        let Interval { months, days, micros } = a.interval(0);
+        let (months, days) = justified(months.into(), days.into(), DAYS_PER_MONTH.into());
+        ok(Interval::new(months, days, micros)?)
+    }),
+    rows("justify_interval(interval) interval", |a| {
+        let (span, month) = (a.interval(0).span(), i64::from(DAYS_PER_MONTH));
+        let days = (span / i128::from(DAY)) as i64;
+        ok(Interval::new(days / month, days % month, (span % i128::from(DAY)) as i64)?)
+    }),
+    rows("timezone(text, timestamptz) timestamp", |a| ok(zone(a, 0)?.local(a.int(1)))),
+    rows("timezone(text, timestamp) timestamptz", |a| ok(zone(a, 0)?.moment(a.int(1)))),
+    rows("timezone(interval, timestamptz) timestamp", |a| {
+        ok(Zone::Fixed(a.interval(0).micros).local(a.int(1)))
+    }),
+    rows("timezone(interval, timestamp) timestamptz", |a| {
+        ok(Zone::Fixed(a.interval(0).micros).moment(a.int(1)))
+    }),
+    rows("age(STAMP, STAMP) interval", age),
+    rows("isfinite(timestamptz) bool", |_| ok(true)),
+    rows("isfinite(interval) bool", |_| ok(true)),
+    rows(
+        "make_date(int4, int4, int4) date",
+        |a| ok(time::day(a.int(0), a.int(1), a.int(2))? / DAY),
+    ),
+    rows("make_time(int4, int4, float8) time", |a| {
+        ok(time::clock(a.int(0), a.int(1), a.float(2))?)
+    }),
+    rows("make_timestamp(int4, int4, int4, int4, int4, float8) timestamp", |a| ok(made(a)?)),
+    rows("make_timestamptz(int4, int4, int4, int4, int4, float8) timestamptz", |a| {
+        ok(a.zone().moment(made(a)?))
+    }),
+    rows("make_timestamptz(int4, int4, int4, int4, int4, float8, text) timestamptz", |a| {
+        ok(Zone::of_name(a.text(6)).map_or_else(|| Zone::read(a.text(6)), Ok)?.moment(made(a)?))
+    }),
+    rows("make_interval(int4, int4, int4, int4, int4, int4, float8) interval", |a| {
+        let micros = (a.int(4) * HOUR)
+            .saturating_add(a.int(5) * MINUTE)
+            .saturating_add((a.float(6) * SECOND as f64).round_ties_even() as i64);
+        ok(Interval::new(a.int(0) * 12 + a.int(1), a.int(2) * 7 + a.int(3), micros)?)
+    }),
+    rows("to_timestamp(float8) timestamptz", |a| match a.float(0) {
+        seconds if seconds.is_finite() => ok((seconds.trunc() as i64)
+            .saturating_mul(SECOND)
+            .saturating_add((seconds.fract() * 1e6).round_ties_even() as i64)),
+        _ => Err(time::out_of_range()),
+    }),
+    rows("to_char(interval, text) text", written).growing(),
+    rows("to_timestamp(text, text) timestamptz", by_pattern),
+    rows("to_date(text, text) date", by_pattern),
+];
+
+/// The zone that an argument names, which is mostly that of the row before.
+pub(super) fn zone(a: &Call<'_>, at: usize) -> Result<Zone> {
+    thread_local! {
+        static LAST: std::cell::RefCell<Option<(String, Zone)>> = const { std::cell::RefCell::new(None) };
+    }
+    LAST.with_borrow_mut(|last| match last {
+        Some((name, zone)) if name == a.text(at) => Ok(*zone),
+        _ => Ok(last.insert((a.text(at).to_owned(), Zone::read(a.text(at))?)).1),
+    })
+}
+
+fn known<'a>(a: &Call<'a>) -> impl Iterator<Item = Interval> + use<'a> {
+    a.values.iter().filter(|value| !value.is_null()).map(Value::interval)
+}
+
+/// With as many of the small parts as large ones as can be, and one sign for both.
+fn justified(large: i64, small: i64, per_large: i64) -> (i64, i64) {
+    let all = i128::from(large) * i128::from(per_large) + i128::from(small);
+    ((all / i128::from(per_large)) as i64, (all % i128::from(per_large)) as i64)
+}
+
+fn made(a: &Call<'_>) -> Result<i64> {
+    Ok(time::day(a.int(0), a.int(1), a.int(2))? + time::clock(a.int(3), a.int(4), a.float(5))?)
+}
+
+/// Field by field. A day that is missing is borrowed from the month of the earlier one.
+fn age<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let (late, early) =
+        (a.clocks(0).local(a.int(0).max(a.int(1))), a.clocks(0).local(a.int(0).min(a.int(1))));
+    let (to, from) = (time::civil(late)?, time::civil(early)?);
+    let micros = late.rem_euclid(DAY) - early.rem_euclid(DAY);
+    let days = i64::from(to.day()) - i64::from(from.day()) - i64::from(micros < 0);
+    let months = i64::from(to.year() - from.year()) * 12 + i64::from(to.month())
+        - i64::from(from.month())
+        - i64::from(days < 0);
+    let age = Interval::new(
+        months,
+        days + if days < 0 { from.num_days_in_month().into() } else { 0 },
+        micros.rem_euclid(DAY),
+    )?;
+    ok(if a.int(0) < a.int(1) { age.negated()? } else { age })
+}
+
+/// The words of patterns that are read, each with its place among the parts of a time and its digits.
+const WORDS: [(&str, usize, usize); 10] = [
+    ("yyyy", 0, 4),
+    ("yy", 0, 2),
+    ("mm", 1, 2),
+    ("dd", 2, 2),
+    ("hh24", 3, 2),
+    ("hh12", 3, 2),
+    ("hh", 3, 2),
+    ("mi", 4, 2),
+    ("ss", 5, 2),
+    ("us", 6, 6),
+];
+
+/// Texts that are just as their pattern says. PostgreSQL reads many others somehow; they are refused.
+fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let (text, pattern) = (
+        a.text(0).to_ascii_lowercase(),
+        a.text(1).to_ascii_lowercase().replace("fm", "").replace("\"t\"", "-"),
+    );
+    let (mut text, mut rest) = (text.trim_ascii(), pattern.trim_ascii());
+    let invalid = || {
+        fault(
+            INVALID_TIME,
+            format!("{} is not written as {}", quoted(a.text(0)), quoted(a.text(1))),
+        )
+    };
+    let (mut parts, mut is_late) = ([1, 1, 1, 0, 0, 0, 0], None);
+    while !rest.is_empty() && !text.is_empty() {
+        let word = WORDS.into_iter().chain([("ms", 6, 3)]).find(|(word, ..)| {
+            rest.starts_with(word) && !rest.starts_with("ddd") && !rest.starts_with("ssss")
+        });
+        let (read, taken) = if let Some((word, place, most)) = word {
+            let digits = text.bytes().take_while(u8::is_ascii_digit).count();
+            let digits = if rest[word.len()..].starts_with(char::is_alphabetic) {
+                digits.min(most)
+            } else {
+                digits
+            };
+            let number: i64 =
+                text[..digits].parse().ok().filter(|_| digits <= most).ok_or_else(invalid)?;
+            parts[place] = match word {
+                "yy" => number + if number < 70 { 2_000 } else { 1_900 },
+                "us" | "ms" => number * 10_i64.pow(6 - digits as u32),
+                "hh" | "hh12" => {
+                    Some(number % 12).filter(|_| (1..=12).contains(&number)).ok_or_else(invalid)?
+                }
+                "hh24" | "ss" if number == [24, 60][usize::from(word == "ss")] => {
+                    return Err(time::out_of_range());
+                }
+                _ => number,
+            };
+            (word.len(), digits)
+        } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
+        {
+            let name = |name: &'static str| if word == "mon" { &name[..3] } else { name };
+            let (month, place) = MONTHS
+                .into_iter()
+                .map(name)
+                .zip(1..)
+                .find(|(month, _)| text.starts_with(month))
+                .ok_or_else(invalid)?;
+            parts[1] = place;
+            (word.len(), month.len())
+        } else if rest.starts_with("am") || rest.starts_with("pm") {
+            is_late = Some(
+                ["am", "pm"]
+                    .into_iter()
+                    .position(|word| text.starts_with(word))
+                    .ok_or_else(invalid)?
+                    == 1,
+            );
+            (2, 2)
+        } else if rest.starts_with(|letter: char| {
+            letter.is_ascii_punctuation() && letter != '"' || letter == ' '
+        }) {
+            (
+                1,
+                usize::from(text.starts_with(|letter: char| {
+                    letter.is_ascii_punctuation() || " t".contains(letter)
+                })),
+            )
+        } else {
+            return Err(unsupported(format!(
+                "the pattern {} for reading times",
+                quoted(a.text(1))
+            )));
+        };
+        (rest, text) = (&rest[read..], text[taken..].trim_ascii_start());
+    }
+    let [year, month, day, hour, minute, second, micros] = parts;
+    let (day, hour) = (
+        time::day(year, month, day)?,
+        is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late)),
+    );
+    let clock = time::clock(hour, minute, second as f64)? + micros;
+    ok(if *a.gives() == Kind::Date { day / DAY } else { a.zone().moment(day + clock) })
+}
+
+/// Days and the time of an interval. Its other parts are refused.
+fn written<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let (Interval { days, micros, .. }, mut rest, mut out) =
+        (a.interval(0), a.text(1), String::new());
+    let words = [
+        ("HH24", micros / HOUR, 2),
+        ("MI", micros % HOUR / MINUTE, 2),
+        ("SS", micros % MINUTE / SECOND, 2),
+        ("DD", days.into(), 2),
+    ];
+    while let Some(first) = rest.chars().next() {
+        let known = words
+            .into_iter()
+            .chain([("MS", micros % SECOND / 1_000, 3), ("US", micros % SECOND, 6)])
+            .find(|(word, ..)| rest.starts_with(word));
+        rest = match (known, rest.strip_prefix('"').and_then(|text| text.split_once('"'))) {
+            (Some((word, number, digits)), _)
+                if !rest[word.len()..].starts_with(|next| word.ends_with(next)) =>
+            {
+                out.push_str(&format!(
+                    "{number:00$}",
+                    digits + usize::from(number < 0 && !["DD", "MS", "US"].contains(&word))
+                ));
+                &rest[word.len()..]
+            }
+            (_, Some((text, after))) if !text.contains('\\') => {
+                out.push_str(text);
+                after
+            }
+            _ if first.is_alphabetic() || "\"\\".contains(first) => {
+                return Err(unsupported(
+                    "other patterns for intervals than DD, HH24, MI, SS, MS and US",
+                ));
+            }
+            _ => {
+                out.push(first);
+                &rest[first.len_utf8()..]
+            }
+        };
+    }
+    ok(Some(out).filter(|_| !a.text(1).is_empty()))
+}

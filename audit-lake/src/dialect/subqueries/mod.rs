@@ -1,0 +1,336 @@
+//! Subqueries that read the row around them, and `LATERAL`. The engine makes joins of the simplest alone; the others are joined here.
+
+mod domain;
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, JoinType};
+use datafusion::error::Result;
+use datafusion::functions::core::expr_fn::get_field;
+use datafusion::functions_aggregate::expr_fn::{bool_or, count, first_value};
+use datafusion::logical_expr::expr::SetQuantifier;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    Expr, Join, LogicalPlan, LogicalPlanBuilder as Builder, Operator, Subquery, binary_expr, lit,
+    not, when,
+};
+
+use super::fault::unsupported;
+use super::typing::{Typing, fields};
+use super::{MARK, has};
+
+/// That of an expression that is one.
+pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
+    match expr {
+        Expr::ScalarSubquery(subquery) => Some(subquery),
+        Expr::Exists(it) => Some(&it.subquery),
+        Expr::InSubquery(it) => Some(&it.subquery),
+        Expr::SetComparison(it) => Some(&it.subquery),
+        _ => None,
+    }
+}
+
+/// The plan with joins in their place, and with intervals sorted by their length.
+pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> {
+    let mut joiner = Joiner { typing, names: 0 };
+    Ok(plan.transform_up_with_subqueries(|node| joiner.node(node).map(Transformed::yes))?.data)
+}
+
+struct Joiner<'t> {
+    typing: &'t Typing,
+    /// How many columns were made.
+    names: usize,
+}
+
+fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().iter().map(Expr::from).collect()
+}
+
+fn own_outer(node: &LogicalPlan, found: &mut Vec<Column>) -> Result<TreeNodeRecursion> {
+    node.apply_expressions(|expr| {
+        expr.apply(|part| {
+            if let Expr::OuterReferenceColumn(_, column) = part
+                && !found.contains(column)
+            {
+                found.push(column.clone());
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })
+    })
+}
+
+/// What a plan reads from outside. The subqueries that are left in it read nothing but its own rows.
+fn outer(plan: &LogicalPlan) -> Result<Vec<Column>> {
+    let mut found = Vec::new();
+    plan.apply(|node| own_outer(node, &mut found))?;
+    Ok(found)
+}
+
+/// Whether only one condition reads from outside, right below the columns.
+fn is_simple(plan: &LogicalPlan) -> Result<bool> {
+    let mut own = Vec::new();
+    own_outer(plan, &mut own)?;
+    Ok(match plan {
+        LogicalPlan::Projection(all) => own.is_empty() && is_simple(&all.input)?,
+        LogicalPlan::Filter(filter) => {
+            outer(&filter.input)?.is_empty()
+                && (own.is_empty() || !has(&filter.predicate, |part| of(part).is_some()))
+        }
+        other => outer(other)?.is_empty(),
+    })
+}
+
+/// Whether the engine answers it as PostgreSQL does.
+fn is_for_engine(
+    expr: &Expr,
+    subquery: &Subquery,
+    around: &DFSchema,
+    place: Place,
+) -> Result<bool> {
+    let read = outer(&subquery.subquery)?;
+    let is_near = place != Place::Value
+        && read.iter().all(|column| around.has_column(column))
+        && is_simple(&subquery.subquery)?;
+    Ok(match expr {
+        Expr::ScalarSubquery(_) => read.is_empty(),
+        Expr::Exists(_) => is_near,
+        Expr::InSubquery(it) if !it.expr.any_column_refs() || it.expr.contains_outer() => false,
+        // It minds the NULLs of `NOT IN` only here.
+        Expr::InSubquery(it) if it.negated => {
+            place == Place::Conjunct && read.is_empty() && fields(&it.expr).is_none()
+        }
+        Expr::InSubquery(_) => is_near,
+        _ => false,
+    })
+}
+
+impl Joiner<'_> {
+    fn name(&mut self) -> Column {
+        self.names += 1;
+        Column::new_unqualified(format!("{MARK}{}", self.names))
+    }
+
+    fn node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+        let mut node = match node {
+            LogicalPlan::Join(join) => return self.lateral(join),
+            other => other,
+        };
+        if let LogicalPlan::Sort(sort) = &mut node {
+            for key in &mut sort.expr {
+                key.expr =
+                    self.typing.at(sort.input.schema()).key(std::mem::take(&mut key.expr))?;
+            }
+        }
+        let is_host = matches!(
+            node,
+            LogicalPlan::Projection(_)
+                | LogicalPlan::Filter(_)
+                | LogicalPlan::Sort(_)
+                | LogicalPlan::Aggregate(_)
+                | LogicalPlan::Window(_)
+        );
+        let Some(rows) =
+            node.inputs().first().filter(|_| is_host).map(|rows| LogicalPlan::clone(rows))
+        else {
+            return Ok(node);
+        };
+        let (mut wider, names, is_filter) =
+            (rows.clone(), NamePreserver::new(&node), matches!(node, LogicalPlan::Filter(_)));
+        let mut exprs = Vec::new();
+        for expr in node.expressions() {
+            let name = names.save(&expr);
+            exprs.push(name.restore(self.expr(
+                expr,
+                &rows,
+                &mut wider,
+                if is_filter { Place::Conjunct } else { Place::Value },
+            )?));
+        }
+        if wider.schema().fields().len() == rows.schema().fields().len() {
+            return if is_filter { node.with_new_exprs(exprs, vec![wider]) } else { Ok(node) };
+        }
+        Builder::from(node.with_new_exprs(exprs, vec![wider])?).project(columns(&node))?.build()
+    }
+
+    /// The same with columns of `wider` for its subqueries, which gets them.
+    fn expr(
+        &mut self,
+        expr: Expr,
+        rows: &LogicalPlan,
+        wider: &mut LogicalPlan,
+        place: Place,
+    ) -> Result<Expr> {
+        if !has(&expr, |part| of(part).is_some()) {
+            return Ok(expr);
+        }
+        let (expr, inner) = match expr {
+            Expr::BinaryExpr(ref both) if both.op == Operator::And => (expr, place),
+            Expr::BinaryExpr(ref both) if both.op == Operator::Or && place != Place::Value => {
+                (expr, Place::Alternative)
+            }
+            other => (other, Place::Value),
+        };
+        let expr = expr
+            .map_children(|part| self.expr(part, rows, wider, inner).map(Transformed::yes))?
+            .data;
+        let Some(subquery) = of(&expr) else { return Ok(expr) };
+        if is_for_engine(&expr, subquery, rows.schema(), place)? {
+            // To the engine two rows with a NULL are the same.
+            let row = if let Expr::InSubquery(it) = &expr {
+                fields(&it.expr).unwrap_or_default()
+            } else {
+                &[]
+            };
+            return Ok(row
+                .iter()
+                .map(|field| field.clone().is_not_null())
+                .fold(expr.clone(), Expr::and));
+        }
+        self.answered(&expr, LogicalPlan::clone(&subquery.subquery), rows, wider)
+    }
+
+    /// One subquery, as one row of aggregates for each row of its domain.
+    fn answered(
+        &mut self,
+        expr: &Expr,
+        plan: LogicalPlan,
+        rows: &LogicalPlan,
+        wider: &mut LogicalPlan,
+    ) -> Result<Expr> {
+        let (first, second) = (self.name(), self.name());
+        let (one, other, own) =
+            (Expr::Column(first.clone()), Expr::Column(second.clone()), columns(&plan));
+        let decided = |is_any: bool| {
+            when(one.clone(), lit(is_any))
+                .when(other.clone(), Expr::default())
+                .otherwise(lit(!is_any))
+        };
+        let (compared, operator, is_any) = match expr {
+            Expr::InSubquery(it) => (
+                Some(&it.expr),
+                if it.negated { Operator::NotEq } else { Operator::Eq },
+                !it.negated,
+            ),
+            Expr::SetComparison(it) => (Some(&it.expr), it.op, it.quantifier == SetQuantifier::Any),
+            _ => (None, Operator::Eq, true),
+        };
+        let aggregates = match compared {
+            Some(value) => {
+                let holds = self.held(value, operator, own, wider.schema())?;
+                [
+                    bool_or(if is_any { holds.clone() } else { not(holds.clone()) }),
+                    bool_or(holds.is_null()),
+                ]
+            }
+            None => [
+                first_value(
+                    own.into_iter()
+                        .next()
+                        .filter(|_| matches!(expr, Expr::ScalarSubquery(_)))
+                        .unwrap_or(lit(true)),
+                    Vec::new(),
+                ),
+                count(lit(1_i64)),
+            ],
+        };
+        let [aggregate, counted] = aggregates;
+        let plan = Builder::from(plan)
+            .aggregate(
+                Vec::<Expr>::new(),
+                [aggregate.alias(&first.name), counted.alias(&second.name)],
+            )?
+            .build()?;
+        // What is compared may hold the answer of another subquery.
+        let from = if outer(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
+            wider.clone()
+        } else {
+            rows.clone()
+        };
+        *wider = self.join(wider.clone(), &from, plan, JoinType::Left, None)?;
+        match expr {
+            Expr::ScalarSubquery(_) => self.typing.at(wider.schema()).call(
+                "case when",
+                vec![
+                    self.typing.at(wider.schema()).call("one row", vec![other])?,
+                    one,
+                    Expr::default(),
+                ],
+            ),
+            Expr::Exists(it) => Ok(if it.negated { not(one.is_true()) } else { one.is_true() }),
+            _ => decided(is_any),
+        }
+    }
+
+    /// The comparison of a value from outside with a row.
+    fn held(
+        &self,
+        value: &Expr,
+        operator: Operator,
+        row: Vec<Expr>,
+        around: &DFSchema,
+    ) -> Result<Expr> {
+        let outside = |part| match part {
+            Expr::Column(column) => Ok(Transformed::yes(Expr::OuterReferenceColumn(
+                Arc::clone(around.qualified_field_from_column(&column)?.1),
+                column,
+            ))),
+            other => Ok(Transformed::no(other)),
+        };
+        let (value, row) =
+            (value.clone().transform_up(outside)?.data, row.into_iter().next().unwrap_or_default());
+        let Some(values) = fields(&value) else { return Ok(binary_expr(value, operator, row)) };
+        if !matches!(operator, Operator::Eq | Operator::NotEq) {
+            return Err(unsupported(format!("{operator} between a row and a subquery")));
+        }
+        let each = values.iter().enumerate().map(|(at, value)| {
+            binary_expr(value.clone(), operator, get_field(row.clone(), format!("c{at}")))
+        });
+        Ok(each
+            .reduce(if operator == Operator::Eq { Expr::and } else { Expr::or })
+            .unwrap_or_default())
+    }
+
+    fn lateral(&mut self, join: Join) -> Result<LogicalPlan> {
+        let unwrapped = |node| {
+            Ok(if let LogicalPlan::Subquery(it) = node {
+                Transformed::yes(Arc::unwrap_or_clone(it.subquery))
+            } else {
+                Transformed::no(node)
+            })
+        };
+        let right = LogicalPlan::clone(&join.right).transform_up(unwrapped)?.data;
+        if !outer(&right)?.iter().any(|column| join.left.schema().has_column(column)) {
+            return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join }));
+        }
+        if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
+            return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
+        }
+        let all: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
+        let filter = join
+            .on
+            .into_iter()
+            .map(|(left, right)| left.eq(right))
+            .chain(join.filter)
+            .reduce(Expr::and);
+        Builder::from(self.join(
+            LogicalPlan::clone(&join.left),
+            &join.left,
+            right,
+            join.join_type,
+            filter,
+        )?)
+        .project(all)?
+        .build()
+    }
+}
+
+/// Where a subquery stands.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Place {
+    /// In a condition that keeps rows, with nothing but `AND` around it.
+    Conjunct,
+    /// There, with `OR` too.
+    Alternative,
+    Value,
+}

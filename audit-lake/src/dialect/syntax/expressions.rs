@@ -1,0 +1,551 @@
+//! Each expression becomes a call by name, stays as the engine has it where that is what PostgreSQL means, or is refused.
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::{
+    AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, Expr, Function,
+    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Interval, ObjectName,
+    Subscript, UnaryOperator, Value, ValueWithSpan, WindowFrameBound, WindowSpec, WindowType,
+};
+use writ_model::sqlstate::UNDEFINED_FUNCTION;
+
+use super::{
+    builtin, call, exact, folded, function, joins_conditions, names, null, number, relations, take,
+    text,
+};
+use crate::dialect::fault::{WRONG_STATEMENT, WRONG_TYPE, fault, quoted, unsupported};
+use crate::dialect::values::Kind;
+use crate::dialect::{MARK, typing};
+
+/// Functions that give rows, each by the one that gives them as a list.
+const ROWS: [(&str, &str); 12] = [
+    ("generate_series", "generate_series"),
+    ("generate_subscripts", "generate_subscripts"),
+    ("regexp_matches", "regexp_matches"),
+    ("regexp_split_to_table", "regexp_split_to_array"),
+    ("string_to_table", "string_to_array"),
+    ("json_array_elements", "json_array_elements"),
+    ("json_array_elements_text", "json_array_elements_text"),
+    ("json_object_keys", "json_object_keys"),
+    ("jsonb_array_elements", "jsonb_array_elements"),
+    ("jsonb_array_elements_text", "jsonb_array_elements_text"),
+    ("jsonb_object_keys", "jsonb_object_keys"),
+    ("pg_partition_ancestors", "pg_partition_ancestors"),
+];
+/// The arguments of `make_interval`, which is mostly called by their names.
+const OF_INTERVAL: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+
+pub(super) fn gives_rows(name: &str) -> bool {
+    ROWS.iter().any(|(known, _)| *known == name)
+}
+
+/// In small letters, without the catalog's schema: `numeric(5,2)[]`.
+fn type_said(kind: &DataType) -> String {
+    kind.to_string()
+        .to_lowercase()
+        .replace("pg_catalog.", "")
+        .replace("\"char\"", "char(1)")
+        .replace('"', "")
+}
+
+/// As a column of it is called.
+pub(super) fn name_of_type(kind: &DataType) -> String {
+    let (name, _) = typing::type_and_modifiers(&type_said(kind));
+    match name.trim_end_matches("[]") {
+        "character varying" | "varchar" => "varchar",
+        "character" | "char" => "bpchar",
+        own if own.starts_with("reg") || ["oid", "name", "bpchar"].contains(&own) => own,
+        other => Kind::named(other).map_or(other, |kind| kind.name()),
+    }
+    .to_owned()
+}
+
+/// Puts right what the parser binds otherwise than PostgreSQL, before the parts are looked at.
+pub(super) fn before(expr: &mut Expr) -> Result<()> {
+    rebind(expr);
+    match expr {
+        // `-2 ^ 2` is 4.
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
+            if matches!(**inner, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
+        {
+            *expr = take(inner);
+            if let Expr::BinaryOp { left, .. } = expr {
+                **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take(left)) };
+            }
+        }
+        // Its sign belongs to a number: the least has no opposite.
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
+            if digits(inner).is_some_and(|digits| !digits.starts_with('-')) =>
+        {
+            *expr = number(format!("-{inner}"));
+        }
+        // A `numeric` has no room for all that these have.
+        Expr::Cast { expr: inner, data_type, .. }
+            if digits(inner).is_some() && name_of_type(data_type).starts_with("float") =>
+        {
+            **inner = text(inner.to_string());
+        }
+        Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
+            if builtin(name)? == "array" =>
+        {
+            *expr = Expr::Subquery(Box::new(relations::gathered(Clone::clone(query))?));
+        }
+        Expr::Function(function) if builtin(&function.name)? == "make_interval" => {
+            by_places(function)?
+        }
+        // PostgreSQL would append to the truth.
+        Expr::BinaryOp { op, right, .. }
+            if op.to_string().contains('~')
+                && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>
+        {
+            return Err(fault(
+                WRONG_TYPE,
+                format!("{op} binds as tightly as ||; write the pattern in parentheses"),
+            ));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// How tightly one of `OR`, `AND`, `NOT` and `IS DISTINCT FROM` binds, and what stands on its right.
+fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
+    match expr {
+        Expr::BinaryOp { op: BinaryOperator::Or, right, .. } => Some((0, right)),
+        Expr::BinaryOp { op: BinaryOperator::And, right, .. } => Some((1, right)),
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => Some((2, expr)),
+        Expr::IsDistinctFrom(_, right) | Expr::IsNotDistinctFrom(_, right) => Some((3, right)),
+        _ => None,
+    }
+}
+
+/// In `a IS DISTINCT FROM b AND c` the parser has compared `a` with all that follows.
+fn rebind(expr: &mut Expr) {
+    let Some((own, right)) = loose(expr) else { return };
+    rebind(right);
+    let is_looser =
+        |part: &mut Expr| joins_conditions(part) && loose(part).is_some_and(|(its, _)| its < own);
+    if !is_looser(right) {
+        return;
+    }
+    let mut all = take(right);
+    let mut first = &mut all;
+    while is_looser(first) {
+        let Expr::BinaryOp { left, .. } = first else { return };
+        first = left;
+    }
+    *right = take(first);
+    *first = take(expr);
+    *expr = all;
+}
+
+fn digits(expr: &Expr) -> Option<&str> {
+    match expr {
+        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => Some(digits),
+        _ => None,
+    }
+}
+
+fn by_places(call: &mut Function) -> Result<()> {
+    let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
+    let mut all = OF_INTERVAL.map(|_| FunctionArgExpr::Expr(number(0)));
+    for (at, argument) in list.args.drain(..).enumerate() {
+        let (at, value) = match argument {
+            FunctionArg::Named { name, arg, .. }
+            | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
+                (OF_INTERVAL.iter().position(|known| *known == folded(&name)), arg)
+            }
+            FunctionArg::Unnamed(arg) => (Some(at), arg),
+            FunctionArg::ExprNamed { arg, .. } => (None, arg),
+        };
+        let unknown =
+            || fault(UNDEFINED_FUNCTION, format!("make_interval takes {}", OF_INTERVAL.join(", ")));
+        *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
+    }
+    list.args = all.map(FunctionArg::Unnamed).into();
+    Ok(())
+}
+
+fn not(expr: Expr, is_negated: bool) -> Expr {
+    if is_negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) } } else { expr }
+}
+
+fn cast(expr: Expr, kind: &str) -> Expr {
+    call("::", [expr, text(kind)])
+}
+
+/// Its parts have been rewritten.
+pub(super) fn after(expr: Expr) -> Result<Expr> {
+    Ok(match expr {
+        Expr::Identifier(name)
+            if name.quote_style.is_none()
+                && ["current_schema", "current_role"].contains(&folded(&name).as_str()) =>
+        {
+            call(&folded(&name), [])
+        }
+        // A client may call the database as it likes, and a table's schema adds nothing.
+        Expr::CompoundIdentifier(mut parts) => {
+            Expr::CompoundIdentifier(parts.split_off(parts.len().saturating_sub(2)))
+        }
+        Expr::Identifier(_)
+        | Expr::Exists { .. }
+        | Expr::Subquery(_)
+        | Expr::GroupingSets(_)
+        | Expr::Cube(_)
+        | Expr::Rollup(_) => expr,
+        Expr::IsNull(ref row) | Expr::IsNotNull(ref row) if arguments_of(row, "row").is_some() => {
+            call(
+                if matches!(expr, Expr::IsNull(_)) { "is null" } else { "is not null" },
+                arguments_of(row, "row").unwrap_or_default(),
+            )
+        }
+        Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsUnknown(_) | Expr::IsNotUnknown(_) => expr,
+        Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) | Expr::IsNotFalse(_) => expr,
+        Expr::BinaryOp { op: BinaryOperator::And | BinaryOperator::Or, .. } => expr,
+        Expr::Nested(inner) => *inner,
+        Expr::Value(said) => value(said)?,
+        Expr::Collate { expr, collation }
+            if ["C", "POSIX", "default", "ucs_basic"].contains(&builtin(&collation)?.as_str()) =>
+        {
+            *expr
+        }
+        Expr::Collate { collation, .. } => {
+            return Err(unsupported(format!(
+                "the collation {collation}; texts are ordered by their bytes"
+            )));
+        }
+        Expr::UnaryOp { op: UnaryOperator::Not, expr } => call("not", [*expr]),
+        Expr::UnaryOp { op: UnaryOperator::Plus, expr } => call("-", [call("-", [*expr])]),
+        Expr::UnaryOp { op, expr } => call(&op.to_string(), [*expr]),
+        Expr::BinaryOp { left, op, right } => call(&operator(&op), [*left, *right]),
+        Expr::IsDistinctFrom(left, right) => call("is distinct from", [*left, *right]),
+        Expr::IsNotDistinctFrom(left, right) => {
+            not(call("is distinct from", [*left, *right]), true)
+        }
+        Expr::InList { expr, list, negated } => {
+            not(call("in list", [*expr].into_iter().chain(list)), negated)
+        }
+        Expr::Between { expr, negated, low, high } => {
+            not(call("is between", [*expr, *low, *high]), negated)
+        }
+        Expr::InSubquery { expr, subquery, negated } => {
+            not(quantified(*expr, "=", Expr::Subquery(subquery), true), negated)
+        }
+        Expr::AnyOp { left, compare_op, right, .. } => {
+            quantified(*left, &operator(&compare_op), *right, true)
+        }
+        Expr::AllOp { left, compare_op, right } => {
+            quantified(*left, &operator(&compare_op), *right, false)
+        }
+        Expr::Like { negated, any, expr, pattern, escape_char } => {
+            like(*expr, "~~", *pattern, escape_char, negated, any)
+        }
+        Expr::ILike { negated, any, expr, pattern, escape_char } => {
+            like(*expr, "~~*", *pattern, escape_char, negated, any)
+        }
+        Expr::SimilarTo { negated, expr, pattern, escape_char } => not(
+            call(
+                "~",
+                [
+                    *expr,
+                    call(
+                        "similar_to_escape",
+                        [*pattern].into_iter().chain(escape_char.map(Expr::Value)),
+                    ),
+                ],
+            ),
+            negated,
+        ),
+        Expr::Cast {
+            kind: CastKind::Cast | CastKind::DoubleColon,
+            expr,
+            data_type,
+            array,
+            format: None,
+        } => cast(*expr, &format!("{}{}", type_said(&data_type), if array { "[]" } else { "" })),
+        Expr::TypedString(typed) => cast(Expr::Value(typed.value), &type_said(&typed.data_type)),
+        Expr::Interval(said) => interval(said)?,
+        Expr::Case { operand, conditions, else_result, .. } => {
+            let name = if operand.is_some() { "case of" } else { "case when" };
+            let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
+            call(
+                name,
+                operand
+                    .map(|operand| *operand)
+                    .into_iter()
+                    .chain(branches)
+                    .chain([else_result.map_or_else(null, |result| *result)]),
+            )
+        }
+        Expr::Array(array) => call("array", array.elem),
+        Expr::Tuple(fields) => call("row", fields),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            access_chain.into_iter().try_fold(*root, accessed)?
+        }
+        Expr::Function(function) => called(function)?,
+        other => with_keywords(other)?,
+    })
+}
+
+/// Functions that SQL has a syntax of its own for.
+fn with_keywords(expr: Expr) -> Result<Expr> {
+    let plain = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
+    let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
+        first.into_iter().chain(last).map(|argument| *argument)
+    };
+    Ok(match expr {
+        Expr::AtTimeZone { timestamp, time_zone } => call("timezone", [*time_zone, *timestamp]),
+        Expr::Extract { field, expr, .. } => {
+            call("extract", [text(field.to_string().trim_matches(['\'', '"'])), *expr])
+        }
+        Expr::Ceil { expr, field } if field == plain => call("ceil", [*expr]),
+        Expr::Floor { expr, field } if field == plain => call("floor", [*expr]),
+        Expr::Position { expr, r#in } => call("position", [*r#in, *expr]),
+        Expr::Substring { expr, substring_from, substring_for, shorthand, .. } => {
+            let from = substring_from.unwrap_or_else(|| Box::new(number(1)));
+            call(
+                if shorthand { "substr" } else { "substring" },
+                all(vec![expr, from], substring_for),
+            )
+        }
+        Expr::Trim { trim_where, trim_what, expr, trim_characters } => call(
+            names::trim(trim_where.as_ref()),
+            all(vec![expr], trim_what).chain(trim_characters.into_iter().flatten()),
+        ),
+        Expr::Overlay { expr, overlay_what, overlay_from, overlay_for } => {
+            call("overlay", all(vec![expr, overlay_what, overlay_from], overlay_for))
+        }
+        _ => return Err(unsupported("one of the expressions of this statement")),
+    })
+}
+
+fn value(said: ValueWithSpan) -> Result<Expr> {
+    Ok(match &said.value {
+        Value::Number(digits, _) if digits.parse::<i64>().is_err() => {
+            cast(text(digits.replace('_', "")), "numeric")
+        }
+        Value::Placeholder(name) => call("parameter of", [text(name)]),
+        Value::Number(..) | Value::SingleQuotedString(_) | Value::Boolean(_) | Value::Null => {
+            Expr::Value(said)
+        }
+        _ => return Err(unsupported(format!("the constant {}", quoted(&said.to_string())))),
+    })
+}
+
+fn operator(operator: &BinaryOperator) -> String {
+    match operator {
+        BinaryOperator::PGCustomBinaryOperator(parts) => {
+            parts.join(".").trim_start_matches("pg_catalog.").replace("!=", "<>")
+        }
+        other => other.to_string(),
+    }
+}
+
+fn quantified(left: Expr, operator: &str, right: Expr, is_any: bool) -> Expr {
+    match right {
+        // The engine would refuse one with several rows.
+        Expr::Subquery(subquery) => call(
+            if is_any { "any row" } else { "all rows" },
+            [text(operator), left, Expr::Exists { subquery, negated: false }],
+        ),
+        list => call(if is_any { "any item" } else { "all items" }, [text(operator), left, list]),
+    }
+}
+
+fn like(
+    left: Expr,
+    operator: &str,
+    pattern: Expr,
+    escape: Option<ValueWithSpan>,
+    is_negated: bool,
+    is_any: bool,
+) -> Expr {
+    let operator = format!("{}{operator}", if is_negated { "!" } else { "" });
+    // The parser has taken `ALL (…)` for a function.
+    match arguments_of(&pattern, "all").and_then(|mut all| all.pop()) {
+        Some(list) => quantified(left, &operator, list, false),
+        None if is_any => quantified(left, &operator, pattern, true),
+        None => call(
+            &operator,
+            [
+                left,
+                escape.into_iter().fold(pattern, |pattern, escape| {
+                    call("like_escape", [pattern, Expr::Value(escape)])
+                }),
+            ],
+        ),
+    }
+}
+
+/// Of a [`call`] of this name.
+fn arguments_of(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
+    let Expr::BinaryOp { left, op: BinaryOperator::Custom(its), .. } = expr else { return None };
+    match left.as_ref() {
+        Expr::Function(Function { args: FunctionArguments::List(list), .. }) if its == name => {
+            list.args.iter().map(|it| relations::argument(it).ok()).collect()
+        }
+        _ => None,
+    }
+}
+
+fn interval(said: Interval) -> Result<Expr> {
+    let is_whole = |text: &str| text.trim().parse::<i64>().is_ok();
+    match (&said, said.value.as_ref()) {
+        (
+            Interval {
+                leading_field: None,
+                fractional_seconds_precision: None,
+                leading_precision: None,
+                ..
+            },
+            _,
+        ) => Ok(cast(*said.value, "interval")),
+        (Interval { leading_field: Some(unit), last_field: None, .. }, Expr::Value(count))
+            if count.clone().into_string().is_some_and(|count| is_whole(&count)) =>
+        {
+            Ok(cast(
+                text(format!("{} {unit}", count.clone().into_string().unwrap_or_default())),
+                "interval",
+            ))
+        }
+        _ => Err(unsupported(
+            "intervals with fields behind their text; write the units inside it, as in interval '1 hour 30 minutes'",
+        )),
+    }
+}
+
+/// The engine reads the bounds of a frame itself, as they were said.
+pub(super) fn keep_frame(window: &mut WindowSpec) {
+    let bounds = window
+        .window_frame
+        .iter_mut()
+        .flat_map(|frame| [Some(&mut frame.start_bound), frame.end_bound.as_mut()])
+        .flatten();
+    for bound in bounds {
+        if let WindowFrameBound::Preceding(Some(bound)) | WindowFrameBound::Following(Some(bound)) =
+            bound
+            && let Some(value) = arguments_of(bound, "::").and_then(|cast| cast.into_iter().next())
+        {
+            let (leading_field, leading_precision, last_field, fractional_seconds_precision) =
+                Default::default();
+            **bound = Expr::Interval(Interval {
+                value: Box::new(value),
+                leading_field,
+                leading_precision,
+                last_field,
+                fractional_seconds_precision,
+            });
+        }
+    }
+}
+
+fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
+    Ok(match (root, access) {
+        (Expr::Identifier(table), AccessExpr::Dot(Expr::Identifier(column))) => {
+            Expr::CompoundIdentifier(vec![table, column])
+        }
+        (record, AccessExpr::Dot(Expr::Identifier(field))) => {
+            call("[]", [record, text(folded(&field))])
+        }
+        (list, AccessExpr::Subscript(Subscript::Index { index })) => call("[]", [list, index]),
+        (
+            list,
+            AccessExpr::Subscript(Subscript::Slice { lower_bound, upper_bound, stride: None }),
+        ) => call(
+            "[:]",
+            [
+                list,
+                lower_bound.unwrap_or_else(|| number(1)),
+                upper_bound.unwrap_or_else(|| number(i32::MAX)),
+            ],
+        ),
+        _ => return Err(unsupported("this way to a part of a value")),
+    })
+}
+
+fn called(mut said: Function) -> Result<Expr> {
+    let name = builtin(&said.name)?;
+    if said.over.is_some() || typing::is_aggregate(&name) {
+        return aggregate(said, &name);
+    }
+    let arguments = match &mut said.args {
+        FunctionArguments::None => Vec::new(),
+        FunctionArguments::List(list)
+            if list.duplicate_treatment.is_none()
+                && list.clauses.is_empty()
+                && said.filter.is_none()
+                && said.within_group.is_empty() =>
+        {
+            let own = |argument| {
+                if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = argument {
+                    Ok(expr)
+                } else {
+                    relations::argument(&argument)
+                }
+            };
+            list.args.drain(..).map(own).collect::<Result<_>>()?
+        }
+        _ => {
+            return Err(fault(
+                WRONG_STATEMENT,
+                format!("{name} is no aggregate function that the lake has"),
+            ));
+        }
+    };
+    let list = |name: &str| ROWS.iter().find(|(known, _)| *known == name).map(|(_, list)| *list);
+    Ok(match (name.strip_prefix(MARK), list(&name)) {
+        (Some(own), _) => call(list(own).unwrap_or(own), arguments),
+        (_, Some(list)) if name == "regexp_matches" => {
+            cast(call("unnest", [call(list, arguments)]), "text[]")
+        }
+        (_, Some(list)) => call("unnest", [call(list, arguments)]),
+        // Such names are those of our own steps, and these give a list where PostgreSQL gives records.
+        _ if name.contains(' ')
+            || name.contains("_each")
+            || !name.starts_with(|first: char| first.is_alphabetic() || first == '_') =>
+        {
+            return Err(fault(
+                UNDEFINED_FUNCTION,
+                format!("function {} does not exist here", quoted(&name)),
+            ));
+        }
+        _ => call(&name, arguments),
+    })
+}
+
+/// The engine plans it as one that takes all clauses; [`typing`] then puts the right one in its place.
+fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
+    if said.null_treatment.is_some() {
+        return Err(unsupported("IGNORE NULLS"));
+    }
+    if let FunctionArguments::List(list) = &mut said.args {
+        list.args.retain(|argument| {
+            !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
+        });
+        let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
+        if is_ordered_set == said.within_group.is_empty() {
+            return Err(fault(
+                WRONG_STATEMENT,
+                format!(
+                    "WITHIN GROUP is for mode, percentile_cont and percentile_disc, and they need it; this is {name}"
+                ),
+            ));
+        }
+        list.clauses.extend(
+            is_ordered_set
+                .then(|| FunctionArgumentClause::OrderBy(std::mem::take(&mut said.within_group))),
+        );
+        // A number there is a constant, and no place.
+        for clause in &mut list.clauses {
+            if let FunctionArgumentClause::OrderBy(keys) = clause {
+                keys.iter_mut().for_each(|key| key.expr = call("itself", [take(&mut key.expr)]));
+            }
+        }
+    } else {
+        said.args = function(name, []).args;
+    }
+    if let Some(WindowType::WindowSpec(window)) = &mut said.over {
+        keep_frame(window);
+    }
+    said.name = ObjectName::from(vec![exact("array_agg")]);
+    Ok(call("aggregate of", [text(name), Expr::Function(said)]))
+}

@@ -1,0 +1,160 @@
+//! A text as tokens, where the parser would read it otherwise than PostgreSQL.
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::sql::sqlparser::ast::Query;
+use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::{
+    Location, Token, TokenWithSpan, Tokenizer, Whitespace,
+};
+use writ_model::sqlstate::{SYNTAX_ERROR, TOO_LARGE};
+
+use super::fault::fault;
+
+/// One statement of a text.
+#[derive(Debug)]
+pub(crate) struct Piece<'t> {
+    /// With the comments before it.
+    pub(crate) text: &'t str,
+    /// Without blanks and comments, and with one kind of quoted text.
+    pub(crate) tokens: Vec<Token>,
+}
+
+pub(crate) fn syntax_error(error: ParserError) -> DataFusionError {
+    match error {
+        ParserError::RecursionLimitExceeded => fault(
+            TOO_LARGE,
+            "the statement has too many levels of parentheses; write its parts with WITH",
+        ),
+        ParserError::ParserError(text) | ParserError::TokenizerError(text) => {
+            fault(SYNTAX_ERROR, format!("syntax error: {text}"))
+        }
+    }
+}
+
+/// The statements of a text. One alone has all of it.
+pub(crate) fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
+    let all = Tokenizer::new(&PostgreSqlDialect {}, text)
+        .tokenize_with_location()
+        .map_err(|error| syntax_error(error.into()))?;
+    let (mut pieces, mut tokens, mut begin, mut is_new_line) = (Vec::new(), Vec::new(), 0, false);
+    let mut places = places(text);
+    for TokenWithSpan { token, span } in
+        all.into_iter().chain([TokenWithSpan::wrap(Token::SemiColon)])
+    {
+        match token {
+            Token::Whitespace(blank) => {
+                is_new_line |=
+                    matches!(blank, Whitespace::Newline | Whitespace::SingleLineComment { .. })
+            }
+            Token::SemiColon => {
+                let end = places
+                    .find(|(_, place)| *place == span.start)
+                    .map_or(text.len(), |(at, _)| at + 1);
+                let piece = Piece {
+                    text: text[std::mem::replace(&mut begin, end)..end].trim(),
+                    tokens: std::mem::take(&mut tokens),
+                };
+                pieces.extend(Some(piece).filter(|piece| !piece.tokens.is_empty()));
+            }
+            token => add(token, &mut tokens, std::mem::take(&mut is_new_line)),
+        }
+    }
+    if let [alone] = &mut pieces[..] {
+        alone.text = text;
+    }
+    Ok(pieces)
+}
+
+/// Where each letter is, in bytes and as tokens say it.
+fn places(text: &str) -> impl Iterator<Item = (usize, Location)> {
+    text.char_indices().scan(Location::new(1, 1), |next, (at, letter)| {
+        let behind = if letter == '\n' {
+            Location::new(next.line + 1, 1)
+        } else {
+            Location::new(next.line, next.column + 1)
+        };
+        Some((at, std::mem::replace(next, behind)))
+    })
+}
+
+fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
+    let is = |token: Option<&Token>, words: &[Keyword]| matches!(token, Some(Token::Word(word)) if words.contains(&word.keyword));
+    let words = |words: &'static str| {
+        words
+            .split(' ')
+            .map(|word| if word == "*" { Token::Mul } else { Token::make_keyword(word) })
+    };
+    let begins_query = matches!(tokens.last(), None | Some(Token::LParen))
+        || is(
+            tokens.last(),
+            &[Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::ALL, Keyword::FOR],
+        );
+    match (token, tokens.last_mut()) {
+        // A text goes on in the next line.
+        (Token::SingleQuotedString(rest), Some(Token::SingleQuotedString(text))) if is_new_line => {
+            text.push_str(&rest)
+        }
+        (
+            Token::EscapedStringLiteral(text)
+            | Token::NationalStringLiteral(text)
+            | Token::UnicodeStringLiteral(text),
+            _,
+        ) => {
+            tokens.push(Token::SingleQuotedString(text));
+        }
+        (Token::DollarQuotedString(text), _) => tokens.push(Token::SingleQuotedString(text.value)),
+        (Token::Word(word), _) if word.keyword == Keyword::TABLE && begins_query => {
+            tokens.extend(words("SELECT * FROM"))
+        }
+        (Token::Word(word), last)
+            if word.quote_style.is_none()
+                && word.value.eq_ignore_ascii_case("isnull")
+                && !matches!(last, Some(Token::Period)) =>
+        {
+            tokens.extend(words("IS NULL"));
+        }
+        // The parser knows no `trim(LEADING FROM x)`.
+        (Token::Word(word), Some(Token::Word(side)))
+            if word.keyword == Keyword::FROM
+                && [Keyword::LEADING, Keyword::TRAILING, Keyword::BOTH].contains(&side.keyword) =>
+        {
+            tokens.extend([Token::SingleQuotedString(" ".to_owned()), Token::Word(word)]);
+        }
+        (token, _) => tokens.push(token),
+    }
+}
+
+pub(crate) fn parser(tokens: Vec<Token>) -> Parser<'static> {
+    Parser::new(&PostgreSqlDialect {}).with_tokens(tokens)
+}
+
+/// A text that is one query.
+pub(crate) fn query(text: &str) -> Result<Query> {
+    let mut pieces = pieces(text)?;
+    let one = pieces
+        .pop()
+        .filter(|_| pieces.is_empty())
+        .ok_or_else(|| fault(SYNTAX_ERROR, "one query is expected"))?;
+    let mut parser = parser(one.tokens);
+    let query = parser.parse_query().map_err(syntax_error)?;
+    parser.expect_token(&Token::EOF).map(|_| *query).map_err(syntax_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_statement_has_its_own_text() {
+        let texts =
+            |text| pieces(text).expect("tokens").iter().map(|piece| piece.text).collect::<Vec<_>>();
+        assert_eq!(
+            texts("SELECT 'ü;\r\n'; ; -- a;\r\nSELECT $$;$$;\nEND"),
+            ["SELECT 'ü;\r\n';", "-- a;\r\nSELECT $$;$$;", "END"]
+        );
+        assert_eq!(texts(" SELECT 1; -- why"), [" SELECT 1; -- why"]);
+        assert_eq!(texts("; /* nothing */"), [""; 0]);
+    }
+}

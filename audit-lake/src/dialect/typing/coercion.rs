@@ -1,0 +1,264 @@
+//! Which type an expression has, and how it gets another.
+
+use datafusion::common::ScalarValue;
+use datafusion::error::Result;
+use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
+use writ_model::sqlstate::SqlState;
+
+use super::Place;
+use crate::dialect::fault::{
+    INVALID_VALUE, UNDEFINED_OBJECT, WRONG_TYPE, fault, quoted, unsupported,
+};
+use crate::dialect::functions::{self, Described};
+use crate::dialect::values::decimal::DIGITS_MAX;
+use crate::dialect::values::{Kind, Reader, Value, Writer, casts};
+
+/// `numeric(5,2)[]` as `numeric[]`, with 5 and 2.
+pub(in crate::dialect) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
+    let (before, rest) = said.split_once('(').unwrap_or((said, ")"));
+    let (modifiers, after) = rest.split_once(')').unwrap_or((rest, ""));
+    let name = format!("{}{after}", before.trim_end());
+    let name = name.split_once('[').map_or(name.clone(), |(item, _)| format!("{item}[]"));
+    (
+        name,
+        modifiers
+            .split_terminator(',')
+            .map(|number| number.trim().parse().unwrap_or(i32::MIN))
+            .collect(),
+    )
+}
+
+/// The type that all of these become; text where none is known.
+pub(super) fn common(all: impl IntoIterator<Item = Kind>) -> Result<Kind> {
+    let wider = |one: Kind, other: Kind| match (one.widens_to(&other), other.widens_to(&one)) {
+        (true, true) if one.scale() >= other.scale() && one != Kind::Unknown => Ok(one),
+        (true, _) => Ok(other),
+        (_, true) => Ok(one),
+        _ => Err(fault(
+            WRONG_TYPE,
+            format!("types {one} and {other} cannot be matched; write a cast"),
+        )),
+    };
+    let kind = all.into_iter().try_fold(Kind::Unknown, wider)?;
+    Ok(if kind == Kind::Unknown { Kind::Text } else { kind })
+}
+
+/// The call of one of the tables' functions: what its first argument says, and the others.
+pub(super) fn own_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
+    let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
+    let (said, arguments) = args
+        .split_first()
+        .filter(|_| [functions::PLAIN, functions::GROWING].contains(&func.name()))?;
+    Some((said.as_literal()?, arguments))
+}
+
+/// With the types of its arguments.
+pub(super) fn name_of_call(expr: &Expr) -> &str {
+    own_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
+}
+
+/// A constant. One that the engine's literal would not tell from a text in quotes, or from an `integer`, is inside a cast.
+pub(super) fn literal(value: &Value<'_>, kind: &Kind) -> Result<Expr> {
+    let decimals =
+        value.items().iter().chain([value]).map(|number| number.numeric().scale).max().unwrap_or(0);
+    let kind = match kind {
+        Kind::Numeric(_) => Kind::Numeric(decimals),
+        Kind::List(item) if matches!(**item, Kind::Numeric(_)) => Kind::Numeric(decimals).list(),
+        other => other.clone(),
+    };
+    let mut column = Writer::new(&kind, 1);
+    column.push(value)?;
+    let literal = lit(ScalarValue::try_from_array(&column.finish()?, 0)?);
+    Ok(if matches!(kind, Kind::Text | Kind::Int8) { cast(literal, kind.arrow()) } else { literal })
+}
+
+impl Place<'_> {
+    pub(in crate::dialect) fn kind(self, expr: &Expr) -> Result<Kind> {
+        // The engine would go through all of an expression each time.
+        Ok(match expr {
+            Expr::Literal(ScalarValue::Utf8(_), _) | Expr::Placeholder(_) => Kind::Unknown,
+            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => Kind::Bool,
+            _ => match own_call(expr).and_then(|(said, _)| Described::gives(said)) {
+                Some(kind) => kind,
+                None => Kind::of(&expr.get_type(self.schema)?),
+            },
+        })
+    }
+
+    /// `None`: it is none.
+    pub(super) fn constant(self, expr: &Expr) -> Result<Option<Value<'static>>> {
+        let value = match expr {
+            Expr::Cast(cast) => {
+                cast.expr.as_literal().filter(|value| value.data_type() == *cast.field.data_type())
+            }
+            other => other.as_literal(),
+        };
+        value
+            .filter(|value| Kind::of(&value.data_type()) != Kind::Record)
+            .map(|value| Ok(Reader::of(&value.to_array()?, self.zone())?.get(0)?.owned()))
+            .transpose()
+    }
+
+    /// Of a constant that is one.
+    pub(super) fn text(self, expr: &Expr) -> Result<Option<String>> {
+        Ok(if let Some(Value::Text(text)) = self.constant(expr)? {
+            Some(text.into_owned())
+        } else {
+            None
+        })
+    }
+
+    /// `x::regclass` is a number, but where it is shown or becomes a text.
+    pub(super) fn named(self, expr: Expr) -> Result<Expr> {
+        match own_call(&expr).filter(|_| name_of_call(&expr).starts_with("number as(")) {
+            Some((_, [kind, ..])) => self.function("name as", vec![kind.clone(), expr]),
+            _ => Ok(expr),
+        }
+    }
+
+    /// The same as another type, where there is a cast. A `numeric` keeps its decimals.
+    pub(in crate::dialect) fn convert(self, expr: Expr, to: &Kind) -> Result<Expr> {
+        let expr = if *to == Kind::Text { self.named(expr)? } else { expr };
+        let from = self.kind(&expr)?;
+        if let Expr::Placeholder(parameter) = &expr {
+            self.expect(&parameter.id, to)?;
+            return literal(&Value::Null, to);
+        }
+        if from.is_like(to) {
+            return Ok(expr);
+        }
+        if !casts::exists(&from, to) {
+            return Err(fault(SqlState("42846"), format!("cannot cast type {from} to {to}")));
+        }
+        if let Some(value) = self.constant(&expr)? {
+            return literal(
+                &casts::cast(&value, &from, to, self.zone(), Some(self.typing.scene.began.0))?,
+                to,
+            );
+        }
+        let whole = |kind: &Kind| kind.item().unwrap_or(kind).is_integer();
+        let to = match to {
+            Kind::Numeric(_) if whole(&from) => Kind::Numeric(0),
+            Kind::Numeric(_) => Kind::NUMERIC,
+            Kind::List(item) if matches!(**item, Kind::Numeric(_)) => {
+                if whole(&from) { Kind::Numeric(0) } else { Kind::NUMERIC }.list()
+            }
+            other => other.clone(),
+        };
+        if from == Kind::Unknown {
+            return Ok(cast(expr, to.arrow()));
+        }
+        let has_length =
+            |kind: &Kind| matches!(kind, Kind::Bytea | Kind::Jsonb | Kind::Record | Kind::List(_));
+        let name = if has_length(&from) || has_length(&to) { "cast longer" } else { "cast of" };
+        let function =
+            functions::resolve(name, &[from]).ok_or_else(|| self.undefined(name, &[]))?;
+        Ok(self.own(function, to, vec![expr]))
+    }
+
+    /// All as one type, down to the decimals. Wider integers are the engine's own cast, which it can take off a column again.
+    pub(super) fn unify(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+        let kinds = self.kinds(&all)?;
+        let to = common(kinds.iter().cloned())?;
+        let converted = |(expr, kind): (Expr, &Kind)| match kind.is_integer()
+            && (to.is_integer() || matches!(to, Kind::Numeric(_)))
+            && *kind != to
+        {
+            true if self.constant(&expr)?.is_none() => {
+                Ok(cast(expr, if to.is_integer() { to.arrow() } else { Kind::Numeric(0).arrow() }))
+            }
+            _ => self.convert(expr, &to),
+        };
+        let all = all.into_iter().zip(&kinds).map(converted).collect::<Result<Vec<_>>>()?;
+        let kinds = self.kinds(&all)?;
+        let to = common(kinds.iter().cloned())?;
+        Ok(all
+            .into_iter()
+            .zip(kinds)
+            .map(|(expr, kind)| if kind == to { expr } else { cast(expr, to.arrow()) })
+            .collect())
+    }
+
+    /// As a condition.
+    pub(super) fn truth(self, expr: Expr) -> Result<Expr> {
+        match self.kind(&expr)? {
+            Kind::Bool | Kind::Unknown => self.convert(expr, &Kind::Bool),
+            other => Err(fault(
+                WRONG_TYPE,
+                format!("a condition must be type boolean, not type {other}"),
+            )),
+        }
+    }
+
+    /// To a type as it was said.
+    pub(super) fn cast(self, expr: Expr, said: &str) -> Result<Expr> {
+        let (name, modifiers) = type_and_modifiers(said);
+        let name = match (name.as_str(), &modifiers[..]) {
+            ("float", [1..=24]) => "float4",
+            ("character", _) => "char",
+            (name, _) => name,
+        };
+        let unknown = || {
+            fault(
+                UNDEFINED_OBJECT,
+                format!("type {} does not exist, or the lake does not have it", quoted(said)),
+            )
+        };
+        let to = Kind::named(name)
+            .filter(|kind| *kind != Kind::Unknown && !name.contains('.'))
+            .ok_or_else(unknown)?;
+        if name.starts_with("reg") && to == Kind::Oid {
+            let expr =
+                if self.kind(&expr)?.is_integer() { self.convert(expr, &Kind::Oid)? } else { expr };
+            return self.function("number as", vec![lit(name), expr]);
+        }
+        // `ARRAY[]::int[]`, and what is no longer shown by its name.
+        let expr = match own_call(&expr) {
+            Some((_, items))
+                if name_of_call(&expr).starts_with("array(") && to.item().is_some() =>
+            {
+                let items = items
+                    .iter()
+                    .map(|item| self.convert(item.clone(), to.item().unwrap_or(&to)))
+                    .collect::<Result<Vec<_>>>()?;
+                if items.is_empty() {
+                    literal(&Value::List(Vec::new()), &to)?
+                } else {
+                    self.function("array", items)?
+                }
+            }
+            Some(_) if name_of_call(&expr).starts_with("number as(") && to == Kind::Oid => {
+                cast(expr, to.arrow())
+            }
+            _ => expr,
+        };
+        let expr = self.convert(expr, &to)?;
+        match (name, &modifiers[..]) {
+            ("char", [] | [1]) => self.function("left", vec![expr, lit(1)]),
+            ("name", []) if self.text(&expr)?.is_none_or(|name| name.len() < 64) => Ok(expr),
+            ("name", []) => self.function("left", vec![expr, lit(63)]),
+            (_, []) | ("float" | "float4", [_]) => Ok(expr),
+            ("varchar" | "character varying", &[length @ 1..=i32::MAX]) => {
+                self.function("left", vec![expr, lit(length)])
+            }
+            (_, &[digits] | &[digits, _])
+                if to == Kind::NUMERIC && (1..=i32::from(DIGITS_MAX)).contains(&digits) =>
+            {
+                self.function(
+                    "with precision",
+                    vec![expr, lit(modifiers.get(1).copied().unwrap_or(0)), lit(digits)],
+                )
+            }
+            (_, &[decimals @ 0..=i32::MAX])
+                if matches!(to, Kind::Timestamp | Kind::Timestamptz) =>
+            {
+                self.function("with precision", vec![expr, lit(decimals)])
+            }
+            _ if modifiers.iter().any(|number| *number < 1) && to == Kind::Text => {
+                Err(fault(INVALID_VALUE, format!("invalid length in {}", quoted(said))))
+            }
+            _ => Err(unsupported(format!("the type {}", quoted(said)))),
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Comparisons and patterns. They stay the engine's own wherever they can: by them it leaves files out, and finds the keys of joins.
+
+use std::collections::HashSet;
+
+use datafusion::error::Result;
+use datafusion::logical_expr::expr::{InSubquery, Like, SetComparison, SetQuantifier};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, not,
+};
+use writ_model::sqlstate::{SYNTAX_ERROR, SqlState};
+
+use super::coercion::{self, literal, name_of_call, own_call};
+use super::{Place, said};
+use crate::dialect::fault::{fault, unsupported};
+use crate::dialect::functions::patterns;
+use crate::dialect::values::{Kind, Value};
+use crate::dialect::{MARK, has, subqueries};
+
+/// How many conditions before one that can fail are looked at for whether it is asked at all.
+const GUARDS_MAX: usize = 8;
+
+fn comparison(name: &str) -> Option<Operator> {
+    Some(match name {
+        "=" => Operator::Eq,
+        "<>" => Operator::NotEq,
+        "<" => Operator::Lt,
+        "<=" => Operator::LtEq,
+        ">" => Operator::Gt,
+        ">=" => Operator::GtEq,
+        "is distinct from" => Operator::IsDistinctFrom,
+        _ => return None,
+    })
+}
+
+/// Those of `(a, b)`.
+pub(in crate::dialect) fn fields(expr: &Expr) -> Option<&[Expr]> {
+    match expr {
+        Expr::ScalarFunction(call) if call.name() == "struct" => Some(&call.args),
+        _ => None,
+    }
+}
+
+/// With `OR`, or with `AND`, in a tree that is no deeper than it has to be.
+fn joined(mut all: Vec<Expr>, is_any: bool) -> Expr {
+    if all.len() < 2 {
+        return all.pop().unwrap_or_else(|| lit(!is_any));
+    }
+    let later = joined(all.split_off(all.len() / 2), is_any);
+    binary_expr(joined(all, is_any), if is_any { Operator::Or } else { Operator::And }, later)
+}
+
+/// Whether it divides by a column, or reads one as another type.
+pub(super) fn may_fail(expr: &Expr) -> bool {
+    has(expr, |part| {
+        let is_read =
+            |argument: Option<&Expr>| argument.is_some_and(|argument| argument.any_column_refs());
+        let (name, last) =
+            (name_of_call(part), own_call(part).and_then(|(_, arguments)| arguments.last()));
+        ["/(", "%(", "cast of(", "cast longer(", "ln(", "sqrt("]
+            .iter()
+            .any(|known| name.starts_with(known))
+            && is_read(last)
+    })
+}
+
+impl Place<'_> {
+    pub(super) fn condition(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        let take = std::mem::take;
+        match (name, &mut arguments[..]) {
+            (_, [left, right]) if comparison(name).is_some() => self.compare(name, take(left), take(right)),
+            ("not", [condition]) => Ok(match self.truth(take(condition))? {
+                Expr::InSubquery(within) => Expr::InSubquery(InSubquery { negated: !within.negated, ..within }),
+                other => not(other),
+            }),
+            ("is null" | "is not null", all) => Ok(joined(all.iter().map(|field| if name == "is null" { Expr::is_null } else { Expr::is_not_null }(field.clone())).collect(), false)),
+            ("is between", [value, low, high]) => {
+                Ok(self.compare(">=", self.typing.again(value)?, take(low))?.and(self.compare("<=", take(value), take(high))?))
+            }
+            ("in list", [value, items @ ..]) => self.among("=", take(value), items.to_vec(), true),
+            ("any item" | "all items", [operator, value, list]) => self.in_array(said(operator), take(value), take(list), name == "any item"),
+            ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.in_rows(said(operator), take(value), &rows.subquery, name == "any row"),
+            ("~~" | "~~*" | "!~~" | "!~~*" | "~" | "~*" | "!~" | "!~*", [text, pattern]) => self.matches(name, take(text), take(pattern)),
+            _ => self.function(name, arguments),
+        }
+    }
+
+    /// All as one type that the engine orders as PostgreSQL does.
+    pub(super) fn comparable(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+        let kind = coercion::common(self.kinds(&all)?).ok().filter(|kind| *kind != Kind::Json);
+        if kind.is_none() {
+            return Err(self.undefined("=", &all[..all.len().min(2)]));
+        }
+        self.unify(all)?.into_iter().map(|value| self.key(value)).collect()
+    }
+
+    /// What a value is ordered by: an interval by its length.
+    pub(in crate::dialect) fn key(self, value: Expr) -> Result<Expr> {
+        if self.kind(&value)? == Kind::Interval {
+            self.function("span of", vec![value])
+        } else {
+            Ok(value)
+        }
+    }
+
+    pub(in crate::dialect) fn compare(self, name: &str, left: Expr, right: Expr) -> Result<Expr> {
+        let operator = comparison(name).ok_or_else(|| unsupported(format!("{name} here")))?;
+        if let (Some(left), Some(right)) = (fields(&left), fields(&right)) {
+            return self.compare_rows(name, left, right);
+        }
+        let both = [left, right];
+        let kinds = self.kinds(&both)?;
+        let is_equality =
+            matches!(operator, Operator::Eq | Operator::NotEq | Operator::IsDistinctFrom);
+        if kinds.contains(&Kind::Record) || kinds.contains(&Kind::Jsonb) && !is_equality {
+            return Err(unsupported(format!("{} {name} {}", kinds[0], kinds[1])));
+        }
+        if coercion::common(kinds).is_err() {
+            return Err(self.undefined(name, &both));
+        }
+        let mut both = self.comparable(both.into())?;
+        Ok(binary_expr(both.remove(0), operator, both.remove(0)))
+    }
+
+    /// Field by field; the first that differs decides.
+    fn compare_rows(self, name: &str, left: &[Expr], right: &[Expr]) -> Result<Expr> {
+        if left.len() != right.len() {
+            return Err(fault(SYNTAX_ERROR, "unequal number of entries in row expressions"));
+        }
+        let one = |name, at: usize| {
+            self.compare(name, self.typing.again(&left[at])?, self.typing.again(&right[at])?)
+        };
+        if !name.starts_with(['<', '>']) || name == "<>" {
+            return Ok(joined(
+                (0..left.len()).map(|at| one(name, at)).collect::<Result<_>>()?,
+                name != "=",
+            ));
+        }
+        if !(1..=GUARDS_MAX).contains(&left.len()) {
+            return Err(unsupported(format!("{name} between such long rows")));
+        }
+        (0..left.len() - 1).rev().try_fold(one(name, left.len() - 1)?, |later, at| {
+            Ok(one(&name[..1], at)?.or(one("=", at)?.and(later)))
+        })
+    }
+
+    /// Whether it holds for any of these, or for all.
+    fn among(self, operator: &str, value: Expr, items: Vec<Expr>, is_any: bool) -> Result<Expr> {
+        if operator == if is_any { "=" } else { "<>" }
+            && fields(&value).is_none()
+            && !items.is_empty()
+        {
+            let mut all = self.comparable([value].into_iter().chain(items).collect())?;
+            return Ok(all.remove(0).in_list(all, !is_any));
+        }
+        let one = |item| self.condition(operator, vec![self.typing.again(&value)?, item]);
+        Ok(joined(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
+    }
+
+    fn in_array(self, operator: &str, value: Expr, list: Expr, is_any: bool) -> Result<Expr> {
+        let list = match self.kind(&list)? {
+            Kind::Unknown => self.convert(list, &coercion::common([self.kind(&value)?])?.list())?,
+            _ => list,
+        };
+        let kind = self.kind(&list)?;
+        let item = kind.item().ok_or_else(|| {
+            fault(SqlState("42809"), "ANY and ALL need an array on their right side")
+        })?;
+        match (self.constant(&list)?, own_call(&list)) {
+            (Some(Value::Null), _) => {
+                self.condition(operator, vec![value, literal(&Value::Null, item)?])
+            }
+            (Some(all), _) => self.among(
+                operator,
+                value,
+                all.items().iter().map(|one| literal(one, item)).collect::<Result<_>>()?,
+                is_any,
+            ),
+            (_, Some((_, items))) if name_of_call(&list).starts_with("array(") => {
+                self.among(operator, value, items.to_vec(), is_any)
+            }
+            _ => self.function(
+                &format!("{operator}{}", if is_any { "any" } else { "all" }),
+                vec![value, list],
+            ),
+        }
+    }
+
+    fn in_rows(self, operator: &str, value: Expr, rows: &Subquery, is_any: bool) -> Result<Expr> {
+        let columns: Vec<Expr> = rows.subquery.schema().iter().map(Expr::from).collect();
+        let values = fields(&value).map_or_else(|| vec![value.clone()], <[_]>::to_vec);
+        if values.len() != columns.len() {
+            return Err(fault(
+                SYNTAX_ERROR,
+                format!(
+                    "subquery has {} columns, and is compared with {}",
+                    columns.len(),
+                    values.len()
+                ),
+            ));
+        }
+        let op = comparison(operator)
+            .ok_or_else(|| unsupported(format!("{operator} with the rows of a subquery")))?;
+        let (inside, mut ours, mut theirs) =
+            (self.typing.at(rows.subquery.schema()), Vec::new(), Vec::new());
+        for (value, column) in values.into_iter().zip(columns) {
+            let kinds = [self.kind(&value)?, inside.kind(&column)?];
+            let kind = coercion::common(kinds.clone()).map_err(|_| {
+                self.undefined(
+                    operator,
+                    &kinds.map(|kind| literal(&Value::Null, &kind).unwrap_or_default()),
+                )
+            })?;
+            ours.push(self.key(self.convert(value, &kind)?)?);
+            theirs.push(inside.key(inside.convert(column, &kind)?)?);
+        }
+        let one = |mut all: Vec<Expr>| {
+            if all.len() == 1 { Ok(all.remove(0)) } else { self.engine("struct", all) }
+        };
+        let subquery = LogicalPlanBuilder::from(rows.subquery.as_ref().clone())
+            .project([one(theirs)?.alias(format!("row{MARK}"))])?
+            .build()?;
+        let subquery = Subquery { subquery: subquery.into(), ..rows.clone() };
+        let value = Box::new(one(ours)?);
+        Ok(match (op, is_any) {
+            (Operator::Eq, true) | (Operator::NotEq, false) => {
+                Expr::InSubquery(InSubquery::new(value, subquery, !is_any))
+            }
+            _ => Expr::SetComparison(SetComparison::new(
+                value,
+                subquery,
+                op,
+                if is_any { SetQuantifier::Any } else { SetQuantifier::All },
+            )),
+        })
+    }
+
+    fn matches(self, operator: &str, text: Expr, pattern: Expr) -> Result<Expr> {
+        let both = [text, pattern];
+        if self.kinds(&both)?.iter().any(|kind| !kind.widens_to(&Kind::Text)) {
+            return Err(self.undefined(operator, &both));
+        }
+        let [text, pattern] = both.map(|expr| self.convert(expr, &Kind::Text));
+        let (text, pattern, is_negated, any_case) =
+            (text?, pattern?, operator.starts_with('!'), operator.ends_with('*'));
+        let constant = self.text(&pattern)?;
+        if operator.contains("~~") {
+            if constant.is_some_and(|pattern| {
+                pattern.bytes().rev().take_while(|letter| *letter == b'\\').count() % 2 == 1
+            }) {
+                return Err(fault(
+                    SqlState("22025"),
+                    "LIKE pattern must not end with escape character",
+                ));
+            }
+            return Ok(Expr::Like(Like::new(
+                is_negated,
+                Box::new(text),
+                Box::new(pattern),
+                None,
+                any_case,
+            )));
+        }
+        let written = constant
+            .map(|pattern| patterns::checked(&pattern, if any_case { "i" } else { "" }))
+            .transpose()?;
+        // The engine makes LIKE of simple ones, in which a backslash would be an escape.
+        let holds =
+            match written.filter(|written| !written.contains(r"\\") && !written.contains(r"\x")) {
+                Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
+                None => self.function(operator.trim_start_matches('!'), vec![text, pattern])?,
+            };
+        Ok(if is_negated { not(holds) } else { holds })
+    }
+
+    /// `AND` or `OR`. In `n <> 0 AND 10 / n > 1` PostgreSQL does not divide where the first is false; the engine would.
+    pub(super) fn both(self, left: Expr, is_and: bool, right: Expr) -> Result<Expr> {
+        let (op, left, mut right) = (
+            if is_and { Operator::And } else { Operator::Or },
+            self.truth(left)?,
+            self.truth(right)?,
+        );
+        let has_subquery = |expr: &Expr| has(expr, |part| subqueries::of(part).is_some());
+        if may_fail(&right) && !has_subquery(&right) {
+            let (columns, mut before, mut guards): (HashSet<_>, _, _) =
+                (right.column_refs(), Some(&left), Vec::new());
+            for _ in 0..GUARDS_MAX {
+                let Some(all) = before.take() else { break };
+                let last = match all {
+                    Expr::BinaryExpr(BinaryExpr { left, op: its, right }) if *its == op => {
+                        before = Some(left);
+                        right
+                    }
+                    last => last,
+                };
+                // One about other tables would keep a join from finding its keys.
+                let is_near = last
+                    .column_refs()
+                    .iter()
+                    .all(|its| columns.iter().any(|own| own.relation == its.relation));
+                if is_near && !may_fail(last) && !has_subquery(last) && !last.is_volatile() {
+                    guards.push(self.typing.again(last)?);
+                }
+            }
+            if !guards.is_empty() {
+                let guard = joined(guards, !is_and);
+                right = self.case(
+                    vec![
+                        if is_and { guard.is_not_false() } else { guard.is_not_true() },
+                        right,
+                        Expr::default(),
+                    ],
+                    false,
+                )?;
+            }
+        }
+        Ok(binary_expr(left, op, right))
+    }
+}

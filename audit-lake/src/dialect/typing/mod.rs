@@ -1,0 +1,465 @@
+//! Gives each call of a statement its meaning while the engine plans it, by the types of its arguments.
+
+mod aggregates;
+mod coercion;
+mod conditions;
+mod session;
+mod sets;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::{Column, DFSchema, ScalarValue, internal_err};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::FunctionRegistry;
+use datafusion::execution::session_state::SessionState;
+use datafusion::logical_expr::expr::{Case, Unnest};
+use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF, Volatility, cast, create_udf, lit};
+use datafusion::sql::sqlparser::ast::BinaryOperator;
+use parking_lot::Mutex;
+use writ_model::sqlstate::{SqlState, TOO_LARGE, UNDEFINED_FUNCTION};
+
+pub(super) use aggregates::is_aggregate;
+pub(super) use coercion::type_and_modifiers;
+pub(super) use conditions::fields;
+
+use super::fault::{fault, unsupported};
+use super::functions::{self, Body, Described, Function, Slot};
+use super::values::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
+use super::values::interval::Unit;
+use super::values::{Kind, Zone};
+use super::{Change, Parameter, Planned, Scene};
+
+/// The function that holds the arguments of a call until it is answered.
+pub(super) const ARGUMENTS: &str = "arguments";
+/// How many parts of expressions and plans may be written a second time for one statement: what is copied may be copied again.
+const COPIES_MAX: usize = 200_000;
+/// Columns of the catalog whose lists begin at 0, and are written with blanks.
+const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
+
+pub(super) fn arguments() -> Arc<ScalarUDF> {
+    static IT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
+        let never = Arc::new(|_: &[_]| internal_err!("a call was not answered"));
+        Arc::new(create_udf(ARGUMENTS, Vec::new(), DataType::Null, Volatility::Volatile, never))
+    });
+    Arc::clone(&IT)
+}
+
+/// Of one statement.
+#[derive(Debug)]
+pub(super) struct Typing {
+    /// Has the engine's functions.
+    engine: SessionState,
+    scene: Scene,
+    parameters: Mutex<Vec<Parameter>>,
+    changes: Mutex<Vec<Change>>,
+    copies: AtomicUsize,
+}
+
+/// Where an expression stands.
+#[derive(Clone, Copy)]
+pub(super) struct Place<'t> {
+    typing: &'t Typing,
+    /// The columns that it may read.
+    schema: &'t DFSchema,
+}
+
+impl Typing {
+    pub(super) fn new(engine: SessionState, scene: Scene, parameters: Vec<Parameter>) -> Self {
+        Self {
+            engine,
+            scene,
+            parameters: Mutex::new(parameters),
+            changes: Mutex::default(),
+            copies: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn at<'t>(&'t self, schema: &'t DFSchema) -> Place<'t> {
+        Place { typing: self, schema }
+    }
+
+    /// The plan with what was found on the way.
+    pub(super) fn planned(&self, plan: LogicalPlan) -> Planned {
+        let parameters =
+            self.parameters.lock().iter().map(|parameter| parameter.kind.clone()).collect();
+        Planned { plan, parameters, changes: self.changes.lock().clone() }
+    }
+
+    fn count(&self) -> Result<TreeNodeRecursion> {
+        if self.copies.fetch_add(1, Ordering::Relaxed) > COPIES_MAX {
+            return Err(fault(
+                TOO_LARGE,
+                "the statement is too involved to be planned; ask in smaller parts",
+            ));
+        }
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    /// The same once more, while the statement has room for that.
+    fn again(&self, expr: &Expr) -> Result<Expr> {
+        expr.apply(|part| {
+            if let Some(subquery) = super::subqueries::of(part) {
+                self.plan_again(&subquery.subquery)?;
+            }
+            self.count()
+        })?;
+        Ok(expr.clone())
+    }
+
+    /// The same for a plan.
+    pub(super) fn plan_again(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
+        plan.apply_with_subqueries(|node| {
+            self.count().and_then(|_| node.apply_expressions(|expr| expr.apply(|_| self.count())))
+        })?;
+        Ok(plan.clone())
+    }
+}
+
+impl ExprPlanner for Typing {
+    fn plan_binary_op(
+        &self,
+        said: RawBinaryExpr,
+        schema: &DFSchema,
+    ) -> Result<PlannerResult<RawBinaryExpr>> {
+        let place = self.at(schema);
+        Ok(PlannerResult::Planned(match (said.op, said.left) {
+            (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.call(
+                &name,
+                all.args.into_iter().map(|argument| place.argument(argument)).collect(),
+            )?,
+            (operator, left) => place.both(
+                place.argument(left),
+                operator == BinaryOperator::And,
+                place.argument(said.right),
+            )?,
+        }))
+    }
+}
+
+/// Whether it is a function that is answered here, and not from the tables.
+pub(super) fn has(name: &str) -> bool {
+    let others = [
+        "now",
+        "transaction_timestamp",
+        "statement_timestamp",
+        "current_setting",
+        "set_config",
+        "current_database",
+        "unnest",
+        "pg_typeof",
+    ];
+    is_aggregate(name) || others.contains(&name)
+}
+
+/// The text of a constant that [`super::syntax`] has put there.
+fn said(expr: &Expr) -> &str {
+    expr.as_literal().and_then(|value| value.try_as_str().flatten()).unwrap_or_default()
+}
+
+fn is_vector(expr: &Expr) -> bool {
+    matches!(expr, Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if VECTORS.contains(&column.name.as_str()))
+}
+
+impl Place<'_> {
+    /// A number is an `integer` where it fits. And in an expression a name is that of a column that is read, not of one of the answer.
+    fn argument(self, expr: Expr) -> Expr {
+        match &expr {
+            Expr::Literal(ScalarValue::Int64(Some(number)), _) => {
+                i32::try_from(*number).map_or(expr, lit)
+            }
+            Expr::Column(Column { relation: None, name, .. }) => {
+                let mut read = self
+                    .schema
+                    .iter()
+                    .filter(|(table, field)| table.is_some() && field.name() == name);
+                read.next()
+                    .filter(|_| read.next().is_none())
+                    .map_or_else(|| expr.clone(), Expr::from)
+            }
+            _ => expr,
+        }
+    }
+
+    /// A function, an operator, or one of the steps that [`super::syntax`] has names for.
+    pub(super) fn call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        if let Some(answer) = self.of_session(name, &arguments)? {
+            return Ok(answer);
+        }
+        match (name, &mut arguments[..]) {
+            ("itself", [expr]) => Ok(std::mem::take(expr)),
+            ("shown", [expr]) if is_vector(expr) && self.kind(expr)?.item().is_some() => {
+                let name = expr.qualified_name().1;
+                Ok(self.call("array_to_string", vec![std::mem::take(expr), lit(" ")])?.alias(name))
+            }
+            ("shown", [expr]) => self.named(std::mem::take(expr)),
+            ("::", [expr, kind]) => self.cast(std::mem::take(expr), said(kind)),
+            ("count of rows", [count]) => match self.constant(count)? {
+                Some(count) if count.float() < 0.0 => {
+                    Err(fault(SqlState("2201W"), "LIMIT and OFFSET must not be negative"))
+                }
+                _ => self.convert(std::mem::take(count), &Kind::Int8),
+            },
+            ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
+                self.cast(std::mem::take(value), name)
+            }
+            ("row_to_json" | "to_json" | "to_jsonb", [row]) if self.whole_row(row).is_some() => {
+                self.row_as_json(row, name == "to_jsonb")
+            }
+            ("aggregate of", [name, carrier]) => {
+                self.aggregate(said(name), std::mem::take(carrier))
+            }
+            ("case when" | "case of", _) => self.case(arguments, name == "case of"),
+            ("coalesce" | "greatest" | "least", [_, ..]) => self.one_of(name, arguments),
+            ("nullif", [value, other]) => {
+                let is_same =
+                    self.compare("=", self.typing.again(value)?, std::mem::take(other))?;
+                self.case(vec![is_same, lit(ScalarValue::Null), std::mem::take(value)], false)
+            }
+            ("to_regclass" | "to_regtype" | "to_regnamespace", [said]) => self.function(
+                "number as",
+                vec![lit(name.trim_start_matches("to_")), std::mem::take(said), lit(true)],
+            ),
+            ("row", _) => self.engine("struct", arguments),
+            ("extract" | "date_part" | "date_trunc", [field, ..]) => {
+                *field = match self.text(field)? {
+                    Some(name) => lit(name.to_lowercase()),
+                    None => self.function("lower", vec![std::mem::take(field)])?,
+                };
+                self.function(name, arguments)
+            }
+            _ => self.of_lists(name, arguments),
+        }
+    }
+
+    fn of_lists(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
+        match (name, &mut arguments[..]) {
+            ("unnest", [list]) if self.kind(list)?.item().is_some() => {
+                Ok(Expr::Unnest(Unnest::new(std::mem::take(list))))
+            }
+            ("_pg_expandarray", [list]) => {
+                let places =
+                    self.call("generate_subscripts", vec![self.typing.again(list)?, lit(1)])?;
+                let (items, places) = (
+                    self.call("unnest", vec![std::mem::take(list)])?,
+                    self.call("unnest", vec![places])?,
+                );
+                self.engine("named_struct", vec![lit("x"), items, lit("n"), places])
+            }
+            ("[]", [record, _]) if self.kind(record)? == Kind::Record => {
+                self.engine("get_field", arguments)
+            }
+            ("[]", [json, _]) if self.kind(json)? == Kind::Jsonb => self.function("->", arguments),
+            ("[]", [list, place]) => {
+                let place = self.convert(std::mem::take(place), &Kind::Int4)?;
+                let place =
+                    if is_vector(list) { self.call("+", vec![place, lit(1)])? } else { place };
+                self.function(name, vec![std::mem::take(list), place])
+            }
+            ("array", all)
+                if all
+                    .iter()
+                    .any(|item| self.kind(item).is_ok_and(|kind| kind.item().is_some())) =>
+            {
+                Err(unsupported("arrays of several dimensions"))
+            }
+            _ => self.condition(name, arguments),
+        }
+    }
+
+    /// The columns of the table that a name means, where no column has it.
+    fn whole_row(self, name: &Expr) -> Option<Vec<Column>> {
+        let name = name.try_as_col().filter(|column| {
+            column.relation.is_none() && !self.schema.has_column_with_unqualified_name(&column.name)
+        })?;
+        let is_its = |column: &Column| {
+            column.relation.as_ref().is_some_and(|table| table.table() == name.name)
+        };
+        Some(self.schema.columns().into_iter().filter(is_its).collect::<Vec<_>>())
+            .filter(|all| !all.is_empty())
+    }
+
+    fn row_as_json(self, name: &Expr, is_binary: bool) -> Result<Expr> {
+        let members = self
+            .whole_row(name)
+            .into_iter()
+            .flatten()
+            .flat_map(|column| [lit(super::shown(&column.name)), Expr::Column(column)]);
+        self.function(
+            if is_binary { "jsonb_build_object" } else { "json of row" },
+            members.collect(),
+        )
+    }
+
+    fn engine(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        Ok(self.typing.engine.udf(name)?.call(arguments))
+    }
+
+    fn kinds(self, all: &[Expr]) -> Result<Vec<Kind>> {
+        all.iter().map(|expr| self.kind(expr)).collect()
+    }
+
+    fn undefined(self, name: &str, arguments: &[Expr]) -> DataFusionError {
+        let kinds: Vec<String> =
+            self.kinds(arguments).unwrap_or_default().iter().map(Kind::to_string).collect();
+        let what = match &kinds[..] {
+            [left, right] if !name.starts_with(char::is_alphabetic) => {
+                format!("operator does not exist: {left} {name} {right}")
+            }
+            _ => format!("function {name}({}) does not exist", kinds.join(", ")),
+        };
+        fault(
+            UNDEFINED_FUNCTION,
+            format!(
+                "{what}; a cast may be missing, or the lake does not have it (\\df {name} says)"
+            ),
+        )
+    }
+
+    /// One of the tables'.
+    fn function(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        let kinds = self.kinds(&arguments)?;
+        let function =
+            functions::resolve(name, &kinds).ok_or_else(|| self.undefined(name, &arguments))?;
+        let of_items = |(at, kind): (usize, &Kind)| match function.slot(at) {
+            Some(Slot::List) => kind.item().cloned(),
+            Some(Slot::Item) => Some(kind.clone()),
+            _ => None,
+        };
+        let item = coercion::common(kinds.iter().enumerate().filter_map(of_items))
+            .map_err(|_| self.undefined(name, &arguments))?;
+        let converted = |(at, (argument, kind)): (usize, (Expr, Kind))| match function.slot(at) {
+            Some(Slot::Kind(wanted)) => self.convert(argument, wanted),
+            Some(Slot::List) => self.convert(argument, &item.clone().list()),
+            Some(Slot::Item) => self.convert(argument, &item),
+            _ if kind == Kind::Unknown => self.convert(argument, &Kind::Text),
+            _ if name.starts_with("has_") => Ok(argument),
+            _ => self.named(argument),
+        };
+        let arguments = arguments
+            .into_iter()
+            .zip(kinds)
+            .enumerate()
+            .map(converted)
+            .collect::<Result<Vec<_>>>()?;
+        let gives = self.result(function, &arguments, item)?;
+        match function.entry.body {
+            Body::Rows(_) => Ok(self.own(function, gives, arguments)),
+            Body::Engine(name) => self.engine(name, self.for_engine(name, arguments)?),
+        }
+    }
+
+    /// `to_char` goes by the zone that a time's type has.
+    fn for_engine(self, name: &str, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
+        if let ("to_char", [time, ..]) = (name, &mut arguments[..])
+            && let DataType::Timestamp(unit, Some(_)) = self.kind(time)?.arrow()
+        {
+            *time = cast(
+                std::mem::take(time),
+                DataType::Timestamp(unit, Some(self.zone().name().into())),
+            );
+        }
+        Ok(arguments)
+    }
+
+    fn zone(self) -> Zone {
+        self.typing.scene.zone
+    }
+
+    fn own(self, function: &'static Function, gives: Kind, arguments: Vec<Expr>) -> Expr {
+        let described = Described { function, gives, zone: self.zone() };
+        functions::udf(function.entry.grows)
+            .call([lit(described.write())].into_iter().chain(arguments).collect())
+    }
+
+    /// The type of what a function gives for these arguments.
+    fn result(self, function: &Function, arguments: &[Expr], item: Kind) -> Result<Kind> {
+        let kinds = self.kinds(arguments)?;
+        let (first, widest) = (
+            kinds.first().cloned().unwrap_or(Kind::Unknown),
+            kinds.iter().map(Kind::scale).max().unwrap_or(0),
+        );
+        Ok(match &function.gives {
+            Slot::Kind(kind) if *kind == Kind::NUMERIC => Kind::Numeric(widest.max(QUOTIENT_SCALE)),
+            Slot::Kind(kind) if *kind == Kind::NUMERIC.list() => Kind::Numeric(widest).list(),
+            Slot::Kind(kind) => kind.clone(),
+            Slot::Any | Slot::Same => first,
+            Slot::Item | Slot::List => {
+                let item =
+                    if matches!(item, Kind::Numeric(_)) { Kind::Numeric(widest) } else { item };
+                if function.gives == Slot::List { item.list() } else { item }
+            }
+            Slot::Product if !kinds.contains(&Kind::NUMERIC) => {
+                let scale: u8 = kinds.iter().map(Kind::scale).sum();
+                Kind::Numeric(if scale > QUOTIENT_SCALE {
+                    widest.max(QUOTIENT_SCALE).max(scale.min(DIGITS_MAX - 8))
+                } else {
+                    scale
+                })
+            }
+            Slot::Widest | Slot::Product => Kind::Numeric(widest),
+            Slot::Rounded => match arguments
+                .get(1)
+                .map(|decimals| self.constant(decimals))
+                .transpose()?
+                .flatten()
+            {
+                Some(decimals) => Kind::Numeric(decimals.int().clamp(0, DIGITS_MAX.into()) as u8),
+                None => Kind::Numeric(widest.max(QUOTIENT_SCALE)),
+            },
+            Slot::Field => Kind::Numeric(
+                match arguments.first().map(|field| self.text(field)).transpose()?.flatten() {
+                    Some(field)
+                        if field == "epoch" && kinds.get(1) != Some(&Kind::Date)
+                            || Unit::named(&field) == Some(Unit::Second) =>
+                    {
+                        6
+                    }
+                    Some(field) if Unit::named(&field) == Some(Unit::Millisecond) => 3,
+                    Some(_) => 0,
+                    None => QUOTIENT_SCALE,
+                },
+            ),
+        })
+    }
+
+    /// The arguments are what is compared, if anything is; each condition with its result; and what it is otherwise.
+    fn case(self, mut arguments: Vec<Expr>, has_operand: bool) -> Result<Expr> {
+        let operand = has_operand.then(|| arguments.remove(0));
+        let (whens, results): (Vec<_>, Vec<_>) =
+            arguments.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).unzip();
+        let mut results = self.unify(results.into_iter().chain(arguments.pop()).collect())?;
+        let mut whens: Vec<Expr> = match operand {
+            Some(operand) => self.comparable([operand].into_iter().chain(whens).collect())?,
+            None => whens.into_iter().map(|when| self.truth(when)).collect::<Result<_>>()?,
+        };
+        // The engine makes AND and OR of one that gives truths, and would ask all of its parts.
+        let is_hidden = self.kinds(&results)?.contains(&Kind::Bool)
+            && results.iter().chain(&whens).any(conditions::may_fail);
+        if is_hidden {
+            results = results.into_iter().map(|truth| cast(truth, DataType::Int8)).collect();
+        }
+        let (operand, otherwise) =
+            (has_operand.then(|| Box::new(whens.remove(0))), results.pop().map(Box::new));
+        let pairs = whens.into_iter().map(Box::new).zip(results.into_iter().map(Box::new));
+        let case = Expr::Case(Case::new(operand, pairs.collect(), otherwise));
+        Ok(if is_hidden { cast(case, DataType::Boolean) } else { case })
+    }
+
+    fn one_of(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
+        let arguments = self.unify(arguments)?;
+        if name != "coalesce" && self.kinds(&arguments)?.contains(&Kind::Interval) {
+            return self.function(&format!("{name} of"), arguments);
+        }
+        // The engine writes each but the last twice.
+        arguments
+            .iter()
+            .rev()
+            .skip(1)
+            .try_for_each(|argument| self.typing.again(argument).map(drop))?;
+        self.engine(name, arguments)
+    }
+}

@@ -1,0 +1,148 @@
+//! What a statement asks of its session: the time, who it is for, its settings and its parameters. Each is a constant of the plan.
+
+use datafusion::error::Result;
+use datafusion::logical_expr::expr::Placeholder;
+use datafusion::logical_expr::{Expr, lit};
+use writ_model::sqlstate::SqlState;
+
+use super::coercion::literal;
+use super::{Place, said};
+use crate::dialect::fault::{UNDEFINED_OBJECT, fault, quoted, unsupported};
+use crate::dialect::values::{Kind, Value};
+use crate::dialect::{Change, Parameter};
+
+/// So many has the protocol room for.
+const PARAMETERS_MAX: usize = u16::MAX as usize;
+
+impl Place<'_> {
+    /// `None`: it is about something else.
+    pub(super) fn of_session(self, name: &str, arguments: &[Expr]) -> Result<Option<Expr>> {
+        let (scene, who) = (&self.typing.scene, &self.typing.scene.who);
+        let text = |text: Option<&str>| literal(&text.into(), &Kind::Text);
+        let now =
+            |kind: Kind| self.convert(literal(&scene.began.0.into(), &Kind::Timestamptz)?, &kind);
+        let answer = match (name, arguments) {
+            ("now" | "current_timestamp" | "transaction_timestamp", []) => now(Kind::Timestamptz),
+            ("statement_timestamp" | "clock_timestamp", []) => {
+                literal(&scene.began.1.into(), &Kind::Timestamptz)
+            }
+            ("current_timestamp", [decimals]) => {
+                self.function("with precision", vec![now(Kind::Timestamptz)?, decimals.clone()])
+            }
+            ("localtimestamp", []) => now(Kind::Timestamp),
+            ("current_date", []) => now(Kind::Date),
+            ("localtime", []) => now(Kind::Time),
+            ("age", [then]) => self.function(name, vec![now(Kind::Date)?, then.clone()]),
+            ("session_user" | "current_user" | "current_role" | "user", []) => {
+                text(Some(&who.user))
+            }
+            ("session_scope", []) => text(who.scope.as_deref()),
+            ("current_database" | "current_catalog", []) => text(Some(&who.database)),
+            ("pg_backend_pid", []) => Ok(lit(who.session)),
+            ("pg_typeof", [value]) => text(Some(&self.kind(value)?.to_string())),
+            ("pg_setting_names", []) => literal(
+                &scene.settings.iter().map(|(name, _)| name.as_str()).collect(),
+                &Kind::Text.list(),
+            ),
+            ("current_setting", [name]) => self.setting(name, false),
+            ("current_setting", [name, may_miss]) => self.setting(
+                name,
+                self.constant(&self.truth(may_miss.clone())?)?
+                    .is_some_and(|may_miss| may_miss.int() != 0),
+            ),
+            ("set_config", [name, value, is_local]) => self.set(name, value, is_local),
+            ("parameter of", [name]) => self.parameter(said(name)),
+            _ => return Ok(None),
+        };
+        answer.map(Some)
+    }
+
+    fn setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
+        let (all, name) = (&self.typing.scene.settings, self.convert(name.clone(), &Kind::Text)?);
+        let Some(name) = self.text(&name)? else {
+            let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
+            return self.case(
+                [self.function("lower", vec![name])?]
+                    .into_iter()
+                    .chain(each)
+                    .chain([Expr::default()])
+                    .collect(),
+                true,
+            );
+        };
+        match all.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name)) {
+            None if !may_miss => Err(fault(
+                UNDEFINED_OBJECT,
+                format!("unrecognized configuration parameter {}", quoted(&name)),
+            )),
+            found => literal(&found.map(|(_, value)| value.as_str()).into(), &Kind::Text),
+        }
+    }
+
+    /// It is done once, before the first row: so it has to be of a query that has just one.
+    fn set(self, name: &Expr, value: &Expr, is_local: &Expr) -> Result<Expr> {
+        let constant = |expr: &Expr, kind| {
+            let value = self
+                .constant(&self.convert(expr.clone(), &kind)?)?
+                .filter(|_| self.schema.fields().is_empty());
+            value.ok_or_else(|| {
+                unsupported("set_config of anything but constants, or beside a table; write SET")
+            })
+        };
+        let (name, value, is_local) = (
+            constant(name, Kind::Text)?,
+            constant(value, Kind::Text)?,
+            constant(is_local, Kind::Bool)?,
+        );
+        let change = Change {
+            name: name.text().to_owned(),
+            value: (!value.is_null()).then(|| value.text().to_owned()),
+            is_local: is_local.int() != 0,
+        };
+        self.typing.changes.lock().push(change);
+        literal(&value, &Kind::Text)
+    }
+
+    fn parameter(self, name: &str) -> Result<Expr> {
+        let (at, mut all) = (place_of(name)?, self.typing.parameters.lock());
+        if all.len() <= at {
+            all.resize(at + 1, Parameter { kind: Kind::Unknown, value: Value::Null });
+        }
+        match &all[at] {
+            Parameter { kind: Kind::Unknown, .. } => {
+                Ok(Expr::Placeholder(Placeholder::new_with_field(name.to_owned(), None)))
+            }
+            Parameter { kind, value } => {
+                // A long value that stands in many places is there for each.
+                (0..value.items().len() + value.bytes().len() / 64)
+                    .try_for_each(|_| self.typing.count().map(drop))?;
+                literal(value, kind)
+            }
+        }
+    }
+
+    /// The place of a parameter has said its type.
+    pub(super) fn expect(self, name: &str, kind: &Kind) -> Result<()> {
+        if let Some(parameter) = self
+            .typing
+            .parameters
+            .lock()
+            .get_mut(place_of(name)?)
+            .filter(|it| it.kind == Kind::Unknown)
+        {
+            parameter.kind = kind.clone();
+        }
+        Ok(())
+    }
+}
+
+/// From 0.
+fn place_of(name: &str) -> Result<usize> {
+    let number = name
+        .strip_prefix('$')
+        .and_then(|number| number.parse::<usize>().ok())
+        .filter(|number| (1..=PARAMETERS_MAX).contains(number));
+    number
+        .map(|number| number - 1)
+        .ok_or_else(|| fault(SqlState("42P02"), format!("there is no parameter {name}")))
+}

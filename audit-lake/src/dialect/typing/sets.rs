@@ -1,0 +1,251 @@
+//! Where the columns of several become one: `VALUES`, `UNION`, `INTERSECT`, `EXCEPT` and `USING`. The engine would settle their types only after
+//! all that reads them is planned.
+
+use std::sync::Arc;
+
+use datafusion::common::{Column, DFSchema};
+use datafusion::error::Result;
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::planner::{
+    PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
+};
+use datafusion::logical_expr::{
+    Expr, ExprFunctionExt, JoinType, LogicalPlan, LogicalPlanBuilder, Union, cast, lit,
+};
+use datafusion::sql::sqlparser::ast::{
+    SetExpr, SetOperator, SetQuantifier, TableFactor, TableWithJoins, Values,
+};
+use writ_model::sqlstate::SYNTAX_ERROR;
+
+use super::{Typing, coercion};
+use crate::dialect::fault::{fault, unsupported};
+use crate::dialect::values::Kind;
+use crate::dialect::{MARK, syntax};
+
+impl RelationPlanner for Typing {
+    fn plan_relation(
+        &self,
+        relation: TableFactor,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<RelationPlanning> {
+        Ok(match relation {
+            TableFactor::Derived { subquery, alias, .. }
+                if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
+            {
+                RelationPlanning::Planned(Box::new(PlannedRelation::new(
+                    self.rows(*subquery.body, context)?,
+                    alias,
+                )))
+            }
+            TableFactor::NestedJoin { table_with_joins: all, alias }
+                if all.joins.last().is_some_and(|join| join.global) =>
+            {
+                RelationPlanning::Planned(Box::new(PlannedRelation::new(
+                    self.merged(*all, context)?,
+                    alias,
+                )))
+            }
+            other => RelationPlanning::Original(Box::new(other)),
+        })
+    }
+}
+
+/// A column of a query; its constant where that has no type yet.
+fn column(plan: &LogicalPlan, at: usize) -> Expr {
+    match plan {
+        LogicalPlan::Projection(all) if all.expr[at].clone().unalias().as_literal().is_some() => {
+            all.expr[at].clone().unalias()
+        }
+        _ => Expr::from(plan.schema().qualified_field(at)),
+    }
+}
+
+impl Typing {
+    fn rows(
+        &self,
+        mut body: SetExpr,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        // A long row of them leans to the left.
+        let mut later = Vec::new();
+        while let SetExpr::SetOperation { left, op, set_quantifier, right } = body {
+            later.push(((op, set_quantifier), *right));
+            body = *left;
+        }
+        let mut plan = match body {
+            SetExpr::Values(values) => self.values(values, context)?,
+            other => context.plan(syntax::derived(syntax::of_body(other), None))?,
+        };
+        while let Some((how, next)) = later.pop() {
+            let mut all = vec![plan, self.rows(next, context)?];
+            while let Some((_, next)) =
+                later.pop_if(|(its, _)| *its == how && how.0 == SetOperator::Union)
+            {
+                all.push(self.rows(next, context)?);
+            }
+            plan = combined(how, self.alike(all)?)?;
+        }
+        Ok(plan)
+    }
+
+    /// Tables whose last join has `USING`, or is `NATURAL`.
+    fn merged(
+        &self,
+        mut all: TableWithJoins,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        let last = all.joins.pop().and_then(|join| Some((syntax::merging(&join)?, join.relation)));
+        let ((kind, mut names), right) = last.ok_or_else(|| unsupported("this join"))?;
+        let (left, right) = (
+            context
+                .plan(TableFactor::NestedJoin { table_with_joins: Box::new(all), alias: None })?,
+            context.plan(right)?,
+        );
+        if names.is_empty() {
+            names = left
+                .schema()
+                .columns()
+                .into_iter()
+                .map(|column| column.name)
+                .filter(|name| right.schema().has_column_with_unqualified_name(name))
+                .collect();
+        }
+        let both = left.schema().join(right.schema())?;
+        let (place, mut keys, mut items) = (self.at(&both), Vec::new(), Vec::new());
+        for name in &names {
+            let (own, other) = (
+                Column::from(left.schema().qualified_field_with_unqualified_name(name)?),
+                right.schema().qualified_field_with_unqualified_name(name)?,
+            );
+            let pair = vec![Expr::Column(own.clone()), Expr::from(other)];
+            keys.push(place.call("=", pair.clone())?);
+            items.push(match kind {
+                JoinType::Full => place.call("coalesce", pair)?.alias_qualified(own.relation, name),
+                JoinType::Right => Expr::from(other).alias_qualified(own.relation, name),
+                _ => Expr::Column(own),
+            });
+        }
+        items.extend(
+            both.columns()
+                .into_iter()
+                .filter(|column| !names.contains(&column.name))
+                .map(Expr::Column),
+        );
+        LogicalPlanBuilder::from(left)
+            .join_on(right, kind, keys.into_iter().chain([lit(true)]))?
+            .project(items)?
+            .build()
+    }
+
+    fn values(
+        &self,
+        values: Values,
+        context: &mut dyn RelationPlannerContext,
+    ) -> Result<LogicalPlan> {
+        let (schema, count) = (DFSchema::empty(), values.rows.len());
+        let mut columns: Vec<Vec<Expr>> =
+            vec![Vec::new(); values.rows.first().map_or(0, |row| row.content.len())];
+        for row in values.rows {
+            if row.content.len() != columns.len() {
+                return Err(fault(SYNTAX_ERROR, "VALUES lists must all be the same length"));
+            }
+            for (column, value) in columns.iter_mut().zip(row.content) {
+                column.push(self.at(&schema).argument(context.sql_to_expr(value, &schema)?));
+            }
+        }
+        let mut columns = columns
+            .into_iter()
+            .map(|column| Ok(self.at(&schema).unify(column)?.into_iter()))
+            .collect::<Result<Vec<_>>>()?;
+        let rows: Vec<Vec<Expr>> =
+            (0..count).map(|_| columns.iter_mut().filter_map(Iterator::next).collect()).collect();
+        LogicalPlanBuilder::values(rows)?.build()
+    }
+
+    /// With the same types, and the names of the first.
+    fn alike(&self, all: Vec<LogicalPlan>) -> Result<Vec<LogicalPlan>> {
+        let names: Vec<String> = all
+            .iter()
+            .take(1)
+            .flat_map(|first| first.schema().fields())
+            .map(|field| field.name().clone())
+            .collect();
+        if all.iter().any(|plan| plan.schema().fields().len() != names.len()) {
+            return Err(fault(
+                SYNTAX_ERROR,
+                "each query of a UNION, INTERSECT or EXCEPT must have the same number of columns",
+            ));
+        }
+        let mut items = vec![Vec::new(); all.len()];
+        for (at, name) in names.iter().enumerate() {
+            let kinds = |columns: &[Expr]| {
+                all.iter()
+                    .zip(columns)
+                    .map(|(plan, column)| self.at(plan.schema()).kind(column))
+                    .collect::<Result<Vec<_>>>()
+            };
+            let columns: Vec<Expr> = all.iter().map(|plan| column(plan, at)).collect();
+            let kind = coercion::common(kinds(&columns)?)?;
+            let columns = all
+                .iter()
+                .zip(columns)
+                .map(|(plan, column)| self.at(plan.schema()).convert(column, &kind))
+                .collect::<Result<Vec<_>>>()?;
+            let kind = coercion::common(kinds(&columns)?)?;
+            let name =
+                if names[..at].contains(name) { format!("{name}{MARK}{at}") } else { name.clone() };
+            for (items, column) in items.iter_mut().zip(columns) {
+                items.push(
+                    if kind.item().unwrap_or(&kind) == &Kind::Record {
+                        column
+                    } else {
+                        cast(column, kind.arrow())
+                    }
+                    .alias(&name),
+                );
+            }
+        }
+        all.into_iter()
+            .zip(items)
+            .map(|(plan, items)| LogicalPlanBuilder::from(plan).project(items)?.build())
+            .collect()
+    }
+}
+
+fn combined(
+    (operator, quantifier): (SetOperator, SetQuantifier),
+    mut all: Vec<LogicalPlan>,
+) -> Result<LogicalPlan> {
+    let is_all = match quantifier {
+        SetQuantifier::All => true,
+        SetQuantifier::Distinct | SetQuantifier::None => false,
+        other => return Err(unsupported(format!("{operator} {other}"))),
+    };
+    if operator == SetOperator::Union {
+        let union = LogicalPlanBuilder::from(LogicalPlan::Union(Union::try_new_with_loose_types(
+            all.into_iter().map(Arc::new).collect(),
+        )?));
+        return if is_all { union } else { union.distinct()? }.build();
+    }
+    let (left, right) = (all.remove(0), all.remove(0));
+    let columns: Vec<Expr> = left
+        .schema()
+        .iter()
+        .map(|(_, field)| Expr::Column(Column::new_unqualified(field.name())))
+        .collect();
+    // With ALL each row meets one of the others: the first its first, the second its second.
+    let side = |plan: LogicalPlan, name: &str| {
+        let rows = LogicalPlanBuilder::from(plan);
+        let number =
+            row_number().partition_by(columns.clone()).build()?.alias(format!("row{MARK}"));
+        if is_all { rows.window([number])? } else { rows }.alias(format!("{name}{MARK}"))?.build()
+    };
+    let keep = if operator == SetOperator::Intersect {
+        LogicalPlanBuilder::intersect
+    } else {
+        LogicalPlanBuilder::except
+    };
+    LogicalPlanBuilder::from(keep(side(left, "left")?, side(right, "right")?, is_all)?)
+        .project(columns)?
+        .build()
+}

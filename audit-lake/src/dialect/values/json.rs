@@ -1,0 +1,156 @@
+//! JSON. `json` is its text as it was said; `jsonb` is one way to write it, so that equal documents have equal texts.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use datafusion::error::{DataFusionError, Result};
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::{Decimal, Kind, Value, Zone, text};
+use crate::dialect::fault::{fault, unsupported};
+
+/// How deep objects and arrays may be in each other where all of a document is looked at.
+const DEPTH_MAX: usize = 64;
+/// How many members or elements one may have.
+const PARTS_MAX: usize = 1_000_000;
+
+/// The outermost level of a document; what is in it stays text.
+pub(crate) enum Json<'j> {
+    /// In their order, also those of one name.
+    Object(Vec<(String, &'j str)>),
+    Array(Vec<&'j str>),
+    Scalar(&'j str),
+}
+
+struct Parts;
+
+impl<'j> Visitor<'j> for Parts {
+    type Value = Json<'j>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object or an array")
+    }
+
+    fn visit_map<A: MapAccess<'j>>(self, mut object: A) -> Result<Json<'j>, A::Error> {
+        let members = std::iter::from_fn(|| object.next_entry::<String, &RawValue>().transpose())
+            .take(PARTS_MAX);
+        members
+            .map(|member| member.map(|(name, value)| (name, value.get())))
+            .collect::<Result<_, _>>()
+            .map(Json::Object)
+    }
+
+    fn visit_seq<A: serde::de::SeqAccess<'j>>(self, mut array: A) -> Result<Json<'j>, A::Error> {
+        let elements =
+            std::iter::from_fn(|| array.next_element::<&RawValue>().transpose()).take(PARTS_MAX);
+        elements
+            .map(|element| element.map(RawValue::get))
+            .collect::<Result<_, _>>()
+            .map(Json::Array)
+    }
+}
+
+fn invalid(text: &str) -> DataFusionError {
+    text::invalid(text, &Kind::Json)
+}
+
+impl<'j> Json<'j> {
+    /// Of a text that was [`checked`].
+    pub(crate) fn of(text: &'j str) -> Result<Self> {
+        let text = text.trim_ascii();
+        if !text.starts_with(['{', '[']) {
+            return Ok(Self::Scalar(text));
+        }
+        serde_json::Deserializer::from_str(text).deserialize_any(Parts).map_err(|_| invalid(text))
+    }
+
+    /// By its name, the last that has it.
+    pub(crate) fn member(&self, name: &str) -> Option<&'j str> {
+        let Self::Object(members) = self else { return None };
+        members.iter().rfind(|(its, _)| its == name).map(|(_, value)| *value)
+    }
+
+    /// By its place from 0, or from -1 at the end.
+    pub(crate) fn element(&self, place: i64) -> Option<&'j str> {
+        let Self::Array(elements) = self else { return None };
+        let place = if place < 0 { place + elements.len() as i64 } else { place };
+        elements.get(usize::try_from(place).ok()?).copied()
+    }
+}
+
+pub(crate) fn checked(text: &str) -> Result<&str> {
+    serde_json::from_str::<&RawValue>(text).map(|_| text).map_err(|_| invalid(text))
+}
+
+/// As `->>` gives it: a text without its quotes, and NULL for null.
+pub(crate) fn unquoted(json: &str) -> Result<Option<Cow<'_, str>>> {
+    match json.trim_ascii() {
+        "null" => Ok(None),
+        text if text.starts_with('"') => serde_json::from_str::<String>(text)
+            .map(|text| Some(text.into()))
+            .map_err(|_| invalid(text)),
+        other => Ok(Some(other.into())),
+    }
+}
+
+pub(crate) fn string(text: &str) -> String {
+    serde_json::to_string(text).unwrap_or_default()
+}
+
+/// As `jsonb` has it: members by the length of their names, each once.
+pub(crate) fn normal(text: &str) -> Result<String> {
+    normal_within(checked(text)?, DEPTH_MAX)
+}
+
+fn normal_within(text: &str, depth: usize) -> Result<String> {
+    let too_deep =
+        || fault(TOO_LARGE, format!("jsonb may have {DEPTH_MAX} levels; read it as json"));
+    let inner = |text| normal_within(text, depth.checked_sub(1).ok_or_else(too_deep)?);
+    Ok(match Json::of(text)? {
+        Json::Object(members) => {
+            let sorted: BTreeMap<_, _> =
+                members.iter().map(|(name, value)| ((name.len(), name), *value)).collect();
+            let members = sorted
+                .into_iter()
+                .map(|((_, name), value)| Ok(format!("{}: {}", string(name), inner(value)?)));
+            format!("{{{}}}", members.collect::<Result<Vec<_>>>()?.join(", "))
+        }
+        Json::Array(elements) => {
+            format!("[{}]", elements.into_iter().map(inner).collect::<Result<Vec<_>>>()?.join(", "))
+        }
+        Json::Scalar(word @ ("true" | "false" | "null")) => word.to_owned(),
+        Json::Scalar(text) if text.starts_with('"') => string(&unquoted(text)?.unwrap_or_default()),
+        Json::Scalar(number) => Decimal::read(number)?.to_string(),
+    })
+}
+
+/// Any value as JSON.
+pub(crate) fn of(value: &Value<'_>, kind: &Kind, zone: Zone) -> Result<String> {
+    let written = || text::write(value, kind, zone);
+    Ok(match (value, kind) {
+        (Value::Null, _) => "null".to_owned(),
+        (Value::Bool(truth), _) => truth.to_string(),
+        (_, Kind::Record) => return Err(unsupported("records as JSON; write json_build_object")),
+        (Value::List(items), Kind::List(kind)) => {
+            format!(
+                "[{}]",
+                items
+                    .iter()
+                    .map(|item| of(item, kind, zone))
+                    .collect::<Result<Vec<_>>>()?
+                    .join(",")
+            )
+        }
+        (_, Kind::Json | Kind::Jsonb) => value.text().to_owned(),
+        _ if kind.is_number() && value.float().is_finite() => written()?.into_owned(),
+        (_, Kind::Timestamp | Kind::Timestamptz) => {
+            let text = written()?.replace(' ', "T");
+            let has_hours_alone = text[text.len() - 3..].starts_with(['+', '-']);
+            format!("\"{text}{}\"", if has_hours_alone { ":00" } else { "" })
+        }
+        _ => string(&written()?),
+    })
+}

@@ -1,0 +1,275 @@
+//! PostgreSQL's types, as far as the lake has them, and the engine's for each.
+
+use std::fmt;
+
+use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
+use pgwire::api::Type;
+
+use super::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
+
+/// The zone that all times have in the engine. That of a session is used where they are read, written or taken apart.
+const UTC: &str = "UTC";
+
+/// A type.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Of NULL, of a constant in quotes and of a parameter, until its place says what it is.
+    Unknown,
+    Bool,
+    Int2,
+    Int4,
+    /// The number of a thing of the catalog.
+    Oid,
+    Int8,
+    /// With so many decimals. PostgreSQL has them for each value, the engine for a column.
+    Numeric(u8),
+    Float4,
+    Float8,
+    Text,
+    Json,
+    Jsonb,
+    Bytea,
+    Date,
+    Time,
+    Timestamp,
+    Timestamptz,
+    Interval,
+    Record,
+    /// With one dimension.
+    List(Box<Kind>),
+}
+
+/// Each with its name in the catalog, that in SQL, its type in the protocol and that of its lists.
+const NAMED: [(Kind, &str, &str, Type, Type); 19] = [
+    (Kind::Text, "text", "text", Type::TEXT, Type::TEXT_ARRAY),
+    (Kind::Unknown, "unknown", "unknown", Type::TEXT, Type::TEXT_ARRAY),
+    (Kind::Bool, "bool", "boolean", Type::BOOL, Type::BOOL_ARRAY),
+    (Kind::Int2, "int2", "smallint", Type::INT2, Type::INT2_ARRAY),
+    (Kind::Int4, "int4", "integer", Type::INT4, Type::INT4_ARRAY),
+    (Kind::Oid, "oid", "oid", Type::OID, Type::OID_ARRAY),
+    (Kind::Int8, "int8", "bigint", Type::INT8, Type::INT8_ARRAY),
+    (Kind::NUMERIC, "numeric", "numeric", Type::NUMERIC, Type::NUMERIC_ARRAY),
+    (Kind::Float4, "float4", "real", Type::FLOAT4, Type::FLOAT4_ARRAY),
+    (Kind::Float8, "float8", "double precision", Type::FLOAT8, Type::FLOAT8_ARRAY),
+    (Kind::Json, "json", "json", Type::JSON, Type::JSON_ARRAY),
+    (Kind::Jsonb, "jsonb", "jsonb", Type::JSONB, Type::JSONB_ARRAY),
+    (Kind::Bytea, "bytea", "bytea", Type::BYTEA, Type::BYTEA_ARRAY),
+    (Kind::Date, "date", "date", Type::DATE, Type::DATE_ARRAY),
+    (Kind::Time, "time", "time without time zone", Type::TIME, Type::TIME_ARRAY),
+    (
+        Kind::Timestamp,
+        "timestamp",
+        "timestamp without time zone",
+        Type::TIMESTAMP,
+        Type::TIMESTAMP_ARRAY,
+    ),
+    (
+        Kind::Timestamptz,
+        "timestamptz",
+        "timestamp with time zone",
+        Type::TIMESTAMPTZ,
+        Type::TIMESTAMPTZ_ARRAY,
+    ),
+    (Kind::Interval, "interval", "interval", Type::INTERVAL, Type::INTERVAL_ARRAY),
+    (Kind::Record, "record", "record", Type::RECORD, Type::TEXT_ARRAY),
+];
+/// Other names, and types that are read as one of these.
+const OTHERS: [(&str, Kind); 17] = [
+    ("int", Kind::Int4),
+    ("regclass", Kind::Oid),
+    ("regtype", Kind::Oid),
+    ("regproc", Kind::Oid),
+    ("regprocedure", Kind::Oid),
+    ("regoper", Kind::Oid),
+    ("regoperator", Kind::Oid),
+    ("regnamespace", Kind::Oid),
+    ("regrole", Kind::Oid),
+    ("decimal", Kind::NUMERIC),
+    ("dec", Kind::NUMERIC),
+    ("float", Kind::Float8),
+    ("varchar", Kind::Text),
+    ("character varying", Kind::Text),
+    ("bpchar", Kind::Text),
+    ("name", Kind::Text),
+    ("char", Kind::Text),
+];
+
+impl Kind {
+    /// With as many decimals as quotients have.
+    pub(crate) const NUMERIC: Self = Self::Numeric(QUOTIENT_SCALE);
+
+    pub(crate) fn list(self) -> Self {
+        Self::List(Box::new(self))
+    }
+
+    /// By any of its names, or by its [`Self::code`].
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        if let Some(item) = name.strip_suffix("[]") {
+            return Self::named(item).filter(|item| item.item().is_none()).map(Self::list);
+        }
+        if let Some(scale) = name.strip_prefix("numeric.") {
+            return scale.parse().ok().filter(|scale| *scale <= DIGITS_MAX).map(Self::Numeric);
+        }
+        let own = NAMED.into_iter().find(|(_, short, long, ..)| [*short, *long].contains(&name));
+        let other = || OTHERS.into_iter().find(|(other, _)| *other == name).map(|(_, kind)| kind);
+        own.map(|(kind, ..)| kind).or_else(other)
+    }
+
+    /// A short name that says all of it.
+    pub(crate) fn code(&self) -> String {
+        match self {
+            Self::Numeric(scale) => format!("numeric.{scale}"),
+            Self::List(item) => format!("{}[]", item.code()),
+            other => other.name().to_owned(),
+        }
+    }
+
+    /// As the catalog calls it, or its items.
+    pub(crate) fn name(&self) -> &'static str {
+        self.row().1
+    }
+
+    fn row(&self) -> (Self, &'static str, &'static str, Type, Type) {
+        let own = self.item().unwrap_or(self);
+        let [first, ..] = NAMED;
+        NAMED.into_iter().find(|(kind, ..)| kind.is_like(own)).unwrap_or(first)
+    }
+
+    /// Whether it is the same to PostgreSQL.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Numeric(_), Self::Numeric(_)) => true,
+            (Self::List(one), Self::List(other)) => one.is_like(other),
+            _ => self == other,
+        }
+    }
+
+    /// Of a list.
+    pub(crate) fn item(&self) -> Option<&Self> {
+        match self {
+            Self::List(item) => Some(item),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn is_integer(&self) -> bool {
+        matches!(self, Self::Int2 | Self::Int4 | Self::Oid | Self::Int8)
+    }
+
+    pub(crate) fn is_number(&self) -> bool {
+        self.is_integer() || matches!(self, Self::Numeric(_) | Self::Float4 | Self::Float8)
+    }
+
+    /// How many decimals its values have.
+    pub(crate) fn scale(&self) -> u8 {
+        match self {
+            Self::Numeric(scale) => *scale,
+            Self::List(item) => item.scale(),
+            _ => 0,
+        }
+    }
+
+    /// Whether its values become those of `to` without a cast.
+    pub(crate) fn widens_to(&self, to: &Self) -> bool {
+        let ladders = [
+            &[
+                Self::Int2,
+                Self::Int4,
+                Self::Oid,
+                Self::Int8,
+                Self::NUMERIC,
+                Self::Float4,
+                Self::Float8,
+            ][..],
+            &[Self::Date, Self::Timestamp, Self::Timestamptz],
+            &[Self::Time, Self::Interval],
+        ];
+        let climbs = |ladder: &&[Self]| {
+            let step = |kind: &Self| ladder.iter().position(|step| step.is_like(kind));
+            step(self).zip(step(to)).is_some_and(|(from, to)| from < to)
+        };
+        match (self, to) {
+            (Self::List(from), Self::List(to)) => from.widens_to(to),
+            // The lake's tables have their JSON as text.
+            (Self::Unknown, _) | (Self::Text, Self::Json | Self::Jsonb) => true,
+            _ => self.is_like(to) || ladders.iter().any(climbs),
+        }
+    }
+
+    /// In the protocol.
+    pub(crate) fn wire(&self) -> Type {
+        let (.., own, list) = self.row();
+        if self.item().is_some() { list } else { own }
+    }
+
+    /// What a client means by a type of the protocol; `None`: the lake has no such type.
+    pub(crate) fn of_wire(wire: &Type) -> Option<Self> {
+        match wire.name().strip_prefix('_') {
+            Some(item) => Self::named(item).map(Self::list),
+            None => Self::named(wire.name()),
+        }
+    }
+
+    /// In the engine. JSON has types that nothing else here has, so that it is known wherever it gets to.
+    pub(crate) fn arrow(&self) -> DataType {
+        match self {
+            Self::Unknown => DataType::Null,
+            Self::Bool => DataType::Boolean,
+            Self::Int2 => DataType::Int16,
+            Self::Int4 => DataType::Int32,
+            Self::Oid => DataType::UInt32,
+            Self::Int8 => DataType::Int64,
+            Self::Numeric(scale) => DataType::Decimal128(DIGITS_MAX, scale.cast_signed()),
+            Self::Float4 => DataType::Float32,
+            Self::Float8 => DataType::Float64,
+            Self::Text | Self::Record => DataType::Utf8,
+            Self::Json => DataType::LargeBinary,
+            Self::Jsonb => DataType::BinaryView,
+            Self::Bytea => DataType::Binary,
+            Self::Date => DataType::Date32,
+            Self::Time => DataType::Time64(TimeUnit::Microsecond),
+            Self::Timestamp => DataType::Timestamp(TimeUnit::Microsecond, None),
+            Self::Timestamptz => DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into())),
+            Self::Interval => DataType::Interval(IntervalUnit::MonthDayNano),
+            Self::List(item) => DataType::new_list(item.arrow(), true),
+        }
+    }
+
+    /// What one of the engine's types is shown as.
+    pub(crate) fn of(arrow: &DataType) -> Self {
+        use DataType as D;
+        match arrow {
+            D::Null => Self::Unknown,
+            D::Boolean => Self::Bool,
+            D::Int8 | D::UInt8 | D::Int16 => Self::Int2,
+            D::UInt16 | D::Int32 => Self::Int4,
+            D::UInt32 => Self::Oid,
+            D::Int64 | D::UInt64 => Self::Int8,
+            D::Decimal128(_, scale) | D::Decimal256(_, scale) => {
+                Self::Numeric((*scale).max(0).unsigned_abs())
+            }
+            D::Float16 | D::Float32 => Self::Float4,
+            D::Float64 => Self::Float8,
+            D::LargeBinary => Self::Json,
+            D::BinaryView => Self::Jsonb,
+            D::Binary | D::FixedSizeBinary(_) => Self::Bytea,
+            D::Date32 | D::Date64 => Self::Date,
+            D::Time32(_) | D::Time64(_) => Self::Time,
+            D::Timestamp(_, None) => Self::Timestamp,
+            D::Timestamp(_, Some(_)) => Self::Timestamptz,
+            D::Interval(_) | D::Duration(_) => Self::Interval,
+            D::Struct(_) => Self::Record,
+            D::List(item) | D::LargeList(item) | D::FixedSizeList(item, _) => {
+                Self::of(item.data_type()).list()
+            }
+            D::Dictionary(_, values) => Self::of(values),
+            _ => Self::Text,
+        }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.row().2, if self.item().is_some() { "[]" } else { "" })
+    }
+}

@@ -1,0 +1,154 @@
+//! Values as PostgreSQL has them: their types, their texts and bytes in the protocol, and the way to and from the engine's columns.
+
+pub(crate) mod binary;
+pub(crate) mod casts;
+mod columns;
+pub(crate) mod decimal;
+pub(crate) mod interval;
+pub(crate) mod json;
+mod kind;
+pub(crate) mod text;
+pub(crate) mod time;
+mod zone;
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+pub(crate) use columns::{Reader, Writer};
+pub(crate) use decimal::Decimal;
+pub(crate) use interval::Interval;
+pub(crate) use kind::Kind;
+pub(crate) use zone::Zone;
+
+/// One value. What it means says its [`Kind`].
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) enum Value<'a> {
+    #[default]
+    Null,
+    Bool(bool),
+    /// Also a date, in days since 1970; a time of day, in microseconds; and a timestamp, in microseconds since 1970.
+    Int(i64),
+    Numeric(Decimal),
+    Float(f64),
+    /// Also JSON, and a record as it is written.
+    Text(Cow<'a, str>),
+    Bytes(Cow<'a, [u8]>),
+    Interval(Interval),
+    List(Vec<Value<'a>>),
+}
+
+/// Each of these gives nothing, or zero, of a value of another type: who asks was given its type when the statement was planned.
+impl<'a> Value<'a> {
+    pub(crate) fn is_null(&self) -> bool {
+        matches!(self, Self::Null)
+    }
+
+    pub(crate) fn int(&self) -> i64 {
+        match self {
+            Self::Int(whole) => *whole,
+            Self::Bool(truth) => i64::from(*truth),
+            _ => 0,
+        }
+    }
+
+    pub(crate) fn numeric(&self) -> Decimal {
+        match self {
+            Self::Numeric(number) => *number,
+            other => other.int().into(),
+        }
+    }
+
+    pub(crate) fn float(&self) -> f64 {
+        match self {
+            Self::Float(number) => *number,
+            other => other.numeric().float(),
+        }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Self::Text(text) => text,
+            _ => "",
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Bytes(bytes) => bytes,
+            other => other.text().as_bytes(),
+        }
+    }
+
+    pub(crate) fn interval(&self) -> Interval {
+        match self {
+            Self::Interval(interval) => *interval,
+            _ => Interval::default(),
+        }
+    }
+
+    pub(crate) fn items(&self) -> &[Value<'a>] {
+        match self {
+            Self::List(items) => items,
+            _ => &[],
+        }
+    }
+
+    /// With one of its own type; `None`: either is NULL.
+    pub(crate) fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
+        Some(match (self, other) {
+            (Self::Null, _) | (_, Value::Null) => return None,
+            (Self::Bool(_) | Self::Int(_), _) => self.int().cmp(&other.int()),
+            (Self::Numeric(one), _) => one.compare(other.numeric()),
+            // Adding zero makes the two zeros one.
+            (Self::Float(one), _) => (one + 0.0).total_cmp(&(other.float() + 0.0)),
+            (Self::Interval(one), _) => one.span().cmp(&other.interval().span()),
+            (Self::Text(_) | Self::Bytes(_) | Self::List(_), _) => self.bytes().cmp(other.bytes()),
+        })
+    }
+
+    /// The same, borrowing from nothing.
+    pub(crate) fn owned(self) -> Value<'static> {
+        match self {
+            Self::Null => Value::Null,
+            Self::Bool(truth) => Value::Bool(truth),
+            Self::Int(whole) => Value::Int(whole),
+            Self::Numeric(number) => Value::Numeric(number),
+            Self::Float(number) => Value::Float(number),
+            Self::Text(text) => text.into_owned().into(),
+            Self::Bytes(bytes) => bytes.into_owned().into(),
+            Self::Interval(interval) => Value::Interval(interval),
+            Self::List(items) => items.into_iter().map(Self::owned).collect(),
+        }
+    }
+}
+
+macro_rules! values {
+    ($($from:ty => $variant:ident),*) => {$(
+        impl<'a> From<$from> for Value<'a> {
+            fn from(value: $from) -> Self {
+                Self::$variant(value.into())
+            }
+        }
+    )*};
+}
+
+values!(bool => Bool, i64 => Int, i32 => Int, u32 => Int, Decimal => Numeric, f64 => Float, Interval => Interval);
+values!(String => Text, &'a str => Text, Cow<'a, str> => Text, Vec<u8> => Bytes, &'a [u8] => Bytes);
+
+impl From<usize> for Value<'_> {
+    fn from(count: usize) -> Self {
+        Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+}
+
+impl<T: Into<Self>> From<Option<T>> for Value<'_> {
+    fn from(value: Option<T>) -> Self {
+        value.map_or(Self::Null, Into::into)
+    }
+}
+
+impl<T: Into<Self>> FromIterator<T> for Value<'_> {
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        Self::List(items.into_iter().map(Into::into).collect())
+    }
+}

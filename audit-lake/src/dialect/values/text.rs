@@ -1,0 +1,219 @@
+//! Values as PostgreSQL writes and reads them.
+
+use std::borrow::Cow;
+use std::fmt::{Display, LowerExp};
+use std::num::IntErrorKind;
+
+use datafusion::error::{DataFusionError, Result};
+
+use super::decimal::QUOTIENT_SCALE;
+use super::time::{self, DAY};
+use super::{Decimal, Interval, Kind, Value, Zone, json};
+use crate::dialect::fault::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
+
+/// NULL is written as nothing.
+pub(crate) fn write<'v>(value: &'v Value<'_>, kind: &Kind, zone: Zone) -> Result<Cow<'v, str>> {
+    Ok(Cow::Owned(match (value, kind) {
+        (Value::Null | Value::Text(_), _) => return Ok(value.text().into()),
+        (Value::Bool(truth), _) => return Ok(if *truth { "t" } else { "f" }.into()),
+        (Value::Int(days), Kind::Date) => time::write_date(days.saturating_mul(DAY))?,
+        (Value::Int(micros), Kind::Time) => time::write_clock(micros.unsigned_abs()),
+        (Value::Int(micros), Kind::Timestamp) => time::write(*micros, None)?,
+        (Value::Int(micros), Kind::Timestamptz) => time::write(*micros, Some(zone))?,
+        (Value::Int(whole), _) => whole.to_string(),
+        (Value::Numeric(number), _) => shown(*number).to_string(),
+        (Value::Float(number), Kind::Float4) => float(*number as f32, f32::DIGITS),
+        (Value::Float(number), _) => float(*number, f64::DIGITS),
+        (Value::Bytes(bytes), _) => format!("\\x{}", hex::encode(bytes)),
+        (Value::Interval(interval), _) => interval.to_string(),
+        (Value::List(items), _) => {
+            let item = |item: &Value<'_>| {
+                let text = write(item, kind.item().unwrap_or(kind), zone)?;
+                Ok(match item {
+                    Value::Null => "NULL".to_owned(),
+                    Value::List(_) => text.into_owned(),
+                    _ if text.eq_ignore_ascii_case("null") => format!("\"{text}\""),
+                    _ => {
+                        marked(&text, "{}", |text| text.replace('\\', "\\\\").replace('"', "\\\""))
+                    }
+                })
+            };
+            format!("{{{}}}", items.iter().map(item).collect::<Result<Vec<_>>>()?.join(","))
+        }
+    }))
+}
+
+/// Without the zeros that only fill up the decimals of a quotient.
+pub(super) fn shown(number: Decimal) -> Decimal {
+    if number.scale == QUOTIENT_SCALE { number.trimmed() } else { number }
+}
+
+pub(super) fn record(fields: &[(&Kind, Value<'_>)], zone: Zone) -> Result<String> {
+    let field = |(kind, value): &(&Kind, Value<'_>)| match value {
+        Value::Null => Ok(String::new()),
+        _ => Ok(marked(&write(value, kind, zone)?, "()", |text| {
+            text.replace('\\', "\\\\").replace('"', "\"\"")
+        })),
+    };
+    Ok(format!("({})", fields.iter().map(field).collect::<Result<Vec<_>>>()?.join(",")))
+}
+
+fn is_blank(letter: char) -> bool {
+    letter.is_ascii_whitespace() || letter == '\u{b}'
+}
+
+/// In quotes, where it would not be read as one part of what stands in `brackets`.
+fn marked(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
+    let is_special =
+        |letter| is_blank(letter) || "\"\\,".contains(letter) || brackets.contains(letter);
+    if text.is_empty() || text.contains(is_special) {
+        format!("\"{}\"", escaped(text))
+    } else {
+        text.to_owned()
+    }
+}
+
+/// The fewest digits that say it, with an exponent where it is small or has more than `digits` before the point.
+fn float(number: impl Display + LowerExp, digits: u32) -> String {
+    let short = format!("{number:e}");
+    let Some((mantissa, exponent)) = short.split_once('e') else {
+        return short.replace("inf", "Infinity");
+    };
+    match exponent.parse::<i64>() {
+        Ok(exponent) if !(-4..i64::from(digits)).contains(&exponent) => {
+            format!("{mantissa}e{exponent:+03}")
+        }
+        _ => number.to_string(),
+    }
+}
+
+pub(super) fn invalid(text: &str, kind: &Kind) -> DataFusionError {
+    fault(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quoted(text)))
+}
+
+/// `now`: what "now" and "today" mean, where they are known.
+pub(crate) fn read<'t>(
+    text: &'t str,
+    kind: &Kind,
+    zone: Zone,
+    now: Option<i64>,
+) -> Result<Value<'t>> {
+    let said = text.trim_matches(is_blank);
+    let too_large =
+        || fault(OUT_OF_RANGE, format!("value {} is out of range for type {kind}", quoted(text)));
+    Ok(match kind {
+        Kind::Unknown | Kind::Text => text.into(),
+        Kind::Bool => truth(said).ok_or_else(|| invalid(text, kind))?.into(),
+        Kind::Int2 | Kind::Int4 | Kind::Oid | Kind::Int8 => match said.parse::<i64>() {
+            Ok(whole) => whole.into(),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    IntErrorKind::PosOverflow | IntErrorKind::NegOverflow
+                ) =>
+            {
+                return Err(too_large());
+            }
+            Err(_) => return Err(invalid(text, kind)),
+        },
+        Kind::Numeric(_) => Decimal::read(text)?.into(),
+        Kind::Float4 | Kind::Float8 => {
+            let number: f64 = said.parse().map_err(|_| invalid(text, kind))?;
+            let has_digits = said
+                .split(['e', 'E'])
+                .next()
+                .is_some_and(|digits| digits.contains(|digit| ('1'..='9').contains(&digit)));
+            if has_digits && (number.is_infinite() || number == 0.0) {
+                return Err(too_large());
+            }
+            number.into()
+        }
+        Kind::Json => json::checked(text)?.into(),
+        Kind::Jsonb => json::normal(text)?.into(),
+        Kind::Bytea => match text.strip_prefix("\\x") {
+            Some(digits) => hex::decode(digits.replace(is_blank, "")).ok(),
+            None => unescaped(text),
+        }
+        .ok_or_else(|| invalid(text, kind))?
+        .into(),
+        Kind::Date => (time::read(text, kind, zone, now)? / DAY).into(),
+        Kind::Time | Kind::Timestamp | Kind::Timestamptz => {
+            time::read(text, kind, zone, now)?.into()
+        }
+        Kind::Interval => Interval::read(text)?.into(),
+        Kind::Record => return Err(unsupported("records that are written as text")),
+        Kind::List(of) => {
+            let item = |item: Option<String>| {
+                item.map_or(Ok(Value::Null), |item| Ok(read(&item, of, zone, now)?.owned()))
+            };
+            items(said)?.into_iter().map(item).collect::<Result<_>>()?
+        }
+    })
+}
+
+pub(crate) fn truth(text: &str) -> Option<bool> {
+    let text = text.to_ascii_lowercase();
+    let says = |words: [&str; 4]| words.iter().any(|word| word.starts_with(&text));
+    let (yes, no) = (says(["true", "yes", "on", "1"]), says(["false", "no", "off", "0"]));
+    (yes != no).then_some(yes)
+}
+
+/// Bytes as they stand, but for `\\` and `\ooo`.
+pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some((before, after)) = text.split_once('\\') {
+        bytes.extend(before.bytes());
+        let (byte, rest) = match after.strip_prefix('\\') {
+            Some(rest) => (b'\\', rest),
+            None => (u8::from_str_radix(after.get(..3)?, 8).ok()?, &after[3..]),
+        };
+        bytes.push(byte);
+        text = rest;
+    }
+    bytes.extend(text.bytes());
+    Some(bytes)
+}
+
+/// Those of `{a,"b, c",NULL}`.
+fn items(text: &str) -> Result<Vec<Option<String>>> {
+    let malformed = || fault(INVALID_TEXT, format!("malformed array literal: {}", quoted(text)));
+    let inside =
+        text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).ok_or_else(malformed)?;
+    let (mut rest, mut items) = (inside.trim_start_matches(is_blank), Vec::new());
+    if rest.starts_with('{') {
+        return Err(unsupported("arrays of several dimensions"));
+    }
+    while !rest.is_empty() {
+        let is_quoted = rest.starts_with('"');
+        // Blanks count up to `kept`: those at the end of an item do only in quotes.
+        let (mut letters, mut item, mut kept, mut is_marked) =
+            (rest[usize::from(is_quoted)..].chars(), String::new(), 0, is_quoted);
+        loop {
+            rest = letters.as_str();
+            match letters.next() {
+                Some('"') if is_quoted => {
+                    break rest = letters.as_str().trim_start_matches(is_blank);
+                }
+                None | Some(',') if !is_quoted && kept > 0 => break item.truncate(kept),
+                None => return Err(malformed()),
+                Some('"' | '{' | '}' | ',') if !is_quoted => return Err(malformed()),
+                Some(blank) if is_blank(blank) => item.push(blank),
+                Some(letter) => {
+                    is_marked |= letter == '\\';
+                    item.push(if letter == '\\' {
+                        letters.next().ok_or_else(malformed)?
+                    } else {
+                        letter
+                    });
+                    kept = item.len();
+                }
+            }
+        }
+        items.push(Some(item).filter(|item| is_marked || !item.eq_ignore_ascii_case("null")));
+        if !rest.is_empty() {
+            let next = rest.strip_prefix(',').map(|next| next.trim_start_matches(is_blank));
+            rest = next.filter(|next| !next.is_empty()).ok_or_else(malformed)?;
+        }
+    }
+    Ok(items)
+}

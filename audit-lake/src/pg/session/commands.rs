@@ -1,0 +1,453 @@
+//! The statements that there are. None of them changes anything but its own session: what would has no shape here.
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::sql::sqlparser::ast::Query;
+use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::tokenizer::Token;
+use writ_model::sqlstate::SYNTAX_ERROR;
+
+use super::copy_out::Style;
+use super::settings;
+use crate::dialect::fault::{fault, quoted, unsupported};
+use crate::dialect::functions::in_quotes;
+use crate::dialect::tokens::{self, syntax_error};
+use crate::dialect::values::text::truth;
+use crate::dialect::{Change, read_only};
+
+/// What PostgreSQL's other statements begin with.
+const WRITING: [&str; 27] = [
+    "alter",
+    "analyze",
+    "call",
+    "checkpoint",
+    "cluster",
+    "comment",
+    "create",
+    "delete",
+    "do",
+    "drop",
+    "grant",
+    "import",
+    "insert",
+    "listen",
+    "load",
+    "lock",
+    "merge",
+    "notify",
+    "reassign",
+    "refresh",
+    "reindex",
+    "revoke",
+    "security",
+    "truncate",
+    "update",
+    "vacuum",
+    "execute",
+];
+
+/// What becomes of the rows of a query.
+#[derive(Debug, Clone)]
+pub(super) enum Purpose {
+    /// They are sent, with this word behind them.
+    Answer(&'static str),
+    Explain {
+        verbose: bool,
+        analyze: bool,
+    },
+    Copy(Style),
+    Declare {
+        name: String,
+        is_held: bool,
+        is_binary: bool,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Command {
+    Empty,
+    Query(Box<Query>, Purpose),
+    /// `count`: `None` is all.
+    Fetch {
+        cursor: String,
+        count: Option<u64>,
+        is_move: bool,
+    },
+    /// `None`: all.
+    Close(Option<String>),
+    /// With the word that answers it.
+    Set(Vec<Change>, &'static str),
+    ResetAll,
+    Begin(Vec<Change>, &'static str),
+    End {
+        commits: bool,
+        chains: bool,
+    },
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    DiscardAll,
+    /// `None`: all.
+    Deallocate(Option<String>),
+}
+
+impl Command {
+    pub(super) fn read(tokens: Vec<Token>) -> Result<Self> {
+        let mut words = Words(tokens::parser(tokens));
+        let command = words.command()?;
+        if words.is_at_end() { Ok(command) } else { Err(words.unexpected()) }
+    }
+
+    /// Whether it is heard in a transaction that has failed.
+    pub(super) fn ends_failure(&self) -> bool {
+        matches!(self, Self::Empty | Self::End { .. } | Self::RollbackTo(_))
+    }
+}
+
+/// What is left of a statement.
+pub(super) struct Words(Parser<'static>);
+
+impl Words {
+    fn is_at_end(&self) -> bool {
+        self.0.peek_token_ref().token == Token::EOF
+    }
+
+    pub(super) fn unexpected(&self) -> DataFusionError {
+        let near = if self.is_at_end() {
+            "end of input".to_owned()
+        } else {
+            format!("or near {}", quoted(&self.0.peek_token_ref().to_string()))
+        };
+        fault(SYNTAX_ERROR, format!("syntax error at {near}"))
+    }
+
+    fn is(&self, at: usize, word: &str) -> bool {
+        matches!(&self.0.peek_nth_token_ref(at).token, Token::Word(its) if its.quote_style.is_none() && its.value.eq_ignore_ascii_case(word))
+    }
+
+    /// Takes these words, if all of them come next.
+    pub(super) fn take(&mut self, words: &str) -> bool {
+        let come = words.split(' ').enumerate().all(|(at, word)| self.is(at, word));
+        words.split(' ').filter(|_| come).for_each(|_| self.0.advance_token());
+        come
+    }
+
+    fn one_of<'w>(&mut self, choices: &[&'w str]) -> Option<&'w str> {
+        choices.iter().copied().find(|words| self.take(words))
+    }
+
+    fn expect(&mut self, words: &str) -> Result<()> {
+        if self.take(words) { Ok(()) } else { Err(self.unexpected()) }
+    }
+
+    pub(super) fn mark(&mut self, token: &Token) -> bool {
+        self.0.consume_token(token)
+    }
+
+    pub(super) fn name(&mut self) -> Result<String> {
+        let Token::Word(word) = self.0.peek_token().token else { return Err(self.unexpected()) };
+        self.0.advance_token();
+        Ok(if word.quote_style.is_some() { word.value } else { word.value.to_ascii_lowercase() })
+    }
+
+    /// A name, a text or a number.
+    pub(super) fn value(&mut self) -> Result<String> {
+        let sign = if self.mark(&Token::Minus) {
+            "-"
+        } else {
+            self.mark(&Token::Plus).then_some("").unwrap_or_default()
+        };
+        match self.0.peek_token().token {
+            Token::SingleQuotedString(text) | Token::Number(text, _) => {
+                self.0.advance_token();
+                Ok(format!("{sign}{text}"))
+            }
+            _ => self.name(),
+        }
+    }
+
+    /// One or more, with commas between.
+    pub(super) fn list<T>(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let mut items = vec![item(self)?];
+        while self.mark(&Token::Comma) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    /// The same in parentheses, whose first has been taken.
+    pub(super) fn enclosed<T>(
+        &mut self,
+        item: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let items = self.list(item)?;
+        if self.mark(&Token::RParen) { Ok(items) } else { Err(self.unexpected()) }
+    }
+
+    /// What an option in parentheses says; `None`: it stands alone.
+    pub(super) fn said(&mut self) -> Result<Option<String>> {
+        if matches!(self.0.peek_token_ref().token, Token::Comma | Token::RParen) {
+            Ok(None)
+        } else {
+            self.value().map(Some)
+        }
+    }
+
+    fn query(&mut self) -> Result<Box<Query>> {
+        if WRITING.iter().any(|word| self.is(0, word)) {
+            return Err(read_only());
+        }
+        let begins = ["select", "with", "values"].iter().any(|word| self.is(0, word))
+            || self.0.peek_token_ref().token == Token::LParen;
+        if begins { self.0.parse_query().map_err(syntax_error) } else { Err(self.unexpected()) }
+    }
+
+    fn command(&mut self) -> Result<Command> {
+        let known = [
+            "explain",
+            "copy",
+            "declare",
+            "fetch",
+            "move",
+            "close",
+            "set",
+            "reset",
+            "show",
+            "begin",
+            "start transaction",
+            "commit",
+            "end",
+            "rollback",
+            "abort",
+            "savepoint",
+            "release",
+            "discard",
+            "deallocate",
+            "unlisten",
+            "prepare",
+        ];
+        let name_or_all =
+            |words: &mut Self| if words.take("all") { Ok(None) } else { words.name().map(Some) };
+        Ok(match self.one_of(&known) {
+            None => Command::Query(self.query()?, Purpose::Answer("SELECT")),
+            Some("explain") => self.explain()?,
+            Some("copy") => self.copy()?,
+            Some("declare") => self.declare()?,
+            Some(word @ ("fetch" | "move")) => self.fetch(word == "move")?,
+            Some("close") => Command::Close(name_or_all(self)?),
+            Some("set") => Command::Set(self.set()?, "SET"),
+            Some("reset") if self.take("all") => Command::ResetAll,
+            Some("reset") => Command::Set(
+                vec![Change { name: self.setting()?, value: None, is_local: false }],
+                "RESET",
+            ),
+            Some("show") => self.show()?,
+            Some(word @ ("begin" | "start transaction")) => {
+                self.one_of(&["work", "transaction"]);
+                Command::Begin(
+                    self.modes("", true)?,
+                    if word == "begin" { "BEGIN" } else { "START TRANSACTION" },
+                )
+            }
+            Some("savepoint") => Command::Savepoint(self.name()?),
+            Some("release") => Command::Release(self.behind("savepoint")?),
+            Some("discard") => match self
+                .one_of(&["all", "plans", "sequences", "temporary", "temp"])
+                .ok_or_else(|| self.unexpected())?
+            {
+                "all" => Command::DiscardAll,
+                "plans" => Command::Set(Vec::new(), "DISCARD PLANS"),
+                "sequences" => Command::Set(Vec::new(), "DISCARD SEQUENCES"),
+                _ => Command::Set(Vec::new(), "DISCARD TEMP"),
+            },
+            Some("deallocate") => {
+                self.take("prepare");
+                Command::Deallocate(name_or_all(self)?)
+            }
+            // Pools say it before they hand a connection on.
+            Some("unlisten") if self.mark(&Token::Mul) || self.name().is_ok() => {
+                Command::Set(Vec::new(), "UNLISTEN")
+            }
+            Some("prepare" | "unlisten") => {
+                return Err(unsupported("PREPARE; drivers' own prepared statements work"));
+            }
+            Some(word) => {
+                self.one_of(&["work", "transaction"]);
+                match word == "rollback" && self.take("to") {
+                    true => Command::RollbackTo(self.behind("savepoint")?),
+                    false => Command::End {
+                        commits: ["commit", "end"].contains(&word),
+                        chains: self.one_of(&["and chain", "and no chain"]) == Some("and chain"),
+                    },
+                }
+            }
+        })
+    }
+
+    /// A name, with or without this word before it.
+    fn behind(&mut self, word: &str) -> Result<String> {
+        self.take(word);
+        self.name()
+    }
+
+    fn explain(&mut self) -> Result<Command> {
+        let (mut analyze, mut verbose) =
+            (self.one_of(&["analyze", "analyse"]).is_some(), self.take("verbose"));
+        if !self.is(1, "select") && self.mark(&Token::LParen) {
+            for (name, value) in self.enclosed(|words| Ok((words.name()?, words.said()?)))? {
+                let is_on = value.as_deref().and_then(truth).unwrap_or(true);
+                match name.as_str() {
+                    "analyze" => analyze = is_on,
+                    "verbose" => verbose = is_on,
+                    "format" if value.as_deref() != Some("text") => {
+                        return Err(unsupported("other formats of EXPLAIN than text"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(Command::Query(self.query()?, Purpose::Explain { verbose, analyze }))
+    }
+
+    fn copy(&mut self) -> Result<Command> {
+        let query = if self.mark(&Token::LParen) {
+            let query = self.query()?;
+            self.0.expect_token(&Token::RParen).map_err(syntax_error)?;
+            query
+        } else {
+            let mut table = vec![in_quotes(&self.name()?)];
+            while self.mark(&Token::Period) {
+                table.push(in_quotes(&self.name()?));
+            }
+            let columns = if self.mark(&Token::LParen) {
+                self.enclosed(|words| Ok(in_quotes(&words.name()?)))?.join(", ")
+            } else {
+                "*".to_owned()
+            };
+            let text = format!("SELECT {columns} FROM {}", table.join("."));
+            super::limits::check(&text)?;
+            Box::new(tokens::query(&text)?)
+        };
+        if !self.take("to stdout") {
+            return Err(read_only());
+        }
+        self.take("with");
+        Ok(Command::Query(query, Purpose::Copy(Style::read(self)?)))
+    }
+
+    fn declare(&mut self) -> Result<Command> {
+        let (name, mut is_binary) = (self.name()?, false);
+        while let Some(option) =
+            self.one_of(&["binary", "asensitive", "insensitive", "no scroll", "scroll"])
+        {
+            is_binary |= option == "binary";
+        }
+        self.expect("cursor")?;
+        let is_held = self.one_of(&["with hold", "without hold"]) == Some("with hold");
+        self.expect("for")?;
+        Ok(Command::Query(self.query()?, Purpose::Declare { name, is_held, is_binary }))
+    }
+
+    fn fetch(&mut self, is_move: bool) -> Result<Command> {
+        let goes_back =
+            self.one_of(&["prior", "first", "last", "absolute", "relative", "backward"]).is_some();
+        self.one_of(&["next", "forward"]);
+        let count = match self.0.peek_token_ref().token {
+            Token::Number(..) | Token::Minus | Token::Plus => {
+                Some(self.value()?.parse().unwrap_or(0))
+            }
+            _ => (!self.take("all")).then_some(1),
+        };
+        if goes_back || count == Some(0) {
+            return Err(unsupported(
+                "cursors that do anything but go forward; write FETCH 100 or MOVE 100",
+            ));
+        }
+        self.one_of(&["from", "in"]);
+        Ok(Command::Fetch { cursor: self.name()?, count, is_move })
+    }
+
+    /// The name of one, in small letters.
+    fn setting(&mut self) -> Result<String> {
+        let spelled = [
+            "time zone",
+            "transaction isolation level",
+            "session authorization",
+            "names",
+            "schema",
+        ];
+        if let Some(words) = self.one_of(&spelled) {
+            let names = [
+                "timezone",
+                "transaction_isolation",
+                "session_authorization",
+                "client_encoding",
+                "search_path",
+            ];
+            return Ok(spelled
+                .iter()
+                .zip(names)
+                .find(|(known, _)| **known == words)
+                .map_or(words, |(_, name)| name)
+                .to_owned());
+        }
+        let mut name = self.name()?;
+        while self.mark(&Token::Period) {
+            name = format!("{name}.{}", self.name()?);
+        }
+        Ok(name.to_lowercase())
+    }
+
+    fn show(&mut self) -> Result<Command> {
+        let text = match self.setting()?.as_str() {
+            "all" => "SELECT name, setting, short_desc AS description FROM pg_settings ORDER BY lower(name)".to_owned(),
+            name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), in_quotes(settings::spelled(name))),
+        };
+        Ok(Command::Query(Box::new(tokens::query(&text)?), Purpose::Answer("SHOW")))
+    }
+
+    fn set(&mut self) -> Result<Vec<Change>> {
+        if self.take("session characteristics as transaction") {
+            return self.modes("default_", false);
+        }
+        let is_local =
+            !self.is(1, "authorization") && self.one_of(&["local", "session"]) == Some("local");
+        if self.take("transaction") {
+            return self.modes("", true);
+        }
+        let name = self.setting()?;
+        let _is_said = self.take("to") || self.mark(&Token::Eq);
+        let value = match self.take("default") || name == "timezone" && self.take("local") {
+            true => None,
+            false if name == "search_path" => {
+                Some(self.list(|words| Ok(in_quotes(&words.value()?)))?.join(", "))
+            }
+            false => Some(self.list(Self::value)?.join(", ")),
+        };
+        Ok(vec![Change { name, value, is_local }])
+    }
+
+    /// Those of a transaction. Each only reads, whatever it says.
+    fn modes(&mut self, prefix: &str, is_local: bool) -> Result<Vec<Change>> {
+        let mut changes = Vec::new();
+        while !self.is_at_end() {
+            if self.take("isolation level") {
+                let level = self.one_of(&settings::LEVELS).ok_or_else(|| self.unexpected())?;
+                changes.push(Change {
+                    name: format!("{prefix}transaction_isolation"),
+                    value: Some(level.to_owned()),
+                    is_local,
+                });
+            } else if self
+                .one_of(&["read only", "read write", "deferrable", "not deferrable"])
+                .is_none()
+                && !self.mark(&Token::Comma)
+            {
+                return Err(self.unexpected());
+            }
+        }
+        Ok(changes)
+    }
+}

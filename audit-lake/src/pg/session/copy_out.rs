@@ -1,0 +1,272 @@
+//! `COPY (SELECT …) TO STDOUT`, as psql's `\copy` and drivers take large answers: text, CSV or binary, written as PostgreSQL writes them.
+
+use bytes::BytesMut;
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::tokenizer::Token;
+use pgwire::messages::PgWireBackendMessage;
+use pgwire::messages::copy::{CopyDone, CopyOutResponse};
+use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
+
+use super::client::Client;
+use super::commands::Words;
+use super::rows::{Formats, Rows};
+use crate::dialect::fault::{INVALID_VALUE, fault, quoted, unsupported};
+use crate::dialect::values::Zone;
+use crate::dialect::values::text::truth;
+
+/// The type of a `CopyData`.
+const DATA: u8 = b'd';
+/// What the binary format begins with: its signature, no flags and no extension. And what it ends with.
+const BINARY: (&[u8], &[u8]) = (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
+
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+enum Format {
+    #[default]
+    Text,
+    Csv,
+    Binary,
+}
+
+/// How rows are written.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Style {
+    format: Format,
+    delimiter: Option<char>,
+    null: Option<String>,
+    quote: Option<char>,
+    escape: Option<char>,
+    header: bool,
+    /// The columns that always have quotes; none: all.
+    forced: Option<Vec<String>>,
+}
+
+impl Style {
+    /// From the options in parentheses, or as they were written before there were such.
+    pub(super) fn read(words: &mut Words) -> Result<Self> {
+        let mut style = Self::default();
+        if words.mark(&Token::LParen) {
+            words.enclosed(|words| match words.name()?.as_str() {
+                "force_quote" => style.force(words),
+                name => style.take(name, words.said()?.as_deref()),
+            })?;
+        }
+        while let Ok(name) = words.name() {
+            match name.as_str() {
+                "csv" | "binary" => style.take("format", Some(&name))?,
+                "header" => style.header = true,
+                "force" if words.take("quote") => style.force(words)?,
+                _ => {
+                    words.take("as");
+                    style.take(&name, Some(&words.value()?))?;
+                }
+            }
+        }
+        style.checked()
+    }
+
+    fn force(&mut self, words: &mut Words) -> Result<()> {
+        self.forced = Some(match words.mark(&Token::Mul) {
+            true => Vec::new(),
+            false if words.mark(&Token::LParen) => words.enclosed(Words::name)?,
+            false => words.list(Words::name)?,
+        });
+        Ok(())
+    }
+
+    fn take(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        let letter = || match value.map(str::as_bytes) {
+            Some([letter]) => Ok(Some(char::from(*letter))),
+            _ => {
+                Err(unsupported(format!("a {name} of COPY that is not one character of one byte")))
+            }
+        };
+        let invalid = || {
+            fault(
+                INVALID_VALUE,
+                format!("the {name} of COPY cannot be {}", quoted(value.unwrap_or_default())),
+            )
+        };
+        match (name, value) {
+            ("format", Some("text")) => self.format = Format::Text,
+            ("format", Some("csv")) => self.format = Format::Csv,
+            ("format", Some("binary")) => self.format = Format::Binary,
+            ("format", _) => return Err(invalid()),
+            ("delimiter", _) => self.delimiter = letter()?,
+            ("quote", _) => self.quote = letter()?,
+            ("escape", _) => self.escape = letter()?,
+            ("null", Some(null)) => self.null = Some(null.to_owned()),
+            ("header", _) => self.header = value.map_or(Some(true), truth).ok_or_else(invalid)?,
+            ("encoding", Some(name))
+                if ["utf8", "utf-8"].contains(&name.to_lowercase().as_str()) => {}
+            ("encoding", _) => return Err(unsupported("other encodings than UTF8")),
+            _ => {
+                return Err(fault(
+                    SYNTAX_ERROR,
+                    format!("option {} of COPY not recognized", quoted(name)),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// What could not be read back is refused.
+    fn checked(self) -> Result<Self> {
+        let ((delimiter, null), is_csv) = (self.marks(), self.format == Format::Csv);
+        if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
+            return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in another format than CSV"));
+        }
+        if self.format == Format::Binary
+            && (self.header || self.delimiter.is_some() || self.null.is_some())
+        {
+            return Err(unsupported("HEADER, DELIMITER and NULL in the binary format"));
+        }
+        let is_escape = delimiter.is_ascii_lowercase()
+            || delimiter.is_ascii_digit()
+            || "\\.".contains(delimiter);
+        let is_taken = if is_csv {
+            delimiter == self.quote() || null.contains(self.quote())
+        } else {
+            is_escape
+        };
+        if is_taken || "\r\n".contains(delimiter) || null.contains(['\r', '\n', delimiter]) {
+            return Err(fault(
+                INVALID_VALUE,
+                "the delimiter, the quote and the text for NULL of COPY have to differ, from a line's end too",
+            ));
+        }
+        Ok(self)
+    }
+
+    /// What stands between values, and for NULL.
+    fn marks(&self) -> (char, &str) {
+        let (delimiter, null) = if self.format == Format::Csv { (',', "") } else { ('\t', "\\N") };
+        (self.delimiter.unwrap_or(delimiter), self.null.as_deref().unwrap_or(null))
+    }
+
+    fn quote(&self) -> char {
+        self.quote.unwrap_or('"')
+    }
+
+    /// One line with these values; `None` is NULL. `forced`: which have quotes whatever they are.
+    fn line(&self, values: &[Option<String>], forced: &[bool]) -> String {
+        let ((delimiter, null), mut line) = (self.marks(), String::new());
+        for (at, value) in values.iter().enumerate() {
+            line.extend((at > 0).then_some(delimiter));
+            match value {
+                None => line.push_str(null),
+                // Alone in its line, `\.` would be the end.
+                Some(value) if self.format == Format::Csv => {
+                    self.quoted(
+                        value,
+                        forced.get(at) == Some(&true) || value == "\\." && values.len() == 1,
+                        &mut line,
+                    );
+                }
+                Some(value) => escaped(value, delimiter, &mut line),
+            }
+        }
+        line + "\n"
+    }
+
+    fn quoted(&self, value: &str, is_forced: bool, line: &mut String) {
+        let (delimiter, null) = self.marks();
+        let special = |c| c == delimiter || c == self.quote() || c == '\n' || c == '\r';
+        if !is_forced && value != null && !value.contains(special) {
+            return line.push_str(value);
+        }
+        let escape = self.escape.unwrap_or(self.quote());
+        line.push(self.quote());
+        for letter in value.chars() {
+            if letter == self.quote() || letter == escape {
+                line.push(escape);
+            }
+            line.push(letter);
+        }
+        line.push(self.quote());
+    }
+}
+
+fn escaped(value: &str, delimiter: char, line: &mut String) {
+    for letter in value.chars() {
+        match letter {
+            '\\' => line.push_str("\\\\"),
+            '\n' => line.push_str("\\n"),
+            '\r' => line.push_str("\\r"),
+            '\t' => line.push_str("\\t"),
+            '\u{8}' => line.push_str("\\b"),
+            '\u{b}' => line.push_str("\\v"),
+            '\u{c}' => line.push_str("\\f"),
+            other => {
+                if other == delimiter {
+                    line.push('\\');
+                }
+                line.push(other);
+            }
+        }
+    }
+}
+
+/// Sends all rows; returns how many there were.
+pub(super) async fn send(
+    rows: &mut Rows,
+    style: &Style,
+    zone: Zone,
+    client: &mut Client,
+) -> Result<u64> {
+    let names: Vec<Option<String>> =
+        rows.columns.iter().map(|(name, _)| Some(name.clone())).collect();
+    if let Some(unknown) =
+        style.forced.iter().flatten().find(|name| !names.iter().flatten().any(|its| its == *name))
+    {
+        return Err(fault(UNDEFINED_COLUMN, format!("column {} does not exist", quoted(unknown))));
+    }
+    let is_forced = |name: &String| {
+        style.forced.as_ref().is_some_and(|forced| forced.is_empty() || forced.contains(name))
+    };
+    let (forced, is_binary): (Vec<bool>, _) =
+        (names.iter().flatten().map(is_forced).collect(), style.format == Format::Binary);
+    let begin = CopyOutResponse::new(
+        is_binary.into(),
+        names.len() as i16,
+        vec![is_binary.into(); names.len()],
+    );
+    client.say(&PgWireBackendMessage::CopyOutResponse(begin));
+    if style.header {
+        client.say_bytes(DATA, style.line(&names, &[]).as_bytes());
+    }
+    // Drivers expect its beginning in one message with the first row.
+    let (mut count, mut body, binary) =
+        (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), Formats(vec![1]));
+    while let Some(row) = rows.next(zone).await? {
+        match is_binary {
+            true => rows.write(row, &binary, &mut body)?,
+            false => body.extend_from_slice(style.line(&rows.texts(row)?, &forced).as_bytes()),
+        }
+        client.say_bytes(DATA, &body);
+        client.drain().await?;
+        body.clear();
+        count += 1;
+    }
+    if is_binary {
+        client.say_bytes(DATA, &[&body, BINARY.1].concat());
+    }
+    client.say(&PgWireBackendMessage::CopyDone(CopyDone::new()));
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_as_postgresql_writes_them() {
+        let values = [Some("a,b"), None, Some(""), Some("\"x\"\n"), Some("t\tab\\"), Some("\\.")];
+        let line = |style: Style| style.line(&values.map(|value| value.map(str::to_owned)), &[]);
+        assert_eq!(line(Style::default()), "a,b\t\\N\t\t\"x\"\\n\tt\\tab\\\\\t\\\\.\n");
+        let csv = Style { format: Format::Csv, ..Style::default() };
+        assert_eq!(csv.line(&[Some("\\.".to_owned())], &[]), "\"\\.\"\n");
+        assert_eq!(line(csv.clone()), "\"a,b\",,\"\",\"\"\"x\"\"\n\",t\tab\\,\\.\n");
+        let other = Style { delimiter: Some(';'), null: Some("NULL".into()), ..csv };
+        assert_eq!(line(other), "a,b;NULL;;\"\"\"x\"\"\n\";t\tab\\;\\.\n");
+    }
+}

@@ -1,0 +1,328 @@
+//! What a session does with each message of its client.
+
+use std::io;
+use std::sync::Arc;
+
+use datafusion::error::Result;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use pgwire::api::Type;
+use pgwire::messages::data::{NoData, ParameterDescription};
+use pgwire::messages::extendedquery::{
+    Bind, BindComplete, CloseComplete, Describe, Parse, ParseComplete, TARGET_TYPE_BYTE_STATEMENT,
+};
+use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
+use pgwire::messages::startup::ParameterStatus;
+use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
+use writ_model::sqlstate::{
+    FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
+};
+
+use super::commands::Command;
+use super::portals::{Prepared, no_portal};
+use super::rows::Formats;
+use super::running::{end_of_statement, survive};
+use super::transaction::Transaction;
+use super::{Session, limits};
+use crate::dialect::fault::{Fault, fault, quoted, unsupported};
+use crate::dialect::values::{Kind, Value, binary, text};
+use crate::dialect::{Parameter, now, tokens};
+
+impl Session {
+    pub(super) async fn serve(mut self) -> io::Result<()> {
+        self.ready();
+        // After an error in the extended protocol, nothing is heard before `Sync`.
+        let mut is_skipping = false;
+        while let Some(message) = self.client.next().await? {
+            match message {
+                Heard::Terminate(_) => break,
+                Heard::Sync(_) => {
+                    is_skipping = false;
+                    self.ready();
+                }
+                Heard::Flush(_) => self.client.flush().await?,
+                _ if is_skipping => {}
+                Heard::Query(query) => {
+                    let done = self.text(&query.query).await;
+                    self.settle(done);
+                    self.ready();
+                }
+                other => {
+                    let done = self.bounded(|session| session.extended(other).boxed()).await;
+                    is_skipping = !self.settle(done);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// That of the statement that begins now.
+    pub(super) fn transaction(&mut self) -> &mut Transaction {
+        self.transaction.get_or_insert_with(|| Transaction::new(&self.settings, now()))
+    }
+
+    /// Cursors end with it, but for those that are held.
+    pub(super) fn end_transaction(&mut self, commits: bool) {
+        match self.transaction.take() {
+            Some(ended) if !commits => self.settings = ended.before,
+            _ => self.settings.commit(),
+        }
+        self.portals.retain(|_, portal| portal.outlives(commits));
+    }
+
+    /// Says an error, if it is one; returns whether it is none.
+    fn settle(&mut self, done: Result<()>) -> bool {
+        let Err(error) = done else { return true };
+        self.client.refuse("ERROR", Fault::of(&error));
+        match self.transaction.as_mut().filter(|transaction| transaction.is_block()) {
+            Some(block) => block.status = TransactionStatus::Error,
+            None => self.end_transaction(false),
+        }
+        false
+    }
+
+    fn ready(&mut self) {
+        let status = self
+            .transaction
+            .as_ref()
+            .map_or(TransactionStatus::Idle, |transaction| transaction.status);
+        if status == TransactionStatus::Idle {
+            self.end_transaction(true);
+        }
+        for (name, value) in self.settings.reported() {
+            if self.reported.insert(name, value.to_owned()).as_deref() != Some(value) {
+                self.client.say(&Said::ParameterStatus(ParameterStatus::new(
+                    name.to_owned(),
+                    value.replace('\0', ""),
+                )));
+            }
+        }
+        self.client.say(&Said::ReadyForQuery(ReadyForQuery::new(status)));
+    }
+
+    /// Refuses what is not heard now.
+    pub(super) fn admit(&mut self, command: &Command) -> Result<()> {
+        if self.transaction().status == TransactionStatus::Error && !command.ends_failure() {
+            return Err(fault(
+                FAILED_TRANSACTION,
+                "current transaction is aborted, commands ignored until end of transaction block",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Does some work in the person's turn, unless it has to end first.
+    async fn bounded(
+        &mut self,
+        work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<()>>,
+    ) -> Result<()> {
+        let (end, share) = (
+            end_of_statement(&self.cancel, self.settings.timeout(), self.resident).await,
+            Arc::clone(&self.share),
+        );
+        let run = async {
+            let _turn = share.turn().await;
+            work(self).await
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = end => ended,
+            done = survive(run) => return done,
+        };
+        // What cursors still had to do is done for nobody.
+        self.portals.clear();
+        Err(ended)
+    }
+
+    /// All statements of a text are read before the first runs.
+    async fn text(&mut self, text: &str) -> Result<()> {
+        self.statements.remove("");
+        self.portals.remove("");
+        let statements = read(text)?;
+        if statements.len() > 1 {
+            self.transaction().is_of_several = true;
+        }
+        for statement in statements {
+            self.bounded(|session| session.at_once(statement).boxed()).await?;
+            self.client.drain().await?;
+        }
+        Ok(())
+    }
+
+    async fn at_once(&mut self, statement: Prepared) -> Result<()> {
+        let mut portal =
+            self.portal(Arc::new(statement), Vec::new(), Vec::new(), Formats::default()).await?;
+        if let Some(formats) = self.cursor_formats(&portal) {
+            portal.formats = formats;
+        }
+        if let Some(columns) = self.columns(&portal)? {
+            self.client.describe(&columns, &portal.formats);
+        }
+        self.execute(&mut portal, None).await
+    }
+
+    async fn extended(&mut self, message: Heard) -> Result<()> {
+        match message {
+            Heard::Parse(parse) => self.parse(parse).await?,
+            Heard::Bind(bind) => self.bind(bind).await?,
+            Heard::Describe(describe) => self.describe(describe)?,
+            Heard::Execute(execute) => {
+                let name = execute.name.unwrap_or_default();
+                // One that fails, or is ended, does not come back.
+                let mut portal = self.portals.remove(&name).ok_or_else(|| no_portal(&name))?;
+                self.execute(
+                    &mut portal,
+                    u64::try_from(execute.max_rows).ok().filter(|rows| *rows > 0),
+                )
+                .await?;
+                self.portals.entry(name).or_insert(portal);
+            }
+            Heard::Close(close) => {
+                let name = close.name.unwrap_or_default();
+                match close.target_type {
+                    TARGET_TYPE_BYTE_STATEMENT => drop(self.statements.remove(&name)),
+                    _ => drop(self.portals.remove(&name)),
+                }
+                self.client.say(&Said::CloseComplete(CloseComplete::new()));
+            }
+            _ => {
+                return Err(fault(
+                    PROTOCOL_VIOLATION,
+                    "this message has no place in a session that only reads",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn parse(&mut self, parse: Parse) -> Result<()> {
+        let (name, mut all) = (parse.name.unwrap_or_default(), read(&parse.query)?);
+        let mut statement = all.pop().filter(|_| all.is_empty()).ok_or_else(|| {
+            fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
+        })?;
+        if name.is_empty() {
+            self.statements.remove("");
+        } else if self.statements.contains_key(&name) {
+            return Err(fault(
+                SqlState("42P05"),
+                format!("prepared statement {} already exists", quoted(&name)),
+            ));
+        }
+        self.admit(&statement.command)?;
+        limits::check_kept(
+            "prepared statements",
+            self.statements.iter().map(|(name, it)| name.len() + it.text.len()).chain([name.len()]),
+        )?;
+        let kind = |oid: &u32| match Type::from_oid(*oid) {
+            _ if *oid == 0 => Ok(Kind::Unknown),
+            wire => wire
+                .as_ref()
+                .and_then(Kind::of_wire)
+                .ok_or_else(|| unsupported(format!("parameters of the type with the OID {oid}"))),
+        };
+        statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
+        statement.oids = parse.type_oids;
+        self.prepare(&mut statement).await?;
+        self.statements.insert(name, Arc::new(statement));
+        self.client.say(&Said::ParseComplete(ParseComplete::new()));
+        Ok(())
+    }
+
+    fn prepared(&self, name: &str) -> Result<Arc<Prepared>> {
+        self.statements.get(name).cloned().ok_or_else(|| {
+            fault(UNKNOWN_STATEMENT, format!("prepared statement {} does not exist", quoted(name)))
+        })
+    }
+
+    async fn bind(&mut self, bind: Bind) -> Result<()> {
+        let (statement, formats) = (
+            self.prepared(bind.statement_name.as_deref().unwrap_or_default())?,
+            Formats(bind.parameter_format_codes),
+        );
+        let (name, count) = (bind.portal_name.unwrap_or_default(), statement.parameters.len());
+        if bind.parameters.len() != count || !formats.fit(count) {
+            return Err(fault(
+                PROTOCOL_VIOLATION,
+                format!(
+                    "bind message supplies {} parameters, but the statement requires {count}",
+                    bind.parameters.len()
+                ),
+            ));
+        }
+        limits::check_values(&bind.parameters)?;
+        let (zone, began) = (self.settings.zone(), self.transaction().began);
+        let parameter = |(at, (bytes, kind)): (usize, (&Option<bytes::Bytes>, &Kind))| {
+            let value = match bytes {
+                None => Value::Null,
+                Some(bytes) if formats.is_binary(at) => binary::read(bytes, kind)?,
+                Some(bytes) => text::read(binary::utf8(bytes)?, kind, zone, Some(began))?,
+            };
+            Ok(Parameter { kind: kind.clone(), value: value.owned() })
+        };
+        let parameters = bind
+            .parameters
+            .iter()
+            .zip(&statement.parameters)
+            .enumerate()
+            .map(parameter)
+            .collect::<Result<_>>()?;
+        if name.is_empty() {
+            self.portals.remove("");
+        }
+        let portal = self
+            .portal(
+                statement,
+                parameters,
+                bind.parameters,
+                Formats(bind.result_column_format_codes),
+            )
+            .await?;
+        if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
+            return Err(fault(
+                PROTOCOL_VIOLATION,
+                "bind message has another number of result formats than the query has columns",
+            ));
+        }
+        self.keep(name, portal)?;
+        self.client.say(&Said::BindComplete(BindComplete::new()));
+        Ok(())
+    }
+
+    fn describe(&mut self, describe: Describe) -> Result<()> {
+        let name = describe.name.unwrap_or_default();
+        let (columns, formats) = if describe.target_type == TARGET_TYPE_BYTE_STATEMENT {
+            let statement = self.prepared(&name)?;
+            self.client.say(&Said::ParameterDescription(ParameterDescription::new(
+                statement.oids.clone(),
+            )));
+            (
+                self.fetched_columns(&statement.command)
+                    .ok()
+                    .flatten()
+                    .or_else(|| statement.columns.clone()),
+                Formats::default(),
+            )
+        } else {
+            let portal = self.portals.get(&name).ok_or_else(|| no_portal(&name))?;
+            (self.columns(portal)?, portal.formats.clone())
+        };
+        match columns {
+            Some(columns) => self.client.describe(&columns, &formats),
+            None => self.client.say(&Said::NoData(NoData::new())),
+        }
+        Ok(())
+    }
+}
+
+/// The statements of a text; an empty one where it has none.
+fn read(text: &str) -> Result<Vec<Prepared>> {
+    limits::check(text)?;
+    let pieces = tokens::pieces(text)?;
+    if pieces.is_empty() {
+        return Ok(vec![Prepared::new(text, Command::Empty)]);
+    }
+    pieces
+        .into_iter()
+        .map(|piece| Ok(Prepared::new(piece.text, Command::read(piece.tokens)?)))
+        .collect()
+}

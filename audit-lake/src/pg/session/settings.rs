@@ -1,0 +1,302 @@
+//! The settings of a session. They are a short list: none of the engine's is among them, since its limits are for all sessions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use datafusion::error::Result;
+use writ_model::sqlstate::{REFUSED, SqlState, TOO_LARGE};
+
+use crate::dialect::Change;
+use crate::dialect::fault::{INVALID_VALUE, UNDEFINED_OBJECT, fault, quoted, unsupported};
+use crate::dialect::values::Zone;
+use crate::dialect::values::text::truth;
+use crate::dialect::values::time::HOUR;
+
+/// The levels of isolation. From the third on, all statements of a transaction see the lake as its first did.
+pub(super) const LEVELS: [&str; 4] =
+    ["read uncommitted", "read committed", "repeatable read", "serializable"];
+/// The longest name or value, in bytes.
+const VALUE_BYTES_MAX: usize = 1_024;
+/// How many settings with a dot in their names a session may have.
+const OWN_MAX: usize = 64;
+/// PostgreSQL's units of time, in milliseconds.
+const UNITS: [(&str, f64); 7] =
+    [("d", 864e5), ("h", 36e5), ("min", 6e4), ("s", 1e3), ("ms", 1.0), ("", 1.0), ("us", 1e-3)];
+
+/// Which values a setting takes.
+#[derive(Clone, Copy)]
+enum Rule {
+    Fixed,
+    /// Its default alone, which may be said in these ways too: with another, answers would not be what it promises.
+    Only(&'static [&'static str]),
+    OneOf(&'static [&'static str]),
+    /// It changes nothing here.
+    Any,
+    Zone,
+    Time,
+}
+
+/// Each with its default, and whether clients are told of it.
+const ALL: [(&str, &str, Rule, bool); 34] = [
+    ("application_name", "", Rule::Any, true),
+    ("bytea_output", "hex", Rule::Only(&[]), false),
+    ("client_encoding", "UTF8", Rule::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"]), true),
+    ("client_min_messages", "notice", Rule::Any, false),
+    ("DateStyle", "ISO, MDY", Rule::Only(&["iso", "mdy", "iso,mdy"]), true),
+    ("default_table_access_method", "heap", Rule::Fixed, false),
+    ("default_transaction_isolation", "read committed", Rule::OneOf(&LEVELS), false),
+    ("default_transaction_read_only", "on", Rule::Only(&["off", "true", "false"]), true),
+    ("extra_float_digits", "1", Rule::OneOf(&["1", "2", "3"]), false),
+    ("idle_in_transaction_session_timeout", "0", Rule::Time, false),
+    ("in_hot_standby", "off", Rule::Fixed, true),
+    ("integer_datetimes", "on", Rule::Fixed, true),
+    ("IntervalStyle", "postgres", Rule::Only(&[]), true),
+    ("is_superuser", "off", Rule::Fixed, true),
+    ("jit", "off", Rule::Any, false),
+    ("lc_collate", "C", Rule::Fixed, false),
+    ("lc_ctype", "C.UTF-8", Rule::Fixed, false),
+    ("lc_monetary", "C", Rule::Only(&[]), false),
+    ("lc_numeric", "C", Rule::Only(&[]), false),
+    ("lc_time", "C", Rule::Only(&[]), false),
+    ("lock_timeout", "0", Rule::Time, false),
+    ("max_identifier_length", "63", Rule::Fixed, false),
+    ("max_index_keys", "32", Rule::Fixed, false),
+    ("role", "none", Rule::Only(&[]), false),
+    ("row_security", "on", Rule::Any, false),
+    ("search_path", "\"$user\", public", Rule::Any, false),
+    ("server_encoding", "UTF8", Rule::Fixed, true),
+    ("server_version", "17.0", Rule::Fixed, true),
+    ("server_version_num", "170000", Rule::Fixed, false),
+    ("standard_conforming_strings", "on", Rule::Only(&["true"]), true),
+    ("statement_timeout", "0", Rule::Time, false),
+    ("TimeZone", "UTC", Rule::Zone, true),
+    ("transaction_isolation", "read committed", Rule::OneOf(&LEVELS), false),
+    ("transaction_read_only", "on", Rule::Only(&["off", "true", "false"]), false),
+];
+
+fn known(name: &str) -> Option<(&'static str, &'static str, Rule, bool)> {
+    ALL.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
+}
+
+/// A name as PostgreSQL writes it.
+pub(super) fn spelled(name: &str) -> &str {
+    known(name).map_or(name, |(name, ..)| name)
+}
+
+/// Those that were set, each by its [`spelled`] name.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Settings {
+    /// With the connection: `RESET` goes back to these.
+    first: BTreeMap<String, String>,
+    session: BTreeMap<String, String>,
+    /// Until the transaction ends.
+    local: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// With what a client has said when it connected. What the lake does not have is left out: it is told those that hold.
+    pub(super) fn new(said: &BTreeMap<String, String>) -> Result<Self> {
+        let options =
+            said.get("options").map(|options| options.replace("-c ", "-c")).unwrap_or_default();
+        let options = options.split_whitespace().filter_map(|option| {
+            option.strip_prefix("-c").or(option.strip_prefix("--"))?.split_once('=')
+        });
+        let mut settings = Self::default();
+        for (name, value) in
+            options.chain(said.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        {
+            match (
+                known(name),
+                settings.set(&Change {
+                    name: name.to_owned(),
+                    value: Some(value.to_owned()),
+                    is_local: false,
+                }),
+            ) {
+                (Some((_, _, Rule::Zone | Rule::Time, _)), Err(error)) => return Err(error),
+                _ => settings.first = settings.session.clone(),
+            }
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn get(&self, name: &str) -> &str {
+        match self.local.get(name).or(self.session.get(name)) {
+            Some(value) => value,
+            None if name == "transaction_isolation" => self.get("default_transaction_isolation"),
+            None => known(name).map_or("", |(_, default, ..)| default),
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<(String, String)> {
+        let own = self
+            .session
+            .keys()
+            .chain(self.local.keys().filter(|name| !self.session.contains_key(*name)))
+            .filter(|name| name.contains('.'));
+        ALL.iter()
+            .map(|(name, ..)| *name)
+            .chain(own.map(String::as_str))
+            .map(|name| (name.to_owned(), self.get(name).to_owned()))
+            .collect()
+    }
+
+    /// Those that clients are told of.
+    pub(super) fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        ALL.into_iter()
+            .filter(|(.., is_reported)| *is_reported)
+            .map(|(name, ..)| (name, self.get(name)))
+    }
+
+    pub(super) fn zone(&self) -> Zone {
+        Zone::named(self.get("TimeZone")).unwrap_or(Zone::UTC)
+    }
+
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        milliseconds(self.get("statement_timeout")).filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+
+    /// Whether the statements of a transaction see the lake at one moment.
+    pub(super) fn is_repeatable(&self) -> bool {
+        LEVELS[2..].contains(&self.get("transaction_isolation"))
+    }
+
+    pub(super) fn set(&mut self, change: &Change) -> Result<()> {
+        let name = spelled(&change.name.to_lowercase()).to_owned();
+        let (default, rule) = match known(&name) {
+            Some((_, default, rule, _)) => (default, rule),
+            None if name.starts_with("datafusion.") => {
+                return Err(fault(REFUSED, "the engine's settings are for all sessions, and stay"));
+            }
+            None if name.contains('.') => ("", Rule::Any),
+            None => {
+                return Err(fault(
+                    UNDEFINED_OBJECT,
+                    format!(
+                        "unrecognized configuration parameter {}; SHOW ALL lists the lake's",
+                        quoted(&name)
+                    ),
+                ));
+            }
+        };
+        let value = change
+            .value
+            .as_deref()
+            .or(self.first.get(&name).map(String::as_str))
+            .unwrap_or(default);
+        let is_one_more = known(&name).is_none()
+            && self.session.len().max(self.local.len()) > ALL.len() + OWN_MAX;
+        if name.len().max(value.len()) > VALUE_BYTES_MAX || is_one_more {
+            return Err(fault(
+                TOO_LARGE,
+                format!(
+                    "a session may have {OWN_MAX} settings of its own, and each {VALUE_BYTES_MAX} bytes"
+                ),
+            ));
+        }
+        let value = checked(&name, value, default, rule)?;
+        if change.is_local || name == "transaction_isolation" {
+            self.local.insert(name, value);
+        } else {
+            self.local.remove(&name);
+            self.session.insert(name, value);
+        }
+        Ok(())
+    }
+
+    pub(super) fn reset(&mut self) {
+        self.session = self.first.clone();
+        self.local.retain(|name, _| name == "transaction_isolation");
+    }
+
+    /// A transaction has ended well.
+    pub(super) fn commit(&mut self) {
+        self.local.clear();
+    }
+}
+
+/// A value as `SHOW` says it.
+fn checked(name: &str, value: &str, default: &str, rule: Rule) -> Result<String> {
+    let invalid = |hint: &str| {
+        fault(
+            INVALID_VALUE,
+            format!(
+                "invalid value for parameter \"{name}\": {}; write it as {hint}",
+                quoted(value)
+            ),
+        )
+    };
+    let is = |known: &&str| known.eq_ignore_ascii_case(value);
+    match rule {
+        Rule::Fixed => {
+            Err(fault(SqlState("55P02"), format!("parameter \"{name}\" cannot be changed")))
+        }
+        Rule::Only(others)
+            if is(&default)
+                || others.iter().any(is)
+                || truth(value).is_some_and(|it| Some(it) == truth(default)) =>
+        {
+            Ok(default.to_owned())
+        }
+        Rule::Only(_) => Err(unsupported(format!("another {name} than {default}"))),
+        Rule::OneOf(all) => all
+            .iter()
+            .copied()
+            .find(is)
+            .map(str::to_owned)
+            .ok_or_else(|| invalid(&format!("one of: {}", all.join(", ")))),
+        Rule::Any => Ok(value.to_owned()),
+        Rule::Zone => zone(value).ok_or_else(|| invalid("'Europe/Berlin' or 'UTC'")),
+        Rule::Time => {
+            let ms = milliseconds(value).ok_or_else(|| invalid("'30s' or '2min'"))?;
+            let whole =
+                UNITS.iter().find(|(_, length)| ms > 0 && ms % (*length as u64).max(1) == 0);
+            Ok(whole.map_or_else(
+                || "0".to_owned(),
+                |(unit, length)| format!("{}{unit}", ms / *length as u64),
+            ))
+        }
+    }
+}
+
+/// A number says how many hours it is ahead of UTC.
+fn zone(said: &str) -> Option<String> {
+    if let Ok(hours) = said.parse::<f64>() {
+        let ahead = Some(hours)
+            .filter(|hours| hours.abs() < 16.0)
+            .map(|hours| (hours * HOUR as f64) as i64)?;
+        let short = |ahead| {
+            if ahead == 0 {
+                "+00".to_owned()
+            } else {
+                Zone::Fixed(ahead).name().trim_end_matches(":00").to_owned()
+            }
+        };
+        return Some(format!("<{}>{}", short(ahead), short(-ahead)));
+    }
+    Zone::named(said).map(|zone| {
+        if let Zone::Named(known) = zone { known.name().to_owned() } else { said.to_uppercase() }
+    })
+}
+
+/// In whole milliseconds, and one at least where it is any.
+fn milliseconds(said: &str) -> Option<u64> {
+    let number = said.trim().trim_end_matches(char::is_alphabetic);
+    let (_, length) =
+        UNITS.iter().find(|(unit, _)| said.trim().strip_prefix(number) == Some(unit))?;
+    let ms = Some(number.trim().parse::<f64>().ok()? * length)
+        .filter(|ms| (0.0..=f64::from(i32::MAX)).contains(ms))?;
+    Some((ms.round() as u64).max(u64::from(ms > 0.0)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_postgresql_reads_them() {
+        let said = ["300", "1.5s", "2 min", "1h", "10us", "0", "soon", "-1", "1 S"];
+        let read = [300, 1_500, 120_000, 3_600_000, 1, 0].map(Some).into_iter().chain([None; 3]);
+        assert_eq!(said.map(milliseconds).to_vec(), read.collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,89 @@
+//! Transactions. Nothing is written here, so they are about settings, about the time, and about which lake is seen.
+//!
+//! As in PostgreSQL, every statement is in one: without `BEGIN` it ends with the message, or with `Sync`.
+
+use std::sync::Arc;
+
+use datafusion::error::Result;
+use pgwire::messages::response::TransactionStatus;
+use writ_model::sqlstate::{SqlState, TOO_LARGE};
+
+use super::settings::Settings;
+use crate::dialect::fault::{fault, quoted};
+use crate::visible::Snapshot;
+
+/// How many savepoints a transaction may have at once.
+const SAVEPOINTS_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Transaction {
+    /// Idle: it was not begun by `BEGIN`.
+    pub(super) status: TransactionStatus,
+    /// Whether it is that of a text with several statements.
+    pub(super) is_of_several: bool,
+    /// In microseconds since 1970.
+    pub(super) began: i64,
+    /// The lake as its first statement saw it, where all are to see that.
+    pub(super) snapshot: Option<Arc<Snapshot>>,
+    /// Those that a rollback goes back to.
+    pub(super) before: Settings,
+    savepoints: Vec<(String, Settings)>,
+}
+
+impl Transaction {
+    pub(super) fn new(settings: &Settings, now: i64) -> Self {
+        Self {
+            status: TransactionStatus::Idle,
+            is_of_several: false,
+            began: now,
+            snapshot: None,
+            before: settings.clone(),
+            savepoints: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_block(&self) -> bool {
+        self.status != TransactionStatus::Idle
+    }
+
+    /// Refuses `what` outside of `BEGIN`.
+    pub(super) fn needed_for(&self, what: &str) -> Result<()> {
+        if self.is_block() {
+            Ok(())
+        } else {
+            Err(fault(SqlState("25P01"), format!("{what} can only be used in transaction blocks")))
+        }
+    }
+
+    pub(super) fn save(&mut self, name: &str, settings: &Settings) -> Result<()> {
+        self.needed_for("SAVEPOINT")?;
+        if self.savepoints.len() >= SAVEPOINTS_MAX {
+            return Err(fault(
+                TOO_LARGE,
+                format!("a transaction may have {SAVEPOINTS_MAX} savepoints; release some"),
+            ));
+        }
+        self.savepoints.push((name.to_owned(), settings.clone()));
+        Ok(())
+    }
+
+    fn find(&self, name: &str) -> Result<usize> {
+        self.needed_for("a savepoint")?;
+        let found = self.savepoints.iter().rposition(|(its, _)| its == name);
+        found.ok_or_else(|| {
+            fault(SqlState("3B001"), format!("savepoint {} does not exist", quoted(name)))
+        })
+    }
+
+    pub(super) fn release(&mut self, name: &str) -> Result<()> {
+        self.find(name).map(|at| self.savepoints.truncate(at))
+    }
+
+    /// It goes on from there, also where it had failed; returns the settings of then.
+    pub(super) fn roll_back_to(&mut self, name: &str) -> Result<Settings> {
+        let at = self.find(name)?;
+        self.savepoints.truncate(at + 1);
+        self.status = TransactionStatus::Transaction;
+        Ok(self.savepoints[at].1.clone())
+    }
+}

@@ -1,0 +1,55 @@
+-- What drivers and tools ask of the catalog, where the answer is the same on every server.
+SELECT current_schema()
+SELECT current_schemas(true)
+SELECT current_schemas(false)
+SELECT current_database() IS NOT NULL
+SELECT session_user = current_user
+SELECT pg_backend_pid() > 0
+SELECT version() LIKE 'PostgreSQL %'
+SELECT format_type(23, NULL)
+SELECT format_type(1043, 14)
+SELECT format_type(1700, 655366)
+SELECT format_type(1184, -1)
+SELECT format_type(1009, NULL)
+SELECT format_type(NULL, NULL)
+SELECT pg_encoding_to_char(6)
+SELECT to_regtype('integer')::text
+SELECT to_regtype('nothing')::text
+SELECT has_table_privilege('statements', 'SELECT')
+SELECT has_any_column_privilege('statements', 'SELECT')
+? SELECT has_table_privilege('nowhere', 'SELECT')
+SELECT has_schema_privilege('public', 'USAGE')
+SELECT has_database_privilege(current_database(), 'CONNECT')
+? SELECT obj_description(0, 'pg_class')
+? SELECT shobj_description(0, 'pg_class')
+? SELECT col_description(0, 1)
+? SELECT pg_collation_is_visible(0)
+? SELECT pg_conversion_is_visible(0)
+? SELECT pg_function_is_visible(0)
+? SELECT pg_opclass_is_visible(0)
+? SELECT pg_operator_is_visible(0)
+? SELECT pg_opfamily_is_visible(0)
+? SELECT pg_table_is_visible(0)
+? SELECT pg_type_is_visible(0)
+? SELECT pg_get_constraintdef(0)
+? SELECT pg_get_function_arguments(0)
+? SELECT pg_get_function_identity_arguments(0)
+? SELECT pg_get_function_result(0)
+? SELECT pg_get_functiondef(0)
+? SELECT pg_get_indexdef(0)
+? SELECT pg_get_partkeydef(0)
+? SELECT pg_get_ruledef(0)
+? SELECT pg_get_statisticsobjdef_columns(0)
+? SELECT pg_get_triggerdef(0)
+? SELECT pg_get_userbyid(0)
+? SELECT pg_relation_size(0)
+? SELECT pg_table_size(0)
+? SELECT pg_total_relation_size(0)
+? SELECT pg_relation_is_publishable(0)
+? SELECT pg_stat_get_numscans(0)
+? SELECT pg_get_expr(NULL, 0)
+? SELECT pg_get_serial_sequence('statements', 'seq')
+? SELECT count(*) FROM pg_partition_ancestors(0)
+? SELECT word, catcode FROM pg_get_keywords() WHERE word = 'select'
+SELECT pg_table_is_visible(oid) FROM pg_class WHERE relname = 'statements'
+SELECT column_name, data_type FROM information_schema.columns WHERE table_name = 'access' ORDER BY ordinal_position

@@ -1,0 +1,346 @@
+r"""The lake answers as PostgreSQL does, or refuses: each case of answers.d is put to both, over the same rows.
+
+A case is one line, and `--` begins a line of comment.
+    ? SQL                  the lake may refuse, but not with XX000
+    ! SQL                  numbers are compared as texts, not to 14 digits; both marks are `? ! `
+    SQL ;; SQL ;; SQL      messages on a fresh connection, with tags and transaction status; `SQL ;;` is a single one
+    SQL \bind ["a", null, ["int4", "5"], ["int4", "5", "binary"]]      parameters; a bare one has no type
+    @name = TEXT           no case: `@name` stands for TEXT in the rest of the file
+    ⏎                      a line break
+"""
+import argparse
+import collections
+import contextlib
+import decimal
+import functools
+import json
+import os
+import pathlib
+import re
+import signal
+import subprocess
+import sys
+import time
+
+import psycopg
+from psycopg import pq
+
+CASES, PORTS, PATIENCE_SECONDS, WIDTH = pathlib.Path(__file__).parent / "answers.d", 20600, 120, 160
+TABLES, COPY, FRACTIONS = ("statements", "access", "sessions"), "answers", {700, 701, 1700}
+FAMILIES = {oid: family for family, oids in {
+    "number": (20, 21, 23, 26, *FRACTIONS), "text": (18, 19, 25, 114, 705, 1042, 1043, 3802),
+    "number[]": (1005, 1007, 1016, 1021, 1022, 1028, 1231), "text[]": (199, 1002, 1003, 1009, 1014, 1015, 3807)}.items() for oid in oids}
+# From the mildest to the worst. `beyond`: the lake answers what PostgreSQL has no function or syntax for, which misleads nobody.
+VERDICTS = ("same", "beyond", "refused", "STATE", "WRONG")
+BREAKDOWNS, LAST = ("XX", "08"), "SELECT 1 AS the_last"
+TRAFFIC = [
+    "SELECT id, full_name, ssn, email FROM customers ORDER BY id LIMIT 3", "SELECT count(*) FROM orders", "SELECT 1 / 0", "SELEC 1",
+    "SELECT *\n  FROM products\n WHERE id < 5", "select 'Grüße, 世界', 'a\\b', '50%_', 'say \"hi\"'\t-- a, comment\n", "SELECT * FROM nowhere",
+    "SELECT c.loyalty_tier, count(*) FROM customers c JOIN orders o ON o.customer_id = c.id GROUP BY 1", "BEGIN; SELECT 2; COMMIT",
+    "UPDATE customers SET loyalty_tier = loyalty_tier WHERE id = 1", "SELECT id FROM orders WHERE id < 0",
+]
+# Each differs in one way that the comparer must see: the lake is asked the first, PostgreSQL the second.
+CONTROLS = [("SELECT version() AS a",) * 2, ("SELECT 1 AS a", "SELECT 1 AS b"), ("SELECT 1 AS a", "SELECT '1' AS a"), ("SELECT 1 AS a", "SELECT 1 / 0 AS a"),
+            ("SELECT 1.000000000001::float8 AS a", "SELECT 1.0 AS a"), ("SELECT '' AS a", "SELECT NULL::text AS a"),
+            ("SELECT seq FROM statements ORDER BY seq DESC", "SELECT seq FROM statements ORDER BY seq")]
+dev = {}
+
+
+class Result(collections.namedtuple("Result", "names types rows tag state message", defaults=([], [], [], "", "", ""))):
+    def __str__(self):
+        return f"{self.state} {self.message}" if self.state else str(self.rows) if self.types else self.tag
+
+
+def text(raw):
+    return None if raw is None else bytes(raw).decode(errors="backslashreplace")
+
+
+def until(what, attempt):
+    end = time.monotonic() + PATIENCE_SECONDS
+    while not attempt():
+        if time.monotonic() > end:
+            sys.exit(f"answers-test: {what}: not within {PATIENCE_SECONDS} s")
+        time.sleep(0.2)
+
+
+def connect(url):
+    return psycopg.connect(url, autocommit=True, prepare_threshold=None)
+
+
+def postgres_url(database):
+    password = (pathlib.Path(dev["WRIT_DATA_DIR"]) / "secrets/postgres.password").read_text().strip()
+    return psycopg.conninfo.make_conninfo(dev["WRIT_DIRECT_URL"], user="postgres", password=password, dbname=database, options="-c TimeZone=UTC")
+
+
+@functools.cache
+def translator():
+    return connect(postgres_url(COPY)).pgconn
+
+
+@functools.cache
+def decoded(oid, raw):
+    """PostgreSQL reads the binary values of both sides: a driver's loaders would lose months, infinities and bounds of lists."""
+    if oid in (705, 2249, 2287):
+        return text(raw)
+    result = translator().exec_params(b"SELECT $1", [raw], [oid], [1])
+    return text(result.get_value(0, 0)) if result.ntuples else f"unreadable as type {oid}: {raw.hex()}"
+
+
+def parameter(given):
+    """Its value, type and format."""
+    kind, value, *binary = given if isinstance(given, list) else (None, given)
+    value = None if value is None else value.encode()
+    if not kind:
+        return value, 0, 0
+    typed = translator().exec_params(f"SELECT $1::{kind}".encode(), [value], result_format=1)
+    assert typed.ntuples, typed.error_message
+    return (typed.get_value(0, 0), typed.ftype(0), 1) if binary else (value, typed.ftype(0), 0)
+
+
+def read(wire, result, binary):
+    if result.status == pq.ExecStatus.FATAL_ERROR:
+        state = text(result.error_field(pq.DiagnosticField.SQLSTATE)) or "08006"
+        return Result(state=state, message=text(result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or result.error_message))
+    if result.status == pq.ExecStatus.COPY_OUT:
+        data = b""
+        while (part := wire.get_copy_data(0))[0] > 0:
+            data += part[1]
+        return Result(["copy"], [25], [[line] for line in text(data).split("\n")])
+    types = [result.ftype(column) for column in range(result.nfields)]
+    value = lambda oid, raw: decoded(oid, raw) if binary and raw is not None else text(raw)
+    rows = [[value(oid, result.get_value(row, column)) for column, oid in enumerate(types)] for row in range(result.ntuples)]
+    return Result([text(result.fname(column)) for column in range(result.nfields)], types, rows, text(result.command_status))
+
+
+class Side:
+    """One of the two servers. It connects again where a case has cost it the connection."""
+
+    def __init__(self, url, *settings):
+        self.url, self.settings, self.connection = url, settings, None
+
+    def close(self):
+        if self.connection:
+            self.connection.close()
+
+    def is_connected(self):
+        if not self.connection or self.connection.closed:
+            with contextlib.suppress(psycopg.OperationalError):
+                self.connection = connect(self.url)
+                for setting in self.settings:
+                    self.connection.execute(setting)
+        return self.connection and not self.connection.closed
+
+    def ask(self, message, binary=False):
+        """The results of one message, and the transaction status after it."""
+        until("a connection", self.is_connected)
+        wire, results = self.connection.pgconn, []
+        sql, _, bound = message.partition(" \\bind ")
+        try:
+            wire.nonblocking = 0
+            if bound or binary:
+                values, types, formats = list(zip(*map(parameter, json.loads(bound or "[]")))) or (None, None, None)
+                wire.send_query_params(sql.encode(), values, types, formats, int(binary))
+            else:
+                wire.send_query(sql.encode())
+            while (result := wire.get_result()) is not None:
+                results.append(read(wire, result, binary))
+        except psycopg.OperationalError as error:
+            self.close()
+            return [Result(state="08006", message=str(error))], "UNKNOWN"
+        # Rows that came before an error are no answer, and of a SELECT libpq drops them itself.
+        if results[-1].state and len(results) > 1 and results[-2].names == ["copy"] and not results[-2].tag:
+            del results[-2]
+        return results, pq.TransactionStatus(wire.transaction_status).name
+
+    def table(self, sql):
+        if (result := self.ask(sql)[0][-1]).state:
+            sys.exit(f"answers-test: {sql}: {result}")
+        return result
+
+
+def make_traffic():
+    for who in ("DEVELOPER", "ADMIN", "DBA1", "AGENT"):
+        with connect(dev[f"WRIT_URL_{who}"] + f"&application_name=of-{who.lower()}") as connection:
+            # An agent's write would wait for an approval.
+            for sql in [it for it in TRAFFIC if not it.startswith("UPDATE")] + ["DROP TABLE orders"] if who == "AGENT" else TRAFFIC:
+                with contextlib.suppress(psycopg.Error):
+                    connection.execute(sql)
+            connection.execute("SELECT id FROM products WHERE id = %s OR %s = 'x'", (2, who))
+    with connect(dev["WRIT_URL_DEVELOPER"]) as connection:
+        connection.execute(LAST)
+
+
+def extent(side):
+    """Rows are only added, or given their end."""
+    return [side.ask(f"SELECT count(*), count({'time' if table == 'access' else 'ended_at'}), max(seq) FROM {table}")[0][-1].rows for table in TABLES]
+
+
+def copy_tables(lake):
+    with connect(postgres_url("postgres")) as connection:
+        if not connection.execute("SELECT FROM pg_database WHERE datname = %s", (COPY,)).rowcount:
+            connection.execute(f"CREATE DATABASE {COPY} TEMPLATE template0 ENCODING UTF8 LC_COLLATE 'C' LC_CTYPE 'C.UTF-8'")
+    postgres = Side(postgres_url(COPY))
+    for table in TABLES if extent(postgres) != extent(lake) else ():
+        result = lake.table(f"SELECT * FROM {table}")
+        columns = ", ".join(f'"{name}" {psycopg.postgres.types[oid].name}' for name, oid in zip(result.names, result.types))
+        postgres.table(f"DROP TABLE IF EXISTS {table}; CREATE TABLE {table} ({columns})")
+        with connect(postgres.url) as connection, connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+            for row in result.rows:
+                copy.write_row(row)
+    return postgres
+
+
+def is_ordered(sql):
+    """An ORDER BY in brackets, as of a window, says nothing of the rows."""
+    if sql.startswith(("FETCH", "COPY")):
+        return sql.startswith("FETCH") or "ORDER BY" in sql
+    sql, found = re.sub(r"'[^']*'", "", sql), 1
+    while found:
+        sql, found = re.subn(r"\([^()]*\)", "", sql)
+    return "ORDER BY" in sql
+
+
+def number(value):
+    with contextlib.suppress(decimal.InvalidOperation, TypeError):
+        if (it := decimal.Decimal(value)).is_finite():
+            return it
+
+
+def row_difference(ours, theirs, ordered, exact):
+    loose = [oid in FRACTIONS and not exact for oid in theirs.types]
+
+    def key(row):
+        return [f"{float(value) + 0:.9e}" if is_loose and number(value) is not None else repr(value) for value, is_loose in zip(row, loose)]
+
+    def agree(one, other, is_loose):
+        if one == other or not is_loose or None in (numbers := (number(one), number(other))):
+            return one == other
+        return abs(numbers[0] - numbers[1]) <= decimal.Decimal(5).scaleb(numbers[1].adjusted() - 14) * bool(numbers[1])
+
+    if len(ours.rows) != len(theirs.rows):
+        return f"{len(ours.rows)} rows {ours}", f"{len(theirs.rows)} rows {theirs}"
+    pairs = zip(*(it.rows if ordered else sorted(it.rows, key=key) for it in (ours, theirs)))
+    different = [pair for pair in pairs if not all(map(agree, *pair, loose))]
+    return different and tuple(str(list(rows)) for rows in zip(*different))
+
+
+def difference(ours, theirs, sql, exact):
+    """What the two have where they differ. Values come first, so that a column's name does not hide them."""
+    families = [[FAMILIES.get(oid, oid) for oid in it.types] for it in (ours, theirs)]
+    if len(ours.types) == len(theirs.types) and (rows := row_difference(ours, theirs, is_ordered(sql), exact)):
+        return rows
+    for what, pair in (("types", families), ("names", (ours.names, theirs.names)), ("tag", (ours.tag, theirs.tag))):
+        if pair[0] != pair[1]:
+            return tuple(f"{what} {it}" for it in pair)
+
+
+def compare(lake, postgres, sql, exact=False):
+    """The verdict on two answers to one message, and what each side said."""
+    for ours, theirs in zip(lake[0], postgres[0]):
+        if ours.state and not theirs.state:
+            return "refused", str(ours), str(theirs)
+        if theirs.state and not ours.state:
+            return "beyond" if theirs.state[:2] in ("42", "0A") else "WRONG", str(ours), str(theirs)
+        if ours.state[:2] != theirs.state[:2]:
+            return "STATE", str(ours), str(theirs)
+        if found := difference(ours, theirs, sql, exact):
+            return "WRONG", *found
+    ends = [f"{len(results)} results, then {status}" for results, status in (lake, postgres)]
+    return ("same", str(lake[0][-1]), str(postgres[0][-1])) if ends[0] == ends[1] else ("WRONG", *ends)
+
+
+def run_query(sides, sql, exact):
+    """The worse of the verdicts on texts and on binary values."""
+    found = []
+    for binary in (False,) if sql.startswith("COPY") else (False, True):
+        found.append((*compare(*(side.ask(sql, binary) for side in sides), sql, exact), "(binary) " * binary + sql))
+    return max(found, key=lambda it: (VERDICTS.index(it[0]), it[1].startswith(BREAKDOWNS)))
+
+
+def run_session(urls, case, exact):
+    """It ends with the first difference, since the two are not in the same state afterwards."""
+    with contextlib.closing(Side(urls[0])) as lake, contextlib.closing(Side(urls[1])) as postgres:
+        for place, message in enumerate(filter(None, map(str.strip, case.split(";;"))), 1):
+            verdict, ours, theirs = compare(lake.ask(message), postgres.ask(message), message, exact)
+            if verdict != "same":
+                return verdict, ours, theirs, f"(message {place}: {message}) {case}"
+    return verdict, ours, theirs, case
+
+
+def cases(path, only):
+    names = {}
+    for place, line in enumerate(path.read_text().split("\n"), 1):
+        if definition := re.fullmatch(r"(@\w+) = (.*)", line):
+            names[definition[1]] = definition[2]
+        elif line and not line.startswith("--") and re.search(only, f"{path.name}:{place} {line}"):
+            marks, written = re.fullmatch(r"((?:[?!] )*)(.*)", line).groups()
+            yield f"{path.name}:{place}", marks, re.sub(r"@\w+", lambda it: names.get(it[0], it[0]), written).replace("⏎", "\n")
+
+
+def run_file(path, urls, options, counts):
+    cut = lambda said: " ".join(said.split("\n"))[:WIDTH]
+    sides = [Side(url, "SET statement_timeout = 20000") for url in urls]
+    for place, marks, case in cases(path, options.only):
+        verdict, ours, theirs, sql = run_session(urls, case, "!" in marks) if ";;" in case else run_query(sides, case, "!" in marks)
+        is_allowed = "?" in marks and verdict in ("refused", "STATE") and not ours.startswith(BREAKDOWNS)
+        fails = verdict not in ("same", "beyond") and not is_allowed
+        counts["refused, as they may be" if is_allowed else verdict] += 1
+        counts["failures"] += fails
+        if fails or options.verbose:
+            print(f"{place} {'allowed' if is_allowed else verdict} {cut(sql)}\n    lake: {cut(ours)}  |  PostgreSQL: {cut(theirs)}", flush=True)
+    sides[0].close(), sides[1].close()
+
+
+def prepare(stops_edge):
+    lake = Side(dev["WRIT_LAKE_URL"])
+    last = f"SELECT 1 FROM statements t JOIN sessions s ON s.session_id = t.session_id WHERE t.statement_text = '{LAST}' AND s.ended_at IS NOT NULL"
+    if not lake.table(last).rows:
+        make_traffic()
+        until("the lake has all statements", lambda: lake.table(last).rows)
+    if stops_edge:  # Only edges add to these tables.
+        os.kill(int(dev["WRIT_PID_EDGE"]), signal.SIGKILL)
+    until("the copy has what the lake has", lambda: extent(copy_tables(lake)) == extent(lake))
+    return lake, copy_tables(lake)
+
+
+def test(data, options):
+    shown = subprocess.run(["sh", "-c", 'set -a; . "$0"; env -0', data / "dev.env"], capture_output=True, text=True, check=True).stdout
+    dev.update(pair.split("=", 1) for pair in shown.split("\0") if pair)
+    lake, postgres = prepare(stops_edge=not options.running)
+    for ours, theirs, binary in ((*pair, binary) for pair in CONTROLS for binary in (False, True)):
+        assert (found := compare(lake.ask(ours, binary), postgres.ask(theirs, binary), theirs))[0] == "WRONG", ("the control", ours, found)
+    counts = collections.Counter()
+    for path in sorted(CASES.glob("*.sql")):
+        run_file(path, (lake.url, postgres.url), options, counts)
+    failures = counts.pop("failures", 0)
+    print(f"answers-test: {failures} of {counts.total()} cases fail; " + "; ".join(f"{count} {verdict}" for verdict, count in counts.most_common()))
+    assert extent(lake) == extent(postgres), "the lake's rows have changed meanwhile"
+    return 1 if failures or not counts else 0
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("writ", nargs="?")
+    parser.add_argument("work", nargs="?", type=pathlib.Path)
+    parser.add_argument("--running", type=pathlib.Path, metavar="DEV_DATA_DIR", help="use this `writ dev` instead of starting one")
+    parser.add_argument("--only", default="", metavar="REGEX", help="the cases in whose `FILE:LINE CASE` this is found")
+    parser.add_argument("--verbose", action="store_true", help="also show the cases that pass")
+    options = parser.parse_args()
+    if options.running:
+        return test(options.running.absolute(), options)
+    data = (options.work or parser.error("give a binary and a directory to work in, or --running")).absolute() / "dev"
+    data.parent.mkdir()
+    # PostgreSQL runs as another user.
+    for directory in (data.parent, data.parent.parent):
+        directory.chmod(directory.stat().st_mode | 0o055)
+    try:
+        subprocess.run([options.writ, "dev", "--data-dir", data, "--port-base", str(PORTS), "--separate", "--detach"], capture_output=True, text=True, check=True)
+        return test(data, options)
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"answers-test: {error}\n{error.stderr}")
+    finally:
+        subprocess.run([options.writ, "dev", "stop", "--data-dir", data], capture_output=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
