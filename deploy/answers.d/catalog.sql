@@ -53,3 +53,12 @@ SELECT has_database_privilege(current_database(), 'CONNECT')
 ? SELECT word, catcode FROM pg_get_keywords() WHERE word = 'select'
 SELECT pg_table_is_visible(oid) FROM pg_class WHERE relname = 'statements'
 SELECT column_name, data_type FROM information_schema.columns WHERE table_name = 'access' ORDER BY ordinal_position
+SELECT getdatabaseencoding(), pg_client_encoding(), pg_char_to_encoding('UTF8'), pg_char_to_encoding('none'), pg_is_in_recovery()
+SELECT has_column_privilege('statements', 'seq', 'SELECT'), has_type_privilege('text', 'USAGE'), has_function_privilege('now()', 'EXECUTE')
+SELECT pg_advisory_unlock_all()::text
+SELECT pg_get_function_sqlbody(0), pg_get_partition_constraintdef(0), pg_get_viewdef(0), pg_describe_object(0, 0, 0), pg_indexes_size(0)
+SELECT pg_statistics_obj_is_visible(0), pg_ts_config_is_visible(0), pg_ts_dict_is_visible(0), pg_ts_parser_is_visible(0), pg_ts_template_is_visible(0)
+SELECT pg_tablespace_location(1663)
+SELECT 'pg_class'::regclass::oid, 1259::regclass::text, 'int4'::regtype::oid, 1184::regtype::text, 'pg_catalog'::regnamespace::oid
+-- The lake does not say how large things are.
+SELECT coalesce(pg_database_size(current_database()), 0) >= 0, coalesce(pg_tablespace_size('pg_default'), 0) >= 0

@@ -81,3 +81,5 @@ SELECT row_to_json(t) FROM (SELECT seq, time, sqlstate FROM statements) t
 ? SELECT '{"a": 1}'::jsonb - 'a'
 SELECT seq, bind_values::json ->> 0 FROM statements WHERE bind_values LIKE '[%'
 SELECT seq, e FROM statements, json_array_elements_text(bind_values::json) e WHERE bind_values LIKE '[%'
+SELECT jsonb_exists('{"a": 1}', 'a'), jsonb_exists_all('{"a": 1}', '{a,b}'), jsonb_exists_any('["a", 1]', '{a,b}')
+SELECT jsonb_extract_path('{"a": [{"c":1,"b":2}]}', 'a', '0')

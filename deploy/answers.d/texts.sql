@@ -251,3 +251,7 @@ SELECT seq, actor_user || ' ' || rows FROM statements
 SELECT seq, actor_user || ' ' || time FROM statements
 SELECT seq, actor_user || ' ' || cancelled FROM statements
 SELECT seq, concat(sqlstate, time, cancelled) FROM statements
+SELECT gen_random_uuid()::text ~ '^[0-9a-f]{8}-[0-9a-f]{4}-4'
+SELECT get_byte('ü'::bytea, 1), num_nonnulls(1, NULL, 'a')
+SELECT get_byte('a'::bytea, 1)
+SELECT like_escape('a/_\', '/'), similar_to_escape('a%(b|c)_.[%]')

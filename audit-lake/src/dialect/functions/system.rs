@@ -111,7 +111,7 @@ pub(super) const ALL: &[Entry] = &[
         "has_schema_privilege|has_database_privilege|has_function_privilege|has_type_privilege(any, any, any...) bool",
         may,
     ),
-    rows("pg_has_role(any, any, any...) bool", |_| ok(false)),
+    rows("pg_tablespace_location(int8) text", |_| ok("")),
     rows("pg_size_pretty(int8) text", |a| ok(size_pretty(a.int(0)))),
     rows("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
     rows("pg_stat_get_numscans(int8) int8", |_| ok(0)),
@@ -119,8 +119,7 @@ pub(super) const ALL: &[Entry] = &[
     // Of things that the lake has none of, or does not say.
     rows(
         "col_description|shobj_description|pg_describe_object|pg_get_expr|pg_get_functiondef|pg_get_function_sqlbody|pg_get_partkeydef|\
-         pg_get_partition_constraintdef|pg_get_ruledef|pg_get_serial_sequence|pg_get_statisticsobjdef_columns|pg_get_triggerdef|pg_get_viewdef|\
-         pg_tablespace_location(any, any...) text",
+         pg_get_partition_constraintdef|pg_get_ruledef|pg_get_serial_sequence|pg_get_statisticsobjdef_columns|pg_get_triggerdef|pg_get_viewdef(any, any...) text",
         nothing,
     ),
     rows(
