@@ -36,6 +36,7 @@ mod log;
 pub mod long;
 mod merging;
 mod metrics;
+mod once;
 mod one_snapshot;
 mod paced;
 mod peer;

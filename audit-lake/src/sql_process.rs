@@ -36,6 +36,11 @@ const FIRST_TO_GO: (&str, &str) = ("/proc/self/oom_score_adj", "1000");
 /// with then.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// How often the thread that does nothing else looks at the process.
+const WATCH_EVERY: Duration = Duration::from_millis(100);
+/// With so many bytes the process begins anew: its statements were told to end long before.
+const CEILING_BYTES: u64 = 2 * resident::RESIDENT_BYTES_MAX;
+
 /// How long all threads may be busy with planning; then the process begins anew, so that others can ask again.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 
@@ -110,7 +115,8 @@ impl Pulse {
 /// its own: the runtime's may all be planning.
 fn watch(pulse: Pulse, workers: Arc<Workers>) -> io::Result<()> {
     let lake = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
-    lake.set_read_timeout(Some(LOOK_EVERY))?;
+    lake.set_read_timeout(Some(WATCH_EVERY))?;
+    let runtime = tokio::runtime::Handle::current();
     let watch = move || {
         let (mut lake, mut line) = (BufReader::new(lake), Vec::new());
         loop {
@@ -122,6 +128,14 @@ fn watch(pulse: Pulse, workers: Arc<Workers>) -> io::Result<()> {
                     line.clear();
                 }
                 Err(_) => {}
+            }
+            // Where the thread that minded timers and sockets went on to compute, no other does before it is woken.
+            drop(runtime.spawn(async {}));
+            if resident::of_this_process().is_some_and(|bytes| bytes > CEILING_BYTES) {
+                tracing::error!(
+                    "auditors' statements take more memory than they may, and do not end"
+                );
+                std::process::exit(1)
             }
             if pulse.0.lock().is_some_and(|last| last.elapsed() > STUCK_MAX) {
                 tracing::error!("auditors' statements keep all threads busy with planning");

@@ -23,6 +23,7 @@ pub(crate) const UNDEFINED_OBJECT: SqlState = SqlState("42704");
 pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
 pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
 pub(crate) const OUT_OF_MEMORY: SqlState = SqlState("53200");
+pub(crate) const ENDED: SqlState = SqlState("57014");
 const FILE_ERROR: SqlState = SqlState("58030");
 pub(crate) const INTERNAL: SqlState = SqlState("XX000");
 
@@ -63,6 +64,12 @@ impl Fault {
             return own.clone();
         }
         let text = root.message().replace(super::MARK, "#");
+        let is_about_names =
+            matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
+        let noise = ["writ.public.", "public.", "While expanding wildcard, "]
+            .into_iter()
+            .filter(|_| is_about_names);
+        let text = noise.fold(text, |text, noise| text.replace(noise, ""));
         match state_of(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or compare with = alone in it";

@@ -7,6 +7,8 @@
 pub(crate) mod catalog;
 pub(crate) mod fault;
 pub(crate) mod functions;
+mod grammar;
+mod stop;
 mod subqueries;
 mod syntax;
 pub(crate) mod tokens;
@@ -24,12 +26,14 @@ use datafusion::sql::parser;
 use datafusion::sql::sqlparser::ast::{Query, Statement};
 use futures::future::BoxFuture;
 
+pub(crate) use grammar::Grammar;
+pub(crate) use stop::Stop;
 pub(crate) use syntax::read_only;
 use typing::Typing;
 use values::{Kind, Value, Zone};
 
 /// What stands behind this in the name of a column only tells it from others of that name.
-const MARK: char = '\u{1f}';
+pub(crate) const MARK: char = '\u{1f}';
 
 /// The longest name, in bytes.
 const NAME_BYTES_MAX: usize = 63;
@@ -85,17 +89,24 @@ pub(crate) struct Planned {
     /// The types of its parameters; unknown where nothing says one.
     pub(crate) parameters: Vec<Kind>,
     pub(crate) changes: Vec<Change>,
+    /// Those that it reads, each with its value.
+    pub(crate) settings: Vec<(String, String)>,
 }
 
 impl Planned {
     /// The name and the type of each column of its answer.
     pub(crate) fn columns(&self) -> Vec<(String, Kind)> {
-        self.plan
-            .schema()
-            .fields()
-            .iter()
-            .map(|field| (shown(field.name()).to_owned(), Kind::of(field.data_type())))
-            .collect()
+        let fields = self.plan.schema().fields();
+        // The engine tells the columns of a subquery that have one name apart as `x` and `x:1`.
+        let name = |name: &'_ str| match name.rsplit_once(':') {
+            Some((own, count))
+                if matches!(count.as_bytes(), [b'1'..=b'9']) && fields.find(own).is_some() =>
+            {
+                shown(own).to_owned()
+            }
+            _ => shown(name).to_owned(),
+        };
+        fields.iter().map(|field| (name(field.name()), Kind::of(field.data_type()))).collect()
     }
 
     /// The one that says how it would run, or with `analyze` how it did.
@@ -113,8 +124,8 @@ pub(crate) fn plan(
     parameters: Vec<Parameter>,
 ) -> BoxFuture<'static, Result<Planned>> {
     Box::pin(async move {
-        syntax::rewrite(&mut query)?;
-        let typing = Arc::new(Typing::new(state.clone(), scene, parameters));
+        let optional = syntax::rewrite(&mut query)?;
+        let typing = Arc::new(Typing::new(state.clone(), scene, parameters, optional));
         let builder = SessionStateBuilder::new_from_existing(state)
             .with_expr_planners(vec![Arc::<Typing>::clone(&typing)])
             .with_relation_planners(vec![Arc::<Typing>::clone(&typing)]);

@@ -4,12 +4,13 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{
     Location, Token, TokenWithSpan, Tokenizer, Whitespace,
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, TOO_LARGE};
 
+use super::Grammar;
 use super::fault::fault;
 
 /// One statement of a text.
@@ -25,7 +26,7 @@ pub(crate) fn syntax_error(error: ParserError) -> DataFusionError {
     match error {
         ParserError::RecursionLimitExceeded => fault(
             TOO_LARGE,
-            "the statement has too many levels of parentheses; write its parts with WITH",
+            "the statement has too many levels of parentheses, or a syntax error deep inside them; write its parts with WITH",
         ),
         ParserError::ParserError(text) | ParserError::TokenizerError(text) => {
             fault(SYNTAX_ERROR, format!("syntax error: {text}"))
@@ -126,10 +127,6 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
     }
 }
 
-pub(crate) fn parser(tokens: Vec<Token>) -> Parser<'static> {
-    Parser::new(&PostgreSqlDialect {}).with_tokens(tokens)
-}
-
 /// A text that is one query.
 pub(crate) fn query(text: &str) -> Result<Query> {
     let mut pieces = pieces(text)?;
@@ -137,7 +134,8 @@ pub(crate) fn query(text: &str) -> Result<Query> {
         .pop()
         .filter(|_| pieces.is_empty())
         .ok_or_else(|| fault(SYNTAX_ERROR, "one query is expected"))?;
-    let mut parser = parser(one.tokens);
+    let grammar = Grammar::default();
+    let mut parser = grammar.parser(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;
     parser.expect_token(&Token::EOF).map(|_| *query).map_err(syntax_error)
 }

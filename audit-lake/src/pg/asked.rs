@@ -7,10 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, OrderBy, Query, SetExpr, Statement, TableFactor, TableWithJoins, Value,
+    BinaryOperator, Expr, OrderBy, Query, SetExpr, TableFactor, TableWithJoins, Value,
 };
-use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
-use datafusion::sql::sqlparser::parser::Parser;
 use parking_lot::Mutex;
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::response::NotificationResponse;
@@ -19,6 +17,7 @@ use sha2::{Digest, Sha256};
 use writ_audit::{BindValue, BindValues};
 
 use crate::asking::Asking;
+use crate::dialect::tokens;
 
 /// Whoever asks the same again and again is recorded so often.
 const AGAIN_AFTER: Duration = Duration::from_secs(3_600);
@@ -42,6 +41,8 @@ pub(super) struct Asked {
     text: String,
     /// The zone that the session has set; empty: UTC. What times say depends on it.
     zone: String,
+    /// Those that it reads, each with its value: they can say what it is about.
+    settings: Vec<(String, String)>,
     binds: Vec<Bound>,
 }
 
@@ -56,7 +57,12 @@ impl Asked {
             },
         };
         let binds = values.iter().map(bound).collect();
-        Self { text: text.to_owned(), zone: zone.to_owned(), binds }
+        Self { text: text.to_owned(), zone: zone.to_owned(), settings: Vec::new(), binds }
+    }
+
+    /// It was planned, and reads these.
+    pub(super) fn reads(&mut self, settings: Vec<(String, String)>) {
+        self.settings = settings;
     }
 
     /// How long it is.
@@ -64,15 +70,21 @@ impl Asked {
         let length = |bound: &Bound| {
             if let Bound::Text(value) | Bound::Binary(value) = bound { value.len() } else { 0 }
         };
-        self.text.len() + self.binds.iter().map(length).sum::<usize>()
+        self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
     }
 
     /// The text as records have it.
     pub(super) fn text(&self) -> String {
-        match self.zone.as_str() {
-            "" => self.text.clone(),
-            zone => format!("SET TIME ZONE '{zone}'; {}", self.text),
-        }
+        let zone = Some(&self.zone).filter(|zone| !zone.is_empty());
+        let zone = zone.map(|zone| format!("SET TIME ZONE '{zone}'; "));
+        let set = |(name, value): &(String, String)| {
+            let is_plain =
+                name.chars().all(|letter| letter.is_ascii_alphabetic() || "_.".contains(letter));
+            let name =
+                if is_plain { name.clone() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
+            format!("SET {name} = '{}'; ", value.replace('\'', "''"))
+        };
+        zone.into_iter().chain(self.settings.iter().map(set)).chain([self.text.clone()]).collect()
     }
 
     /// As a message that no client ever gets.
@@ -142,7 +154,8 @@ impl Questions {
 impl State {
     fn is_new(&mut self, asked: &Asked, now: Instant) -> bool {
         let (text, from) = without_place(&asked.text);
-        let shape = serde_json::to_vec(&(text, &asked.zone, &asked.binds)).unwrap_or_default();
+        let shape = serde_json::to_vec(&(text, &asked.zone, &asked.settings, &asked.binds))
+            .unwrap_or_default();
         let shape: [u8; 32] = Sha256::digest(shape).into();
         let is_known =
             |(at, known): &(Instant, i64)| now.duration_since(*at) < AGAIN_AFTER && from >= *known;
@@ -161,9 +174,7 @@ impl State {
 /// records. All other numbers count, and this one, too, where `lake_index` may be something else than the place of a record.
 fn without_place(text: &str) -> (String, i64) {
     let whole = || (text.to_owned(), 0);
-    let parsed = Parser::parse_sql(&PostgreSqlDialect {}, text);
-    let Ok([Statement::Query(query)]) = parsed.as_deref() else { return whole() };
-    let mut query = query.clone();
+    let Ok(mut query) = tokens::query(text) else { return whole() };
     if !is_in_order(&query) {
         return whole();
     }
@@ -172,7 +183,8 @@ fn without_place(text: &str) -> (String, i64) {
         Some(number) => {
             let place = number.parse().unwrap_or(0);
             "0".clone_into(number);
-            (query.to_string(), place)
+            // As SQL, two texts with quotes in them may be printed alike.
+            (format!("{query:?}"), place)
         }
         None => whole(),
     }
@@ -234,6 +246,13 @@ mod tests {
             Asked::new("SELECT 1", &[], "Asia/Tokyo").text(),
             "SET TIME ZONE 'Asia/Tokyo'; SELECT 1"
         );
+    }
+
+    #[test]
+    fn a_setting_cannot_pass_for_the_question() {
+        let mut asked = Asked::new("SELECT 2", &[], "");
+        asked.reads(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())]);
+        assert_eq!(asked.text(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! What passes between an auditor's client and their session, from the login to the end. The right to read is asked
-//! for again whenever the client says something.
+//! for again whenever one of them says something.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,6 +124,10 @@ impl Answers {
                             much; connect again, and ask for less at once";
                 return Ok((!in_order).then(|| Refusal::new(CONNECTION_FAILURE, text)));
             }
+            // What was sent in time may be answered much later: a text has many statements, and a client may read slowly.
+            if let Err(refusal) = watch.may_go_on() {
+                return Ok(Some(refusal));
+            }
             for said in self.frames.sift(&chunk[..read]) {
                 match said {
                     Said::Question(question) => {
@@ -211,7 +215,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_right_is_asked_for_at_each_statement() {
-        let left = Cell::new(3);
+        // For the greeting, for two statements and their answers, and for a third.
+        let left = Cell::new(6);
         let right = || {
             left.set(left.get() - 1);
             let lost = Refusal::new(AUTHENTICATION, "no auditor any more");
@@ -223,6 +228,20 @@ mod tests {
         assert_eq!(refusal.text, "no auditor any more");
         let all = [message(b'Z', b"I"), query.clone(), query, refusal.message()].concat();
         assert_eq!(heard, all);
+    }
+
+    #[tokio::test]
+    async fn nothing_more_is_heard_once_the_right_is_lost() {
+        for is_lost in [true, false] {
+            let answer = message(b'D', b"of a text that was sent in time");
+            let late = async |mut session: UnixStream| {
+                session.read_exact(&mut [0; 5]).await.expect("the start");
+                session.write_all(&answer).await.expect("said");
+            };
+            let lost = || Refusal::new(AUTHENTICATION, "no auditor any more");
+            let (_, heard) = talk(&[], late, || if is_lost { Err(lost()) } else { Ok(()) }).await;
+            assert_eq!(heard.starts_with(&answer), !is_lost);
+        }
     }
 
     #[tokio::test]

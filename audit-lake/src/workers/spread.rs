@@ -23,7 +23,7 @@ use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
     execute_stream,
 };
-use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
+use datafusion::physical_planner::PhysicalPlanner;
 use datafusion_distributed::{DistributedExt, SessionStateBuilderExt, WorkerResolver};
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream};
@@ -35,6 +35,7 @@ use super::{Channels, Workers};
 use crate::around::Way;
 use crate::asking::Asking;
 use crate::at_once::{self, AtOnce};
+use crate::once::{self, OnceExec};
 use crate::reading::ReadExec;
 use crate::scan::ForWorkers;
 
@@ -92,7 +93,7 @@ async fn alone(
     session: &dyn Session,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let (rows, rule) = (state.config().batch_size(), session.config().batch_size());
-    let planner = DefaultPhysicalPlanner::default();
+    let planner = once::planner();
     if rows == rule {
         return planner.create_physical_plan(plan, state).await;
     }
@@ -122,6 +123,9 @@ fn counts_rows_of_a_subquery(plan: &LogicalPlan) -> Result<bool> {
 
 /// The size of all files that a plan reads; `None`: it reads something else too, which workers do not have.
 fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
+    if plan.is::<OnceExec>() {
+        return None;
+    }
     if plan.is::<EmptyExec>() || plan.is::<PlaceholderRowExec>() || !plan.children().is_empty() {
         return plan.children().into_iter().map(bytes_read).sum();
     }
@@ -172,7 +176,7 @@ impl Question {
     }
 
     async fn here(&self) -> Result<Rows> {
-        let planner = DefaultPhysicalPlanner::default();
+        let planner = once::planner();
         begun(planner.create_physical_plan(&self.plan, &self.state).await?, &self.state).await
     }
 

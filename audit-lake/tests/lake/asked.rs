@@ -126,6 +126,34 @@ async fn a_question_is_recorded_by_what_runs() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_question_is_recorded_with_the_settings_that_it_reads() {
+    let service = Service::start().await;
+    let token = service.authority.token("user:erin", 60);
+    let driver = service.driver("erin", &token).await.expect("connected");
+    let sql = "SELECT count(*) FROM access WHERE actor_user = current_setting('application_name')";
+    for person in ["user:dana", "user:omar", "user:omar"] {
+        driver.simple_query(&format!("SET application_name = '{person}'")).await.expect("set");
+        driver.simple_query(sql).await.expect("answered");
+    }
+    let found = service
+        .psql_ok(&["SELECT question FROM questions WHERE question LIKE 'SET %' ORDER BY seq"])
+        .await;
+    let expected =
+        ["dana", "omar"].map(|name| format!("SET application_name = 'user:{name}'; {sql}"));
+    assert_eq!(found.lines().collect::<Vec<_>>(), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_is_cut_short_is_explained() {
+    let service = Service::start().await;
+    let mut client = Client::log_in(&service).await;
+    client.0.write_all(&message(b'B', b"\0\0\x7f")).await.expect("said");
+    let mut heard = Vec::new();
+    let _closed = client.0.read_to_end(&mut heard).await;
+    assert!(String::from_utf8_lossy(&heard).contains("C08P01"), "{heard:?}");
+}
+
 /// A statement in another environment than the others.
 fn in_environment(body: Body, name: &str) -> Body {
     match body {

@@ -113,6 +113,11 @@ async fn a_statement_ends_with_its_time_and_with_its_client() {
     }
     let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
     tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
+    leave_during(&service, pid, JOIN).await;
+}
+
+/// Goes away while this runs, and returns when the process has given it up.
+async fn leave_during(service: &Service, pid: i32, sql: &str) {
     let token = service.authority.token("user:erin", 60);
     let mut config = tokio_postgres::Config::new();
     config.user("erin").password(&token).ssl_mode(SslMode::Disable);
@@ -120,7 +125,7 @@ async fn a_statement_ends_with_its_time_and_with_its_client() {
     let (client, connection) = config.connect_raw(tls, NoTls).await.expect("connected");
     let connection = tokio::spawn(connection);
     let before = ticks(pid);
-    let gone = tokio::time::timeout(Duration::from_secs(2), client.simple_query(JOIN));
+    let gone = tokio::time::timeout(Duration::from_secs(2), client.simple_query(sql));
     gone.await.expect_err("it has no end");
     assert!(ticks(pid) - before > IDLE_TICKS_MAX, "it was at work");
     connection.abort();
@@ -185,4 +190,74 @@ async fn a_long_answer_comes_whole_however_it_is_asked_for() {
     assert_eq!(client.query("FETCH 5 FROM c", &[]).await.expect("five").len(), 5);
     assert_eq!(client.query("FETCH ALL FROM c", &[]).await.expect("the rest").len(), 19_995);
     assert_eq!(client.query("FETCH ALL FROM c", &[]).await.expect("the end").len(), 0);
+}
+
+/// One call of a function, which looks at all of a long text for each of its letters.
+const CALL: &str =
+    "SELECT regexp_count(repeat('a', 3000000 * n), 'a|a.*b') FROM generate_series(1, 1) n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_function_without_end_stops_with_its_time_and_with_its_client() {
+    let service = with_process().await;
+    let client = erin(&service).await;
+    let timed = format!("SET statement_timeout = '1 s'; {CALL}");
+    let ended = tokio::time::timeout(IN_TIME, client.simple_query(&timed)).await.expect("ended");
+    assert_eq!(code(&ended.expect_err("no answer")), Some("57014"));
+    let short = CALL.replace("3000000", "30");
+    assert_eq!(client.query_one(&short, &[]).await.expect("the control").get::<_, i32>(0), 30);
+    let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
+    leave_during(&service, pid, CALL).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_question_is_a_record_while_it_still_runs() {
+    let service = filled().await;
+    let client = erin(&service).await;
+    let recorded = async {
+        let asked = "SELECT count(*) FROM questions WHERE question LIKE 'SELECT count(*) FROM records a JOIN%'";
+        while service.psql_ok(&[asked]).await.trim() != "1" {}
+    };
+    tokio::select! {
+        ended = client.simple_query(JOIN) => panic!("it has no end: {ended:?}"),
+        found = tokio::time::timeout(IN_TIME, recorded) => found.expect("it is recorded"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_would_take_long_to_plan_or_much_to_hold_is_refused() {
+    let service = with_process().await;
+    let client = erin(&service).await;
+    // Each with a part that is repeated, for `@`, and how often is too often; `#` is a number that is another each time.
+    let cases = [
+        ("SELECT 1, 2@", " UNION SELECT 1, 2", 5_000),
+        ("SELECT @1", "ARRAY[1, 1] || ", 10_000),
+        ("SELECT ('[]'::jsonb)@", "[0]", 1_000),
+        ("SELECT 1 FROM sessions@", ", (SELECT 1) t#", 500),
+        ("SELECT 1 FROM (SELECT 1@) t", ", 1", 20_000),
+        ("SELECT count(*) FROM sessions GROUP BY CUBE (seq@)", ", seq + #", 28),
+        ("SELECT DISTINCT ON (1@) concat(1@) FROM sessions", ", 1", 1_600),
+        ("SELECT regexp_match('a', '@')", r"(\w?)", 150),
+        ("SELECT length(repeat('a', n@)) FROM generate_series(1, 1) n", " * 10", 8),
+        (
+            "SELECT t@ FROM (SELECT repeat('a', 900000 + n) t FROM generate_series(1, 2) n) s",
+            ", t",
+            100,
+        ),
+    ];
+    let unclosed = format!("SELECT {}1", "cast(".repeat(40));
+    let ended = tokio::time::timeout(IN_TIME, client.simple_query(&unclosed)).await.expect("ended");
+    assert_eq!(code(&ended.expect_err("no SQL")), Some("42601"));
+    for (text, part, large) in cases {
+        let parts = |count: usize| (0..count).map(|at| part.replace('#', &at.to_string()));
+        let text = |count| text.replace('@', &parts(count).collect::<String>());
+        let control = text(2);
+        client.simple_query(&control).await.expect(&control);
+        let ended =
+            tokio::time::timeout(IN_TIME, client.simple_query(&text(large))).await.expect(&control);
+        let refused = ended.map(drop).expect_err(&control);
+        assert!(
+            matches!(code(&refused), Some("54000" | "53200" | "2201B")),
+            "{control}: {refused:?}"
+        );
+    }
 }

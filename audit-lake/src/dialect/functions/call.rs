@@ -6,14 +6,15 @@ use std::sync::{Arc, LazyLock};
 
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{ScalarValue, internal_datafusion_err};
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{
     ColumnarValue, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility,
 };
 
 use super::patterns::Compiled;
-use super::{Body, Function, known};
+use super::{Body, Function, known, time_parts};
+use crate::dialect::Stop;
 use crate::dialect::fault::{OUT_OF_MEMORY, fault};
 use crate::dialect::values::{Decimal, Interval, Kind, Reader, Value, Writer, Zone};
 
@@ -21,6 +22,9 @@ use crate::dialect::values::{Decimal, Interval, Kind, Reader, Value, Writer, Zon
 pub(crate) const PLAIN: &str = "pg";
 /// And for the others, which a statement has a bound for.
 pub(crate) const GROWING: &str = "pg_growing";
+
+/// The longest text that a function gives, in bytes: the next one may take many times that for it.
+const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// One of the two.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -100,6 +104,14 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
     };
     let described = Described::read(said).ok_or_else(unknown)?;
     let Body::Rows(body) = described.function.entry.body else { return Err(unknown()) };
+    if let [ColumnarValue::Scalar(first), ColumnarValue::Array(times)] = given
+        && let Some(all) = first
+            .try_as_str()
+            .flatten()
+            .and_then(|said| time_parts::of_column(&described, said, times))
+    {
+        return Ok(ColumnarValue::Array(all));
+    }
     let is_constant = |value: &ColumnarValue| matches!(value, ColumnarValue::Scalar(_));
     let reader = |value: &ColumnarValue| match value {
         ColumnarValue::Scalar(value) => Reader::of(&value.to_array()?, described.zone),
@@ -112,16 +124,27 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
     let (mut values, mut written) =
         (vec![Value::Null; given.len()], Writer::new(&described.gives, rows));
     let (mut room, pattern) = (bytes_max, RefCell::default());
+    let stop = Stop::within(&call.config_options);
     for row in 0..rows {
         for ((value, reader), given) in values.iter_mut().zip(&readers).zip(given) {
             if row == 0 || !is_constant(given) {
                 *value = reader.get(row)?;
             }
         }
-        let call =
-            Call { values: &values, kinds: &kinds, described: &described, room, pattern: &pattern };
+        let call = Call {
+            values: &values,
+            kinds: &kinds,
+            described: &described,
+            room,
+            pattern: &pattern,
+            stop: &stop,
+        };
         let is_null = described.function.entry.is_strict && values.iter().any(Value::is_null);
-        let bytes = written.push(&if is_null { Value::Null } else { body(&call)? })?;
+        let value = if is_null { Value::Null } else { body(&call)? };
+        if value.bytes().len() > VALUE_BYTES_MAX {
+            return Err(call.too_long());
+        }
+        let bytes = written.push(&value)?;
         call.reserve(bytes)?;
         room -= bytes;
     }
@@ -142,6 +165,8 @@ pub(in crate::dialect) struct Call<'a> {
     room: usize,
     /// That of the row before.
     pub(super) pattern: &'a RefCell<Option<Compiled>>,
+    /// Whoever goes round long asks it. What is given after it was set is not used.
+    pub(super) stop: &'a Stop,
 }
 
 impl<'a> Call<'a> {
@@ -207,15 +232,16 @@ impl<'a> Call<'a> {
 
     /// Is asked before so many bytes are made.
     pub(super) fn reserve(&self, bytes: usize) -> Result<()> {
-        if bytes <= self.room {
-            return Ok(());
-        }
+        if bytes <= self.room { self.stop.check() } else { Err(self.too_long()) }
+    }
+
+    fn too_long(&self) -> DataFusionError {
         let text = format!(
             "{} makes longer texts or lists than there is room for in the rows that are worked on at once; ask for shorter ones, or for \
              fewer in one statement",
             self.name()
         );
-        Err(fault(OUT_OF_MEMORY, text))
+        fault(OUT_OF_MEMORY, text)
     }
 
     /// A list of these, as long as there is room for it.

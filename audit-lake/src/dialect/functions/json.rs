@@ -17,6 +17,8 @@ pub(super) const ALL: &[Entry] = &[
     rows("#>>(JSON, text[]) text", |a| below(a, a.items(1))),
     rows("JSON_extract_path(JSON, text...) JSON", |a| below(a, &a.values[1..])),
     rows("JSON_extract_path_text(JSON, text...) text", |a| below(a, &a.values[1..])),
+    rows("bare of(jsonb) text", bare),
+    rows("rank of(jsonb) bytea", rank),
     rows("JSON_typeof(JSON) text", |a| {
         ok(match a.text(0).trim_ascii().bytes().next() {
             Some(b'{') => "object",
@@ -128,6 +130,7 @@ fn element<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 fn below<'a>(a: &Call<'a>, path: &[Value<'_>]) -> Result<Value<'a>> {
     let mut found = Some(a.text(0).trim_ascii());
     for step in path {
+        a.stop.check()?;
         let Some(level) = found.filter(|_| !step.is_null()).map(Json::of).transpose()? else {
             return Ok(Value::Null);
         };
@@ -136,6 +139,40 @@ fn below<'a>(a: &Call<'a>, path: &[Value<'_>]) -> Result<Value<'a>> {
             .or_else(|| level.element(step.text().parse::<i32>().ok()?.into()));
     }
     part(a, found)
+}
+
+/// Without the zeros at the end of its numbers: values that are equal then have one text.
+fn bare<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let (mut out, mut in_text, mut is_escaped, mut in_fraction) =
+        (String::new(), false, false, false);
+    for letter in a.text(0).chars().chain([' ']) {
+        if in_fraction && !letter.is_ascii_digit() {
+            out.truncate(out.trim_end_matches('0').trim_end_matches('.').len());
+            in_fraction = false;
+        }
+        in_text ^= letter == '"' && !is_escaped;
+        is_escaped = letter == '\\' && !is_escaped;
+        in_fraction |= letter == '.' && !in_text;
+        out.push(letter);
+    }
+    ok(out)
+}
+
+/// Bytes that are in the order of the values: null, texts, numbers, truths.
+fn rank<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let text = a.text(0);
+    ok(match (text.bytes().next(), text.parse::<f64>()) {
+        (Some(b'{' | b'['), _) => {
+            return Err(unsupported("ORDER BY of objects and arrays in jsonb; write ::text"));
+        }
+        (Some(b'n'), _) => vec![0],
+        (Some(b'"'), _) => [&[1], json::unquoted(text)?.unwrap_or_default().as_bytes()].concat(),
+        (_, Ok(number)) => {
+            let bits = if number < 0.0 { !number.to_bits() } else { number.to_bits() | 1 << 63 };
+            [&[2], &bits.to_be_bytes()[..]].concat()
+        }
+        _ => vec![3, u8::from(text == "true")],
+    })
 }
 
 fn elements<'a>(a: &Call<'a>) -> Result<Vec<&'a str>> {

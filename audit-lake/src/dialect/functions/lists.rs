@@ -23,6 +23,14 @@ pub(super) const ALL: &[Entry] = &[
     rows("|| array_prepend(item, list) list", |a| chained(a, &a.values[..1], a.items(1)))
         .with_null()
         .growing(),
+    // NULL is behind all other items; the engine has it before them.
+    rows("order of(list, list) int4", |a| {
+        let order = |(one, other): (&Value<'_>, _)| {
+            one.compare(other).unwrap_or_else(|| one.is_null().cmp(&other.is_null()))
+        };
+        let first = a.items(0).iter().zip(a.items(1)).map(order).find(|order| order.is_ne());
+        ok(first.unwrap_or_else(|| a.items(0).len().cmp(&a.items(1).len())) as i32)
+    }),
     rows("[](list, int4) item", |a| {
         ok(usize::try_from(a.int(1) - 1).ok().and_then(|at| a.items(0).get(at)).cloned())
     }),

@@ -247,11 +247,18 @@ mod tests {
 
     #[test]
     fn each_function_is_held_against_postgresql() {
-        let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/answers.d")).expect("the cases");
+        let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/answers.d"))
+            .expect("the cases");
         let read = |file: std::io::Result<std::fs::DirEntry>| std::fs::read_to_string(file?.path());
-        let cases = files.map(read).collect::<std::io::Result<String>>().expect("read").to_lowercase();
-        let words: Vec<&str> = cases.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
-        assert_eq!(names().filter(|name| !words.contains(name)).collect::<Vec<_>>(), [""; 0], "these have no case");
+        let cases =
+            files.map(read).collect::<std::io::Result<String>>().expect("read").to_lowercase();
+        let words: Vec<&str> =
+            cases.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
+        assert_eq!(
+            names().filter(|name| !words.contains(name)).collect::<Vec<_>>(),
+            [""; 0],
+            "these have no case"
+        );
     }
 
     #[test]

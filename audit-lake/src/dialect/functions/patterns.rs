@@ -17,6 +17,8 @@ use crate::dialect::values::Value;
 
 /// The longest regular expression, in bytes.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
+/// The most that its automaton may take, in bytes, times its groups: a search keeps the place of each for every state.
+const SEARCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// What is in brackets by a name, for all letters that there are.
 const CLASSES: [(&str, &str); 13] = [
     ("alpha", r"\p{Alphabetic}"),
@@ -45,10 +47,7 @@ pub(super) const ALL: &[Entry] = &[
     rows("similar_to_escape(text, text) text", similar).growing(),
     rows("substring(text, text) text", |a| {
         with(a, "", |it| {
-            ok(it
-                .all(a.text(0))
-                .next()
-                .and_then(|found| group(a, &found, found.group_len().min(2) - 1)))
+            ok(it.all(a).next().and_then(|found| group(a, &found, found.group_len().min(2) - 1)))
         })
     }),
     rows("regexp_match(text, text) text[]", first_match).growing(),
@@ -87,10 +86,15 @@ impl Compiled {
     fn new(pattern: &str, flags: &str) -> Result<Self> {
         let written = written(pattern, flags)?;
         let build = |kind| {
-            Regex::builder()
-                .configure(Config::new().match_kind(kind))
-                .build(&written)
-                .map_err(|_| invalid(pattern))
+            let built = Regex::builder().configure(Config::new().match_kind(kind)).build(&written);
+            let built = built.map_err(|_| invalid(pattern))?;
+            match built.memory_usage().saturating_mul(built.captures_len()) <= SEARCH_BYTES_MAX {
+                true => Ok(built),
+                false => Err(fault(
+                    INVALID_PATTERN,
+                    "regular expression is too complex; write (?:…) for groups that are not needed",
+                )),
+            }
         };
         let is_lazy = ["*?", "+?", "??", "}?"].iter().any(|lazy| {
             pattern.replace("\\\\", "").replace("\\*", "").replace("\\+", "").contains(lazy)
@@ -106,13 +110,15 @@ impl Compiled {
         })
     }
 
-    fn all(&self, text: &str) -> impl Iterator<Item = Captures> {
-        self.all_from(text, 0)
+    fn all(&self, a: &Call<'_>) -> impl Iterator<Item = Captures> {
+        self.all_from(a, 0)
     }
 
     /// The matches, one behind the other. One without letters may stand right behind another.
-    fn all_from(&self, text: &str, mut from: usize) -> impl Iterator<Item = Captures> {
+    fn all_from(&self, a: &Call<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
+        let text = a.text(0);
         std::iter::from_fn(move || {
+            a.stop.check().ok()?;
             let mut found = self.first.create_captures();
             self.first.search_captures(
                 &Input::new(text).range(Some(from).filter(|from| *from <= text.len())?..),
@@ -312,9 +318,7 @@ fn groups<'a>(a: &Call<'a>, found: &Captures) -> Result<Value<'a>> {
 }
 
 fn first_match<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
-    with(a, once(a, 2)?, |it| {
-        it.all(a.text(0)).next().map_or(Ok(Value::Null), |found| groups(a, &found))
-    })
+    with(a, once(a, 2)?, |it| it.all(a).next().map_or(Ok(Value::Null), |found| groups(a, &found)))
 }
 
 /// Each as the text of its list: lists have one dimension.
@@ -324,14 +328,14 @@ fn matches<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         Ok(crate::dialect::values::text::write(&groups(a, &found)?, a.gives(), a.zone())?
             .into_owned())
     };
-    with(a, a.text(2), |it| a.list(it.all(a.text(0)).take(most).map(written)))
+    with(a, a.text(2), |it| a.list(it.all(a).take(most).map(written)))
 }
 
 fn replace<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (text, most) = (a.text(0), if a.text(3).contains('g') { usize::MAX } else { 1 });
     with(a, a.text(3), |it| {
         let (mut out, mut done) = (String::new(), 0);
-        for found in it.all(text).take(most) {
+        for found in it.all(a).take(most) {
             let span = found.get_match().map_or(done..done, |found| found.range());
             out.push_str(&text[done..span.start]);
             let mut letters = a.text(2).chars().peekable();
@@ -377,13 +381,12 @@ fn start(a: &Call<'_>) -> Result<usize> {
 }
 
 fn counted<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
-    with(a, once(a, 3)?, |it| ok(it.all_from(a.text(0), start(a)?).count()))
+    with(a, once(a, 3)?, |it| ok(it.all_from(a, start(a)?).count()))
 }
 
 fn nth<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     with(a, "", |it| {
-        let span =
-            it.all_from(a.text(0), start(a)?).nth(place(a, 3)?).and_then(|found| found.get_match());
+        let span = it.all_from(a, start(a)?).nth(place(a, 3)?).and_then(|found| found.get_match());
         match a.name() {
             "regexp_substr" => ok(span.map(|span| &a.text(0)[span.range()])),
             _ => ok(span.map_or(0, |span| a.text(0)[..span.start()].chars().count() + 1)),
@@ -395,7 +398,7 @@ fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let text = a.text(0);
     with(a, once(a, 2)?, |it| {
         let (mut done, spans) =
-            (0, it.all(text).filter_map(|found| Some(Some(found.get_match()?.range()))));
+            (0, it.all(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
         // A match without letters parts nothing at either end, or behind another.
         a.list(spans.chain([None]).filter_map(|span| match span {
             Some(span) if span.start == text.len() || span.end == done => None,

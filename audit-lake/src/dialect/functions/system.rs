@@ -5,7 +5,8 @@ use datafusion::error::Result;
 use super::{Call, Entry, engine, ok, rows};
 use crate::dialect::catalog::Catalog;
 use crate::dialect::catalog::describe::{self, OWNER};
-use crate::dialect::fault::{SEVERAL_ROWS, fault};
+use crate::dialect::fault::{OUT_OF_RANGE, SEVERAL_ROWS, fault};
+use crate::dialect::values::decimal::DIGITS_MAX;
 use crate::dialect::values::{Kind, Value};
 
 /// Which server's catalog and functions there are, as far as there are any.
@@ -35,6 +36,17 @@ pub(super) const ALL: &[Entry] = &[
         ok(a.values.iter().filter(|value| !value.is_null()).count())
     })
     .with_null(),
+    rows("sum of(numeric, float8) same", |a| {
+        match a.float(1).abs() < 10_f64.powi((DIGITS_MAX - a.kind(0).scale()).into()) {
+            true => ok(a.numeric(0)),
+            false => Err(fault(
+                OUT_OF_RANGE,
+                format!(
+                    "a sum has more than {DIGITS_MAX} digits; round what is added, or cast it to float8"
+                ),
+            )),
+        }
+    }),
     rows("one row(int8) bool", |a| match a.int(0) {
         2.. => Err(fault(
             SEVERAL_ROWS,

@@ -1,6 +1,7 @@
 //! Texts and bytes.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -64,11 +65,9 @@ pub(super) const ALL: &[Entry] = &[
         ok(a.text(0).chars().scan(false, cased).collect::<String>())
     }),
     engine("btrim(text) text", "btrim"),
-    engine("btrim(text, text) text", "btrim"),
     engine("ltrim(text) text", "ltrim"),
-    engine("ltrim(text, text) text", "ltrim"),
     engine("rtrim(text) text", "rtrim"),
-    engine("rtrim(text, text) text", "rtrim"),
+    rows("btrim|ltrim|rtrim(text, text) text", trimmed),
     engine("left(text, int4) text", "left"),
     engine("right(text, int4) text", "right"),
     engine("strpos|position(text, text) int4", "strpos"),
@@ -137,6 +136,17 @@ pub(super) const ALL: &[Entry] = &[
 
 fn cast<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     casts::cast(a.value(0), a.kind(0), a.gives(), a.zone(), None)
+}
+
+/// The engine's would go through all of the second text for each letter of the first.
+fn trimmed<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
+    let letters: BTreeSet<char> = a.text(1).chars().collect();
+    let goes = |letter| letters.contains(&letter);
+    ok(match a.name() {
+        "ltrim" => a.text(0).trim_start_matches(goes),
+        "rtrim" => a.text(0).trim_end_matches(goes),
+        _ => a.text(0).trim_matches(goes),
+    })
 }
 
 fn as_text<'a>(a: &'a Call<'a>, at: usize) -> Result<Value<'a>> {

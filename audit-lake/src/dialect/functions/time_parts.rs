@@ -1,14 +1,20 @@
 //! `extract`, `date_trunc` and `date_bin`.
 
+use std::sync::Arc;
+
 use chrono::Datelike;
+use datafusion::arrow::array::{ArrayRef, AsArray};
+use datafusion::arrow::datatypes::{Decimal128Type, TimestampMicrosecondType};
 use datafusion::error::{DataFusionError, Result};
 
-use super::{Call, Entry, ok, rows, times};
+use super::{Call, Described, Entry, ok, rows, times};
 use crate::dialect::fault::{INVALID_VALUE, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
 use crate::dialect::values::interval::{DAYS_PER_MONTH, Unit};
 use crate::dialect::values::time::{self, DAY, HOUR, MINUTE, SECOND};
 use crate::dialect::values::{Decimal, Interval, Kind, Value, Zone};
 
+/// The first day of 1970 was a Thursday.
+const FIRST_WEEKDAY: i64 = 4;
 /// Where an interval has to be seconds.
 const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
 
@@ -44,6 +50,27 @@ pub(super) const ALL: &[Entry] = &[
         }
     }),
 ];
+
+/// What is asked most of the time of each record, for a whole column at once; `None`: it is something else. `said` is the first argument.
+pub(super) fn of_column(call: &Described, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
+    let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
+    let clocks = if times.timezone().is_some() { call.zone } else { Zone::UTC };
+    let part = |from: i64, unit: i64, count: i64| {
+        let part = |moment| {
+            clocks.local(moment).saturating_add(from).div_euclid(unit).rem_euclid(count).into()
+        };
+        Arc::new(times.unary::<_, Decimal128Type>(part).with_data_type(call.gives.arrow()))
+    };
+    Some(match (call.function.name.split('(').next()?, said, &call.gives) {
+        ("timezone", _, Kind::Timestamp) => {
+            let zone = Zone::read(said).ok()?;
+            Arc::new(times.unary::<_, TimestampMicrosecondType>(|moment| zone.local(moment)))
+        }
+        ("extract", "hour", Kind::Numeric(0)) => part(0, HOUR, DAY / HOUR),
+        ("extract", "dow", Kind::Numeric(0)) => part(FIRST_WEEKDAY * DAY, DAY, 7),
+        _ => return None,
+    })
+}
 
 /// Fields are in small letters when they get here.
 fn unit(a: &Call<'_>) -> Option<Unit> {
@@ -95,8 +122,7 @@ fn of_time<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         return Ok(part);
     }
     let (date, has_zone) = (|| time::civil(local), *kind == Kind::Timestamptz);
-    // The first day of 1970 was a Thursday.
-    let weekday = (local.div_euclid(DAY) + 4).rem_euclid(7);
+    let weekday = (local.div_euclid(DAY) + FIRST_WEEKDAY).rem_euclid(7);
     Ok(match (unit, a.text(0)) {
         (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
         _ if *kind == Kind::Time => return Err(no_unit(a)),

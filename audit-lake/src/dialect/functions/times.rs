@@ -203,17 +203,7 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
             };
             let number: i64 =
                 text[..digits].parse().ok().filter(|_| digits <= most).ok_or_else(invalid)?;
-            parts[place] = match word {
-                "yy" => number + if number < 70 { 2_000 } else { 1_900 },
-                "us" | "ms" => number * 10_i64.pow(6 - digits as u32),
-                "hh" | "hh12" => {
-                    Some(number % 12).filter(|_| (1..=12).contains(&number)).ok_or_else(invalid)?
-                }
-                "hh24" | "ss" if number == [24, 60][usize::from(word == "ss")] => {
-                    return Err(time::out_of_range());
-                }
-                _ => number,
-            };
+            parts[place] = part_of(word, number, digits)?.ok_or_else(invalid)?;
             (word.len(), digits)
         } else if let Some(word) = ["month", "mon"].into_iter().find(|word| rest.starts_with(word))
         {
@@ -227,13 +217,8 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
             parts[1] = place;
             (word.len(), month.len())
         } else if rest.starts_with("am") || rest.starts_with("pm") {
-            is_late = Some(
-                ["am", "pm"]
-                    .into_iter()
-                    .position(|word| text.starts_with(word))
-                    .ok_or_else(invalid)?
-                    == 1,
-            );
+            let said = ["am", "pm"].into_iter().find(|word| text.starts_with(word));
+            is_late = Some(said.ok_or_else(invalid)? == "pm");
             (2, 2)
         } else if rest.starts_with(|letter: char| {
             letter.is_ascii_punctuation() && letter != '"' || letter == ' '
@@ -253,10 +238,8 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         (rest, text) = (&rest[read..], text[taken..].trim_ascii_start());
     }
     let [year, month, day, hour, minute, second, micros] = parts;
-    let (day, hour) = (
-        time::day(year, month, day)?,
-        is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late)),
-    );
+    let day = time::day(year, month, day)?;
+    let hour = is_late.map_or(hour, |is_late| hour % 12 + 12 * i64::from(is_late));
     let clock = time::clock(hour, minute, second as f64)? + micros;
     ok(if *a.gives() == Kind::Date { day / DAY } else { a.zone().moment(day + clock) })
 }
@@ -302,4 +285,16 @@ fn written<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         };
     }
     ok(Some(out).filter(|_| !a.text(1).is_empty()))
+}
+
+/// What a number of so many digits means for a word of a pattern; `None`: it cannot stand there.
+fn part_of(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
+    Ok(Some(match (word, number) {
+        ("yy", _) => number + if number < 70 { 2_000 } else { 1_900 },
+        ("us" | "ms", _) => number * 10_i64.pow(6 - digits as u32),
+        ("hh" | "hh12", 1..=12) => number % 12,
+        ("hh" | "hh12", _) => return Ok(None),
+        ("hh24", 24) | ("ss", 60) => return Err(time::out_of_range()),
+        _ => number,
+    }))
 }

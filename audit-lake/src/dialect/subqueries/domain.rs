@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
+use datafusion::arrow::datatypes::Field;
 use datafusion::catalog::cte_worktable::CteWorkTable;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{Column, JoinType, NullEquality};
+use datafusion::common::{Column, JoinType, NullEquality, ScalarValue};
 use datafusion::datasource::provider_as_source;
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
-    Aggregate, Distinct, Expr, ExprFunctionExt, FetchType, Limit, LogicalPlan,
+    Aggregate, Distinct, Expr, ExprFunctionExt, FetchType, Join, Limit, LogicalPlan,
     LogicalPlanBuilder as Builder, RecursiveQuery, SkipType, Union, lit, when,
 };
 
@@ -44,6 +45,17 @@ impl Domain {
             )
         };
         Ok(outer(plan)?.iter().any(|column| self.own(column).is_some()) || plan.exists(is_round)?)
+    }
+
+    /// With windows of their own for each of its rows.
+    fn apart(&self, expr: Expr) -> Result<Expr> {
+        let apart = |mut part| {
+            if let Expr::WindowFunction(call) = &mut part {
+                call.params.partition_by.extend(self.keys());
+            }
+            Ok(Transformed::yes(part))
+        };
+        Ok(expr.transform_up(apart)?.data)
     }
 
     /// With its columns for what is read from outside.
@@ -119,6 +131,12 @@ impl Joiner<'_> {
             LogicalPlan::Filter(it) => {
                 below(&it.input)?.filter(domain.inside(it.predicate.clone())?)?.build()
             }
+            LogicalPlan::Window(it) => {
+                let apart = |expr| Ok(names.save(&expr).restore(domain.apart(expr)?));
+                below(&it.input)?
+                    .window(exprs.into_iter().map(apart).collect::<Result<Vec<_>>>()?)?
+                    .build()
+            }
             LogicalPlan::Sort(it) => below(&it.input)?.build(),
             LogicalPlan::Subquery(it) => below(&it.subquery)?.build(),
             LogicalPlan::Distinct(Distinct::All(input)) => below(input)?.distinct()?.build(),
@@ -149,43 +167,44 @@ impl Joiner<'_> {
                 self.groups(it, exprs, domain)
             }
             LogicalPlan::RecursiveQuery(it) => self.recursive(it, domain),
-            LogicalPlan::TableScan(_) => domain
-                .round
-                .iter()
-                .map(|(_, rows)| Ok(rows.clone()))
-                .next()
-                .unwrap_or_else(|| Err(unsupported("this subquery"))),
+            LogicalPlan::TableScan(_) if let Some((_, rows)) = &domain.round => Ok(rows.clone()),
             LogicalPlan::Limit(it) => self.first_rows(it, domain),
             LogicalPlan::Join(it) if matches!(it.join_type, JoinType::Inner | JoinType::Left) => {
-                let filter = it
-                    .on
-                    .iter()
-                    .map(|(left, right)| left.clone().eq(right.clone()))
-                    .chain(it.filter.clone())
-                    .reduce(Expr::and);
-                let (left, filter) =
-                    (below(&it.left)?, filter.map(|filter| domain.inside(filter)).transpose()?);
-                let both = match domain.is_read_by(&it.right)? {
-                    true => self.beside(
-                        left,
-                        LogicalPlan::clone(&it.right),
-                        domain,
-                        it.join_type,
-                        filter,
-                        Self::through,
-                    )?,
-                    false => left.join_on(
-                        LogicalPlan::clone(&it.right),
-                        it.join_type,
-                        [filter.unwrap_or(lit(true))],
-                    )?,
-                };
-                both.project(own.into_iter().chain(domain.keys()))?.build()
+                self.both(it, domain)?.project(own.into_iter().chain(domain.keys()))?.build()
             }
             _ => {
                 Err(unsupported("this subquery, which reads the row around it; write it as a join"))
             }
         }
+    }
+
+    fn both(&mut self, it: &Join, domain: &Domain) -> Result<Builder> {
+        let filter = it
+            .on
+            .iter()
+            .map(|(left, right)| left.clone().eq(right.clone()))
+            .chain(it.filter.clone())
+            .reduce(Expr::and);
+        let (left, filter) = (
+            Builder::from(self.through(LogicalPlan::clone(&it.left), domain)?),
+            filter.map(|filter| domain.inside(filter)).transpose()?,
+        );
+        let both = match domain.is_read_by(&it.right)? {
+            true => self.beside(
+                left,
+                LogicalPlan::clone(&it.right),
+                domain,
+                it.join_type,
+                filter,
+                Self::through,
+            )?,
+            false => left.join_on(
+                LogicalPlan::clone(&it.right),
+                it.join_type,
+                [filter.unwrap_or(lit(true))],
+            )?,
+        };
+        Ok(both)
     }
 
     /// `left`, which has the domain's columns, joined with what `made` makes of `right` for the same rows of it.
@@ -226,11 +245,11 @@ impl Joiner<'_> {
         }
         let counted = |(expr, (table, field)): (&Expr, (_, &Arc<_>))| {
             let column = Expr::from((table, field));
-            let is_count = matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if call.func.name() == "count");
+            let is_count = matches!(expr.clone().unalias(), Expr::AggregateFunction(call) if call.func.name().ends_with("count"));
             Ok(if is_count {
-                when(column.clone().is_null(), lit(0_i64))
+                when(column.clone().is_null(), lit(ScalarValue::new_zero(Field::data_type(field))?))
                     .otherwise(column)?
-                    .alias(datafusion::arrow::datatypes::Field::name(field))
+                    .alias(Field::name(field))
             } else {
                 column
             })
@@ -302,27 +321,16 @@ impl Joiner<'_> {
                 "a LIMIT that is no number in a subquery that reads the row around it",
             ));
         };
-        let (sorted, shown) = match it.input.as_ref() {
-            LogicalPlan::Projection(all) if matches!(*all.input, LogicalPlan::Sort(_)) => {
-                (all.input.as_ref(), all.expr.clone())
-            }
-            other => (other, columns(other)),
-        };
-        let keys = if let LogicalPlan::Sort(sort) = sorted { &sort.expr[..] } else { &[] };
-        let keys = keys
-            .iter()
-            .map(|key| Ok(key.with_expr(domain.inside(key.expr.clone())?)))
-            .collect::<Result<_>>()?;
-        let (name, number) = (
-            self.name(),
-            row_number().partition_by(domain.keys().collect()).order_by(keys).build()?,
-        );
-        let rows = Builder::from(self.through(sorted.clone(), domain)?)
-            .window([number.alias(&name.name)])?;
+        let (sorted, keys) =
+            self.ordered(&it.input)?.unwrap_or_else(|| (LogicalPlan::clone(&it.input), Vec::new()));
+        let (name, number) = (self.name(), row_number().partition_by(domain.keys().collect()));
+        let number = if keys.is_empty() { number } else { number.order_by(keys) }.build()?;
+        let rows =
+            Builder::from(self.through(sorted, domain)?).window([number.alias(&name.name)])?;
         let last = fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64);
         let within = Expr::Column(name.clone())
             .gt(lit(skip as u64))
             .and(Expr::Column(name).lt_eq(lit(last)));
-        rows.filter(within)?.project(shown.into_iter().chain(domain.keys()))?.build()
+        rows.filter(within)?.project(columns(&it.input).into_iter().chain(domain.keys()))?.build()
     }
 }

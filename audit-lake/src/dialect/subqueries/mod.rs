@@ -1,7 +1,9 @@
 //! Subqueries that read the row around them, and `LATERAL`. The engine makes joins of the simplest alone; the others are joined here.
 
 mod domain;
+mod steps;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -11,14 +13,16 @@ use datafusion::functions::core::expr_fn::get_field;
 use datafusion::functions_aggregate::expr_fn::{bool_or, count, first_value};
 use datafusion::logical_expr::expr::SetQuantifier;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
-    Expr, Join, LogicalPlan, LogicalPlanBuilder as Builder, Operator, Subquery, binary_expr, lit,
-    not, when,
+    Expr, Join, LogicalPlan, LogicalPlanBuilder as Builder, Operator, Subquery, binary_expr,
+    build_join_schema, lit, not, when,
 };
 
 use super::fault::unsupported;
 use super::typing::{Typing, fields};
 use super::{MARK, has};
+use crate::once::Once;
 
 /// That of an expression that is one.
 pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
@@ -31,9 +35,27 @@ pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
     }
 }
 
-/// The plan with joins in their place, and with intervals sorted by their length.
+/// The plan with joins in their place, and with what [`steps`] puts right.
 pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> {
-    let mut joiner = Joiner { typing, names: 0 };
+    let mut joiner = Joiner { typing, names: 0, uses: HashMap::new() };
+    let mut later = vec![(plan.clone(), true)];
+    while let Some((part, is_all)) = later.pop() {
+        part.apply_with_subqueries(|node| {
+            match node {
+                LogicalPlan::SubqueryAlias(it)
+                    if it.alias.table().contains(&format!("{MARK}with")) =>
+                {
+                    joiner.uses.entry(it.alias.table().to_owned()).or_default().0 += 1;
+                }
+                // Each round reads it again.
+                LogicalPlan::RecursiveQuery(it) if is_all => {
+                    later.push((LogicalPlan::clone(&it.recursive_term), false))
+                }
+                _ => {}
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+    }
     Ok(plan.transform_up_with_subqueries(|node| joiner.node(node).map(Transformed::yes))?.data)
 }
 
@@ -41,6 +63,8 @@ struct Joiner<'t> {
     typing: &'t Typing,
     /// How many columns were made.
     names: usize,
+    /// How often each query of `WITH` is read, and its rows.
+    uses: HashMap<String, (usize, Once)>,
 }
 
 fn columns(plan: &LogicalPlan) -> Vec<Expr> {
@@ -112,16 +136,10 @@ impl Joiner<'_> {
     }
 
     fn node(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
-        let mut node = match node {
-            LogicalPlan::Join(join) => return self.lateral(join),
-            other => other,
+        let node = match node {
+            LogicalPlan::Join(join) => return self.join_of(join),
+            other => self.step(other)?,
         };
-        if let LogicalPlan::Sort(sort) = &mut node {
-            for key in &mut sort.expr {
-                key.expr =
-                    self.typing.at(sort.input.schema()).key(std::mem::take(&mut key.expr))?;
-            }
-        }
         let is_host = matches!(
             node,
             LogicalPlan::Projection(_)
@@ -135,6 +153,10 @@ impl Joiner<'_> {
         else {
             return Ok(node);
         };
+        if !node.expressions().iter().any(|expr| has(expr, |part| of(part).is_some())) {
+            return Ok(node);
+        }
+        let rows = steps::settled(rows, Once::default())?;
         let (mut wider, names, is_filter) =
             (rows.clone(), NamePreserver::new(&node), matches!(node, LogicalPlan::Filter(_)));
         let mut exprs = Vec::new();
@@ -148,7 +170,9 @@ impl Joiner<'_> {
             )?));
         }
         if wider.schema().fields().len() == rows.schema().fields().len() {
-            return if is_filter { node.with_new_exprs(exprs, vec![wider]) } else { Ok(node) };
+            // Nothing is read twice, then.
+            let rows = node.inputs().into_iter().cloned().collect();
+            return if is_filter { node.with_new_exprs(exprs, rows) } else { Ok(node) };
         }
         Builder::from(node.with_new_exprs(exprs, vec![wider])?).project(columns(&node))?.build()
     }
@@ -223,16 +247,11 @@ impl Joiner<'_> {
                     bool_or(holds.is_null()),
                 ]
             }
-            None => [
-                first_value(
-                    own.into_iter()
-                        .next()
-                        .filter(|_| matches!(expr, Expr::ScalarSubquery(_)))
-                        .unwrap_or(lit(true)),
-                    Vec::new(),
-                ),
-                count(lit(1_i64)),
-            ],
+            None => {
+                let value =
+                    own.into_iter().next().filter(|_| matches!(expr, Expr::ScalarSubquery(_)));
+                [first_value(value.unwrap_or(lit(true)), Vec::new()), count(lit(1_i64))]
+            }
         };
         let [aggregate, counted] = aggregates;
         let plan = Builder::from(plan)
@@ -243,6 +262,7 @@ impl Joiner<'_> {
             .build()?;
         // What is compared may hold the answer of another subquery.
         let from = if outer(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
+            *wider = steps::settled(wider.clone(), Once::default())?;
             wider.clone()
         } else {
             rows.clone()
@@ -291,7 +311,8 @@ impl Joiner<'_> {
             .unwrap_or_default())
     }
 
-    fn lateral(&mut self, join: Join) -> Result<LogicalPlan> {
+    /// Each subquery of its condition is answered beside the rows that it reads.
+    fn join_of(&mut self, join: Join) -> Result<LogicalPlan> {
         let unwrapped = |node| {
             Ok(if let LogicalPlan::Subquery(it) = node {
                 Transformed::yes(Arc::unwrap_or_clone(it.subquery))
@@ -300,9 +321,49 @@ impl Joiner<'_> {
             })
         };
         let right = LogicalPlan::clone(&join.right).transform_up(unwrapped)?.data;
-        if !outer(&right)?.iter().any(|column| join.left.schema().has_column(column)) {
-            return Ok(LogicalPlan::Join(Join { right: Arc::new(right), ..join }));
+        let Some(filter) = join.filter.clone().filter(|it| has(it, |part| of(part).is_some()))
+        else {
+            return self.lateral(Join { right: Arc::new(right), ..join });
+        };
+        let (mut sides, mut is_left_over) = ([LogicalPlan::clone(&join.left), right], false);
+        let answered = |part: Expr| {
+            let Some(subquery) = of(&part) else { return Ok(Transformed::no(part)) };
+            let mut read = outer(&subquery.subquery)?;
+            read.extend(part.column_refs().into_iter().cloned());
+            read.retain(|column| join.schema.has_column(column) || column.name.starts_with(MARK));
+            let has_all = |side: &&mut LogicalPlan| {
+                read.iter().all(|column| side.schema().has_column(column))
+            };
+            let Some(side) = sides.iter_mut().find(has_all) else {
+                is_left_over = true;
+                return Ok(Transformed::no(part));
+            };
+            *side = steps::settled(side.clone(), Once::default())?;
+            self.expr(part, &side.clone(), side, Place::Value).map(Transformed::yes)
+        };
+        let filter = filter.transform_up(answered)?.data;
+        if is_left_over && join.join_type != JoinType::Inner {
+            return Err(unsupported("a subquery that reads both sides in the ON of an outer join"));
         }
+        let (later, now): (Vec<_>, Vec<_>) = split_conjunction_owned(filter)
+            .into_iter()
+            .partition(|it| is_left_over && has(it, |part| of(part).is_some()));
+        let [left, right] = sides.map(Arc::new);
+        let schema = Arc::new(build_join_schema(left.schema(), right.schema(), &join.join_type)?);
+        let all: Vec<Expr> = join.schema.iter().map(Expr::from).collect();
+        let mut plan =
+            self.lateral(Join { left, right, filter: conjunction(now), schema, ..join })?;
+        if let Some(later) = conjunction(later) {
+            plan = self.node(Builder::from(plan).filter(later)?.build()?)?;
+        }
+        Builder::from(plan).project(all)?.build()
+    }
+
+    fn lateral(&mut self, join: Join) -> Result<LogicalPlan> {
+        if !outer(&join.right)?.iter().any(|column| join.left.schema().has_column(column)) {
+            return Ok(LogicalPlan::Join(join));
+        }
+        let left = steps::settled(LogicalPlan::clone(&join.left), Once::default())?;
         if !matches!(join.join_type, JoinType::Inner | JoinType::Left) {
             return Err(unsupported(format!("LATERAL in a {} join", join.join_type)));
         }
@@ -314,9 +375,9 @@ impl Joiner<'_> {
             .chain(join.filter)
             .reduce(Expr::and);
         Builder::from(self.join(
-            LogicalPlan::clone(&join.left),
-            &join.left,
-            right,
+            left.clone(),
+            &left,
+            LogicalPlan::clone(&join.right),
             join.join_type,
             filter,
         )?)

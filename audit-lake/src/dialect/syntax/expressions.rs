@@ -3,8 +3,9 @@
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, Expr, Function,
-    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Interval, ObjectName,
-    Subscript, UnaryOperator, Value, ValueWithSpan, WindowFrameBound, WindowSpec, WindowType,
+    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident, Interval,
+    ObjectName, Subscript, UnaryOperator, Value, ValueWithSpan, WindowFrameBound, WindowSpec,
+    WindowType,
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
@@ -15,6 +16,7 @@ use super::{
 use crate::dialect::fault::{WRONG_STATEMENT, WRONG_TYPE, fault, quoted, unsupported};
 use crate::dialect::values::Kind;
 use crate::dialect::{MARK, typing};
+use crate::views::VIEWS;
 
 /// Functions that give rows, each by the one that gives them as a list.
 const ROWS: [(&str, &str); 12] = [
@@ -91,6 +93,12 @@ pub(super) fn before(expr: &mut Expr) -> Result<()> {
         }
         Expr::Function(function) if builtin(&function.name)? == "make_interval" => {
             by_places(function)?
+        }
+        // It is one array, not the rows of a subquery.
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
+            if relations::is_array_of_query(right) =>
+        {
+            **right = Expr::Function(function("coalesce", [take(right)]));
         }
         // PostgreSQL would append to the truth.
         Expr::BinaryOp { op, right, .. }
@@ -182,10 +190,7 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
         {
             call(&folded(&name), [])
         }
-        // A client may call the database as it likes, and a table's schema adds nothing.
-        Expr::CompoundIdentifier(mut parts) => {
-            Expr::CompoundIdentifier(parts.split_off(parts.len().saturating_sub(2)))
-        }
+        Expr::CompoundIdentifier(parts) => column(parts),
         Expr::Identifier(_)
         | Expr::Exists { .. }
         | Expr::Subquery(_)
@@ -213,6 +218,39 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
                 "the collation {collation}; texts are ordered by their bytes"
             )));
         }
+        Expr::Cast {
+            kind: CastKind::Cast | CastKind::DoubleColon, expr, data_type, array, ..
+        } => cast(*expr, &format!("{}{}", type_said(&data_type), if array { "[]" } else { "" })),
+        Expr::TypedString(typed) => cast(Expr::Value(typed.value), &type_said(&typed.data_type)),
+        Expr::Interval(said) => interval(said)?,
+        Expr::Case { operand, conditions, else_result, .. } => {
+            let name = if operand.is_some() { "case of" } else { "case when" };
+            let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
+            let otherwise = else_result.map_or_else(null, |result| *result);
+            call(name, operand.map(|it| *it).into_iter().chain(branches).chain([otherwise]))
+        }
+        Expr::Array(array) => call("array", array.elem),
+        Expr::Tuple(fields) => call("row", fields),
+        Expr::CompoundFieldAccess { root, access_chain } => {
+            access_chain.into_iter().try_fold(*root, accessed)?
+        }
+        Expr::Function(function) => called(function)?,
+        other => with_operator(other)?,
+    })
+}
+
+/// A client may call the database as it likes, and a table's schema adds nothing.
+fn column(mut parts: Vec<Ident>) -> Expr {
+    let mut parts = parts.split_off(parts.len().saturating_sub(2));
+    // `sessions` has a column `statements`, and the engine would look for a field of that.
+    if parts.first().is_some_and(|table| VIEWS.iter().any(|(name, _)| *name == folded(table))) {
+        parts.insert(0, exact("public"));
+    }
+    Expr::CompoundIdentifier(parts)
+}
+
+fn with_operator(expr: Expr) -> Result<Expr> {
+    Ok(match expr {
         Expr::UnaryOp { op: UnaryOperator::Not, expr } => call("not", [*expr]),
         Expr::UnaryOp { op: UnaryOperator::Plus, expr } => call("-", [call("-", [*expr])]),
         Expr::UnaryOp { op, expr } => call(&op.to_string(), [*expr]),
@@ -255,33 +293,6 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
             ),
             negated,
         ),
-        Expr::Cast {
-            kind: CastKind::Cast | CastKind::DoubleColon,
-            expr,
-            data_type,
-            array,
-            format: None,
-        } => cast(*expr, &format!("{}{}", type_said(&data_type), if array { "[]" } else { "" })),
-        Expr::TypedString(typed) => cast(Expr::Value(typed.value), &type_said(&typed.data_type)),
-        Expr::Interval(said) => interval(said)?,
-        Expr::Case { operand, conditions, else_result, .. } => {
-            let name = if operand.is_some() { "case of" } else { "case when" };
-            let branches = conditions.into_iter().flat_map(|when| [when.condition, when.result]);
-            call(
-                name,
-                operand
-                    .map(|operand| *operand)
-                    .into_iter()
-                    .chain(branches)
-                    .chain([else_result.map_or_else(null, |result| *result)]),
-            )
-        }
-        Expr::Array(array) => call("array", array.elem),
-        Expr::Tuple(fields) => call("row", fields),
-        Expr::CompoundFieldAccess { root, access_chain } => {
-            access_chain.into_iter().try_fold(*root, accessed)?
-        }
-        Expr::Function(function) => called(function)?,
         other => with_keywords(other)?,
     })
 }
@@ -414,7 +425,7 @@ fn interval(said: Interval) -> Result<Expr> {
 }
 
 /// The engine reads the bounds of a frame itself, as they were said.
-pub(super) fn keep_frame(window: &mut WindowSpec) {
+fn keep_frame(window: &mut WindowSpec) {
     let bounds = window
         .window_frame
         .iter_mut()
@@ -521,6 +532,10 @@ fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
         list.args.retain(|argument| {
             !matches!(argument, FunctionArg::Unnamed(FunctionArgExpr::Wildcard))
         });
+        list.args.iter().try_for_each(|argument| match argument {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(_)) => Ok(()),
+            other => Err(unsupported(format!("{other} as an argument; write a column"))),
+        })?;
         let is_ordered_set = ["mode", "percentile_cont", "percentile_disc"].contains(&name);
         if is_ordered_set == said.within_group.is_empty() {
             return Err(fault(

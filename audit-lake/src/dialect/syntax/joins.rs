@@ -1,23 +1,52 @@
 //! `USING` and `NATURAL`. PostgreSQL makes one column of two and puts it first; the engine keeps both, and shows whichever it likes.
 
+use std::cell::OnceCell;
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
 use datafusion::error::Result;
 use datafusion::logical_expr::JoinType;
 use datafusion::sql::sqlparser::ast::{
-    Join, JoinConstraint, JoinOperator, Select, SelectItem, TableFactor, TableWithJoins,
+    ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, OrderBy,
+    Select, SelectItem, TableFactor, TableWithJoins, Visit, Visitor, visit_expressions,
+    visit_expressions_mut,
 };
 
-use super::{Mentions, folded};
+use super::{Mentions, exact, folded, take};
+use crate::dialect::MARK;
 use crate::dialect::fault::unsupported;
 
-/// Its kind and the columns that it merges, none for `NATURAL`; `None`: it is another join.
-pub(in crate::dialect) fn merging(join: &Join) -> Option<(JoinType, Vec<String>)> {
-    let (kind, how) = match &join.join_operator {
+fn kind_of(join: &Join) -> Option<(JoinType, &JoinConstraint)> {
+    Some(match &join.join_operator {
         JoinOperator::Join(how) | JoinOperator::Inner(how) => (JoinType::Inner, how),
         JoinOperator::Left(how) | JoinOperator::LeftOuter(how) => (JoinType::Left, how),
         JoinOperator::Right(how) | JoinOperator::RightOuter(how) => (JoinType::Right, how),
         JoinOperator::FullOuter(how) => (JoinType::Full, how),
         _ => return None,
-    };
+    })
+}
+
+/// Adds the tables that an outer join of these may find no row in.
+pub(super) fn optional(from: &TableWithJoins, found: &mut HashSet<String>) {
+    let mut before = Vec::new();
+    let later = from.joins.iter().map(|join| (&join.relation, kind_of(join).map(|(kind, _)| kind)));
+    for (table, kind) in [(&from.relation, None)].into_iter().chain(later) {
+        if let TableFactor::NestedJoin { table_with_joins, .. } = table {
+            optional(table_with_joins, found);
+        }
+        if matches!(kind, Some(JoinType::Right | JoinType::Full)) {
+            found.extend(before.drain(..));
+        }
+        if matches!(kind, Some(JoinType::Left | JoinType::Full)) {
+            found.extend(names(table));
+        }
+        before.extend(names(table));
+    }
+}
+
+/// Its kind and the columns that it merges, none for `NATURAL`; `None`: it is another join.
+pub(in crate::dialect) fn merging(join: &Join) -> Option<(JoinType, Vec<String>)> {
+    let (kind, how) = kind_of(join)?;
     match how {
         JoinConstraint::Using(names) => Some((
             kind,
@@ -32,6 +61,8 @@ pub(in crate::dialect) fn merging(join: &Join) -> Option<(JoinType, Vec<String>)
 fn names(table: &TableFactor) -> Vec<String> {
     match table {
         TableFactor::Table { alias: Some(alias), .. }
+        | TableFactor::UNNEST { alias: Some(alias), .. }
+        | TableFactor::Function { alias: Some(alias), .. }
         | TableFactor::Derived { alias: Some(alias), .. } => vec![folded(&alias.name)],
         TableFactor::Table { name, .. } => {
             name.0.last().and_then(|last| last.as_ident()).map(folded).into_iter().collect()
@@ -45,43 +76,158 @@ fn names(table: &TableFactor) -> Vec<String> {
     }
 }
 
-/// Puts each such join into parentheses of its own, marked as global, where [`crate::dialect::typing`] plans it: the one column is then that of its
-/// left table. A join stays the engine's where the statement asks for one of the two by its table, and could tell them apart.
-pub(super) fn select(select: &mut Select, mentions: &Mentions) -> Result<()> {
-    let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-    let all_of = |item: &SelectItem| {
-        if let SelectItem::QualifiedWildcard(table, _) = item {
-            Some(table.to_string().to_lowercase().replace('"', ""))
-        } else {
-            None
-        }
-    };
-    let all_of: Vec<String> = select.projection.iter().filter_map(all_of).collect();
-    let is_told = |table: &String, columns: &[String]| {
-        all_of.contains(&format!("{table}.*"))
-            || columns.iter().any(|column| mentions.has(table, column))
-    };
-    select.from.iter_mut().try_for_each(|from| nest(from, &|kind, [left, right], columns| {
-        let is_merged = matches!(kind, JoinType::Right | JoinType::Full);
-        let is_apart = right.iter().chain(left.iter().filter(|_| is_merged)).any(|table| is_told(table, columns));
-        let is_asked = has_all && kind != JoinType::Inner || is_merged && columns.iter().any(|column| mentions.has("", column));
-        match is_apart && is_asked {
-            true => Err(unsupported("an outer join with USING whose column is asked for both with and without its table; write ON")),
-            false => Ok(!is_apart),
-        }
-    }))
+/// A column by its table.
+type Told = (String, String);
+
+/// What `b.x` is called once `USING (x)` has made one column of it and another.
+fn kept((table, column): &Told) -> Ident {
+    exact(format!("{column}{MARK}{table}"))
 }
 
-/// Is asked with the kind of a join, the tables of both sides, and its columns.
-type IsOurs<'f> = &'f dyn Fn(JoinType, [Vec<String>; 2], &[String]) -> Result<bool>;
+fn told(expr: &Expr) -> Option<Told> {
+    let Expr::CompoundIdentifier(parts) = expr else { return None };
+    parts.last_chunk().map(|[table, column]| (folded(table), folded(column)))
+}
 
-fn nest(from: &mut TableWithJoins, is_ours: IsOurs<'_>) -> Result<()> {
+/// Whether each `table.column` of the query means that of its own `FROM`, after all joins.
+fn is_plain(select: &Select, order: &Option<OrderBy>, it: &Told) -> bool {
+    struct Count<'c>(&'c str, usize);
+    impl Visitor for Count<'_> {
+        type Break = ();
+        fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
+            let is_one = !matches!(table, TableFactor::NestedJoin { .. });
+            self.1 += usize::from(is_one && names(table).iter().any(|name| name == self.0));
+            ControlFlow::Continue(())
+        }
+    }
+    let mut tables = Count(&it.0, 0);
+    let _ = (Visit::visit(select, &mut tables), Visit::visit(order, &mut tables));
+    let is_it = |expr: &Expr| {
+        if told(expr).as_ref() == Some(it) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    tables.1 == 1 && visit_expressions(&select.from, is_it).is_continue()
+}
+
+/// Puts each such join into parentheses of its own, marked as global, where [`crate::dialect::typing`] plans it: the one column is then that of its
+/// left table. Where the statement asks for one of the two by its table, the join stays the engine's if that knows enough; else it keeps that one too,
+/// under another name.
+pub(super) fn select(
+    select: &mut Select,
+    order: &mut Option<OrderBy>,
+    mentions: &Mentions,
+) -> Result<()> {
+    let merges = select.from.iter().flat_map(|from| &from.joins).filter_map(merging).count();
+    let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
+    let all_of = |item: &SelectItem| match item {
+        SelectItem::QualifiedWildcard(table, _) => {
+            Some(table.to_string().to_lowercase().replace('"', ""))
+        }
+        _ => None,
+    };
+    let all_of: Vec<String> = select.projection.iter().filter_map(all_of).collect();
+    let is_whole =
+        |table: &&String| all_of.contains(&format!("{table}.*")) || mentions.has("", table);
+    // Those of `NATURAL` are not known here: it may be any.
+    let is_among = |table: &str, columns: &[String]| match columns {
+        [] => mentions.0.iter().any(|(its, _)| its == table),
+        _ => columns.iter().any(|column| mentions.has(table, column)),
+    };
+    let (said, mut all_kept) = (OnceCell::new(), Vec::new());
+    let mut from = select.from.clone();
+    let mut decide = |kind, [left, right]: [Vec<String>; 2], columns: &[String]| {
+        let is_merged = matches!(kind, JoinType::Right | JoinType::Full);
+        let tables = || right.iter().chain(left.iter().filter(|_| is_merged));
+        let is_apart = tables().any(|table| is_whole(&table) || is_among(table, columns));
+        let is_asked = has_all && kind != JoinType::Inner
+            || is_merged && (merges > 1 || is_among("", columns));
+        // `t.*` has the columns of `t` in their own order.
+        let in_place = left.iter().any(|table| is_whole(&table)).then(Told::default);
+        if in_place.is_some() && !is_asked && (has_all || columns.is_empty()) {
+            return Ok(None);
+        }
+        if in_place.is_some() && has_all {
+            return Err(unsupported("`*` beside `t.*` in an outer join with USING; write ON"));
+        }
+        if !is_apart || kind == JoinType::Inner && columns.is_empty() && has_all {
+            return Ok(Some(in_place.into_iter().collect()));
+        }
+        let each =
+            tables().flat_map(|table| columns.iter().map(|column| (table.clone(), column.clone())));
+        let each: Vec<Told> =
+            each.filter(|it| said.get_or_init(|| mentioned(select, order)).contains(it)).collect();
+        let can_keep = !columns.is_empty()
+            && !tables().any(|table| is_whole(&table))
+            && each.iter().all(|it| is_plain(select, order, it));
+        if can_keep && (is_asked || has_all || merges > 1) {
+            all_kept.extend(each.iter().cloned());
+            return Ok(Some(each.into_iter().chain(in_place).collect()));
+        }
+        match is_asked {
+            true => Err(unsupported(
+                "an outer join with USING whose column is asked for in so many ways; write ON",
+            )),
+            false => Ok(None),
+        }
+    };
+    from.iter_mut().try_for_each(|from| nest(from, &mut decide))?;
+    select.from = from;
+    if !all_kept.is_empty() {
+        read_kept(select, order, &all_kept.into_iter().collect());
+    }
+    Ok(())
+}
+
+fn mentioned(select: &Select, order: &Option<OrderBy>) -> HashSet<Told> {
+    let mut all = HashSet::new();
+    let mut note = |expr: &Expr| {
+        all.extend(told(expr));
+        ControlFlow::<()>::Continue(())
+    };
+    let _ = (visit_expressions(select, &mut note), visit_expressions(order, &mut note));
+    all
+}
+
+/// Has the query read these by their other names, and `*` leave them out.
+fn read_kept(select: &mut Select, order: &mut Option<OrderBy>, all: &HashSet<Told>) {
+    for item in &mut select.projection {
+        match item {
+            SelectItem::Wildcard(options) => {
+                let names = all.iter().map(|it| ObjectName::from(vec![kept(it)]));
+                options.opt_exclude = Some(ExcludeSelectItem::Multiple(names.collect()));
+            }
+            SelectItem::UnnamedExpr(expr) => {
+                if let Some((_, column)) = told(expr).filter(|it| all.contains(it)) {
+                    *item = SelectItem::ExprWithAlias { expr: take(expr), alias: exact(column) };
+                }
+            }
+            _ => {}
+        }
+    }
+    let mut rename = |expr: &mut Expr| {
+        if let Some(it) = told(expr).filter(|it| all.contains(it)) {
+            *expr = Expr::Identifier(kept(&it));
+        }
+        ControlFlow::<()>::Continue(())
+    };
+    let _ = (visit_expressions_mut(select, &mut rename), visit_expressions_mut(order, &mut rename));
+}
+
+/// Is asked with the kind of a join, the tables of both sides, and its columns. Says which it keeps beside the merged ones, and by one
+/// without a name that these do not come first; `None`: it is the engine's.
+type Decide<'f> =
+    &'f mut dyn FnMut(JoinType, [Vec<String>; 2], &[String]) -> Result<Option<Vec<Told>>>;
+
+fn nest(from: &mut TableWithJoins, decide: Decide<'_>) -> Result<()> {
     if let TableFactor::NestedJoin { table_with_joins, .. } = &mut from.relation {
-        nest(table_with_joins, is_ours)?;
+        nest(table_with_joins, decide)?;
     }
     for mut join in std::mem::take(&mut from.joins) {
         if let TableFactor::NestedJoin { table_with_joins, .. } = &mut join.relation {
-            nest(table_with_joins, is_ours)?;
+            nest(table_with_joins, decide)?;
         }
         let Some((kind, columns)) = merging(&join).filter(|_| !join.global) else {
             from.joins.push(join);
@@ -92,7 +238,18 @@ fn nest(from: &mut TableWithJoins, is_ours: IsOurs<'_>) -> Result<()> {
             .chain(from.joins.iter().map(|join| &join.relation))
             .flat_map(names)
             .collect();
-        join.global = is_ours(kind, [left, names(&join.relation)], &columns)?;
+        let keeps = decide(kind, [left, names(&join.relation)], &columns)?;
+        join.global = keeps.is_some();
+        if let JoinOperator::Join(JoinConstraint::Using(said))
+        | JoinOperator::Inner(JoinConstraint::Using(said))
+        | JoinOperator::Left(JoinConstraint::Using(said))
+        | JoinOperator::LeftOuter(JoinConstraint::Using(said))
+        | JoinOperator::Right(JoinConstraint::Using(said))
+        | JoinOperator::RightOuter(JoinConstraint::Using(said))
+        | JoinOperator::FullOuter(JoinConstraint::Using(said)) = &mut join.join_operator
+        {
+            said.extend(keeps.iter().flatten().map(|it| ObjectName::from(vec![kept(it)])));
+        }
         let is_nested = join.global;
         from.joins.push(join);
         if is_nested {

@@ -4,6 +4,9 @@ mod expressions;
 mod joins;
 mod names;
 mod relations;
+mod sizes;
+mod windows;
+mod with;
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -11,20 +14,19 @@ use std::ops::ControlFlow;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, GroupByExpr, Ident, LimitClause, NamedWindowExpr, ObjectName, Query, Select,
-    SelectItem, SetExpr, Statement, TableFactor, Value, VisitMut, VisitorMut, visit_expressions,
-    visit_expressions_mut,
+    FunctionArguments, GroupByExpr, Ident, LimitClause, ObjectName, Query, Select, SelectItem,
+    SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, Value, VisitMut, VisitorMut,
+    visit_expressions, visit_expressions_mut,
 };
-use writ_model::sqlstate::{REFUSED, TOO_LARGE};
+use writ_model::sqlstate::REFUSED;
 
 pub(super) use joins::merging;
 pub(super) use relations::{derived, of_body};
 
+use sizes::Sizes;
+
 use super::fault::{fault, unsupported};
 use super::{tokens, typing};
-
-/// How deep expressions may be in each other, beside `AND` and `OR`: the engine's planning takes time by the third power of it.
-const DEPTH_MAX: usize = 128;
 
 /// What is said of a statement that writes.
 pub(crate) fn read_only() -> DataFusionError {
@@ -34,17 +36,24 @@ pub(crate) fn read_only() -> DataFusionError {
     )
 }
 
-pub(super) fn rewrite(query: &mut Query) -> Result<()> {
-    let mut rewriter = Rewriter { mentions: Mentions::of(query), queries: 0, depth: 0 };
-    query.visit(&mut rewriter).break_value().map_or(Ok(()), Err)
+/// Returns the names of the tables that an outer join may find no row in.
+pub(super) fn rewrite(query: &mut Query) -> Result<HashSet<String>> {
+    let (sizes, optional) = Default::default();
+    let mut rewriter =
+        Rewriter { mentions: Mentions::of(query), queries: 0, sizes, optional, named: 0 };
+    query.visit(&mut rewriter).break_value().map_or(Ok(()), Err)?;
+    with::qualify(query);
+    Ok(rewriter.optional)
 }
 
 struct Rewriter {
     mentions: Mentions,
     /// How many are around what is looked at.
     queries: usize,
-    /// And how many expressions.
-    depth: usize,
+    sizes: Sizes,
+    optional: HashSet<String>,
+    /// How many queries `WITH` has named.
+    named: usize,
 }
 
 fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {
@@ -64,11 +73,16 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
         self.queries += 1;
-        flow(relations::query(query).and_then(|()| names::query(query, self.queries == 1)))
+        flow(relations::query(query))?;
+        flow(names::query(query, self.queries == 1, &mut self.sizes))?;
+        let SetExpr::Select(select) = query.body.as_mut() else { return ControlFlow::Continue(()) };
+        flow(windows::write_out(&select.named_window, &mut query.order_by, &mut self.sizes))?;
+        flow(joins::select(select, &mut query.order_by, &self.mentions))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
         self.queries -= 1;
+        flow(with::rename(query, &mut self.named))?;
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
             let counts = limit.iter_mut().chain(offset.iter_mut().map(|offset| &mut offset.value));
             counts.for_each(|count| *count = call("count of rows", [take(count)]));
@@ -85,6 +99,21 @@ impl VisitorMut for Rewriter {
         if select.into.is_some() {
             return ControlFlow::Break(read_only());
         }
+        flow(sizes::select(select))?;
+        for item in &mut select.projection {
+            // A table's schema adds nothing.
+            if let SelectItem::QualifiedWildcard(
+                SelectItemQualifiedWildcardKind::ObjectName(name),
+                _,
+            ) = item
+            {
+                name.0.drain(..name.0.len().saturating_sub(1));
+            }
+        }
+        let named = std::mem::take(&mut select.named_window);
+        flow(windows::write_out(&named, &mut select.projection, &mut self.sizes))?;
+        flow(windows::write_out(&named, &mut select.distinct, &mut self.sizes))?;
+        select.from.iter().for_each(|from| joins::optional(from, &mut self.optional));
         if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
             let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
             *keys = std::mem::take(keys).into_iter().flat_map(flat).collect();
@@ -97,12 +126,12 @@ impl VisitorMut for Rewriter {
                     if let Some((_, expr)) =
                         names::place(key).and_then(|at| names::said(select.projection.get(at)?))
                     {
-                        *key = expr.clone();
+                        flow(self.sizes.copy(expr).map(|copy| *key = copy))?;
                     }
                 }
             }
         }
-        flow(joins::select(select, &self.mentions))?;
+        flow(joins::select(select, &mut None, &self.mentions))?;
         flow(names::select(select, |_| false).map(drop))
     }
 
@@ -111,11 +140,6 @@ impl VisitorMut for Rewriter {
         items(select)
             .filter(|item| matches!(item, Expr::Value(_)))
             .for_each(|item| *item = call("itself", [take(item)]));
-        for window in &mut select.named_window {
-            if let NamedWindowExpr::WindowSpec(window) = &mut window.1 {
-                expressions::keep_frame(window);
-            }
-        }
         ControlFlow::Continue(())
     }
 
@@ -125,18 +149,11 @@ impl VisitorMut for Rewriter {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
         flow(expressions::before(expr))?;
-        self.depth += usize::from(!joins_conditions(expr));
-        if self.depth > DEPTH_MAX {
-            let text = format!(
-                "an expression has more than {DEPTH_MAX} levels; write its parts with WITH, or concat() instead of many ||"
-            );
-            return ControlFlow::Break(fault(TOO_LARGE, text));
-        }
-        ControlFlow::Continue(())
+        flow(self.sizes.enter(expr))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        self.depth -= usize::from(!joins_conditions(expr));
+        self.sizes.leave(expr);
         flow(expressions::after(take(expr)).map(|rewritten| *expr = rewritten))
     }
 }

@@ -6,6 +6,7 @@ use datafusion::sql::sqlparser::ast::{
     SetExpr, TrimWhereField, Value,
 };
 
+use super::sizes::{ITEMS_MAX, Sizes, within};
 use super::{builtin, exact, expressions, folded, take};
 use crate::dialect::MARK;
 use crate::dialect::fault::{AMBIGUOUS_COLUMN, fault, quoted};
@@ -128,8 +129,9 @@ fn meant<'i>(key: &Expr, items: &'i [Item]) -> Result<Option<&'i Item>> {
 }
 
 /// A name alone in `ORDER BY` is that of a column of the answer; inside an expression it is that of a column that is read.
-pub(super) fn query(query: &mut Query, is_outermost: bool) -> Result<()> {
+pub(super) fn query(query: &mut Query, is_outermost: bool, sizes: &mut Sizes) -> Result<()> {
     let SetExpr::Select(body) = query.body.as_mut() else { return Ok(()) };
+    super::sizes::select(body)?;
     let grouped = match &body.group_by {
         GroupByExpr::Expressions(keys, _) => keys.iter().flat_map(names_in).collect(),
         GroupByExpr::All(_) => Vec::new(),
@@ -137,17 +139,21 @@ pub(super) fn query(query: &mut Query, is_outermost: bool) -> Result<()> {
     let items =
         select(body, |name| is_outermost && !grouped.iter().any(|key: &String| key == name))?;
     if let Some(Distinct::On(keys)) = &mut body.distinct {
-        for key in keys {
+        within(keys.len(), ITEMS_MAX, "keys in DISTINCT ON")?;
+        for key in keys.iter_mut() {
             let item = place(key)
                 .and_then(|at| body.projection.get(at))
                 .and_then(said)
                 .map(|(_, expr)| expr);
             if let Some(expr) = item.or(meant(key, &items)?.map(|item| &item.expr)) {
-                *key = expr.clone();
+                *key = sizes.copy(expr)?;
             }
         }
+        let mut known = std::collections::HashSet::new();
+        keys.retain(|key| known.insert(key.clone()));
     }
     if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
+        within(keys.len(), ITEMS_MAX, "keys in ORDER BY")?;
         for key in keys {
             if let Some(item) = meant(&key.expr, &items)? {
                 key.expr = item

@@ -37,7 +37,7 @@ pub(in crate::dialect) fn derived(query: Query, alias: Option<TableAlias>) -> Ta
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
 }
 
-fn alias(name: &str, columns: &[&str]) -> TableAlias {
+pub(super) fn alias(name: &str, columns: &[&str]) -> TableAlias {
     let columns = columns
         .iter()
         .map(|name| TableAliasColumnDef { name: exact(*name), data_type: None })
@@ -134,6 +134,11 @@ pub(super) fn table(table: &mut TableFactor, mentions: &Mentions) -> Result<()> 
         other => return Err(unsupported(format!("{other} in FROM"))),
     };
     let mut said = said.unwrap_or_else(|| alias(&name, &[]));
+    let is_column = |expr: &Expr| match expr {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    };
+    let lateral = visit_expressions(&arguments, is_column).is_break();
     let (query, mut columns) = match catalog::view(&format!("pg_catalog.{name}()")) {
         Some(view) => (tokens::query(view)?, Vec::new()),
         None => rows_of(&name, arguments, is_numbered)?,
@@ -150,11 +155,19 @@ pub(super) fn table(table: &mut TableFactor, mentions: &Mentions) -> Result<()> 
     said.columns.extend(
         columns
             .iter()
+            .enumerate()
             .skip(said.columns.len())
+            .map(|(at, name)| {
+                if columns[..at].contains(name) {
+                    format!("{name}{MARK}{at}")
+                } else {
+                    name.clone()
+                }
+            })
             .map(|name| TableAliasColumnDef { name: exact(name), data_type: None }),
     );
     *table = TableFactor::Derived {
-        lateral: true,
+        lateral,
         subquery: Box::new(query),
         alias: Some(said),
         sample: None,
@@ -173,6 +186,12 @@ pub(super) fn argument(argument: &FunctionArg) -> Result<Expr> {
 fn named(table: &mut TableFactor) -> Result<()> {
     let TableFactor::Table { name, alias: said, .. } = table else { return Ok(()) };
     let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident().map(folded)).collect();
+    if name.0.iter().any(|part| part.as_ident().is_none_or(|part| part.quote_style == Some('\''))) {
+        return Err(fault(
+            SYNTAX_ERROR,
+            "syntax error: the name of a table has double quotes, or none",
+        ));
+    }
     let (schema, own) = match &parts[..] {
         [own] if own.starts_with("pg_") && catalog::has(own) => ("pg_catalog", own),
         // A client may call the database as it likes.
@@ -180,9 +199,9 @@ fn named(table: &mut TableFactor) -> Result<()> {
         _ => return Ok(()),
     };
     *name = ObjectName::from(vec![exact(schema), exact(own)]);
+    said.get_or_insert_with(|| alias(own, &[]));
     if let Some(view) = catalog::view(&format!("{schema}.{own}")) {
-        *table =
-            derived(tokens::query(view)?, Some(said.take().unwrap_or_else(|| alias(own, &[]))));
+        *table = derived(tokens::query(view)?, said.take());
     }
     Ok(())
 }
@@ -259,7 +278,7 @@ fn rows_of(name: &str, arguments: Vec<Expr>, is_numbered: bool) -> Result<(Query
     ))
 }
 
-fn is_array_of_query(expr: &Expr) -> bool {
+pub(super) fn is_array_of_query(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(function) if matches!(function.args, FunctionArguments::Subquery(_)))
 }
 

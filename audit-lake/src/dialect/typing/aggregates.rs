@@ -3,9 +3,12 @@
 use datafusion::error::Result;
 use datafusion::execution::FunctionRegistry;
 use datafusion::logical_expr::expr::{AggregateFunction, WindowFunction, WindowFunctionParams};
-use datafusion::logical_expr::{Expr, SortExpr, WindowFunctionDefinition, cast, lit};
+use datafusion::logical_expr::{
+    Expr, SortExpr, WindowFrameBound, WindowFrameUnits, WindowFunctionDefinition, cast, lit,
+};
 
 use super::Place;
+use super::conditions::may_fail;
 use crate::dialect::fault::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, fault, unsupported};
 use crate::dialect::functions::GROWING;
 use crate::dialect::values::Kind;
@@ -94,8 +97,19 @@ impl Place<'_> {
             ),
             _ => return Err(self.undefined(name, &[])),
         };
+        let has_range = window.as_ref().map(|window| &window.window_frame).is_some_and(|frame| {
+            let is_near = |bound: &WindowFrameBound| {
+                !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow
+            };
+            frame.units == WindowFrameUnits::Range
+                && (is_near(&frame.start_bound) || is_near(&frame.end_bound))
+        });
         for key in window.iter_mut().flat_map(|window| &mut window.order_by) {
-            key.expr = self.key(std::mem::take(&mut key.expr))?;
+            key.expr = self.rank(std::mem::take(&mut key.expr))?;
+            if has_range {
+                // A day of the frame is one of the session's zone.
+                key.expr = self.in_zone(std::mem::take(&mut key.expr))?;
+            }
         }
         let filter = filter.map(|filter| self.truth(*filter)).transpose()?;
         let typed = |argument| {
@@ -107,6 +121,9 @@ impl Place<'_> {
                 && ["count", "min", "max", "array_agg"].contains(&name)
             {
                 self.convert(argument, &Kind::Text)
+            } else if let Some(filter) = filter.as_ref().filter(|_| may_fail(&argument)) {
+                // The engine would compute it also for the rows that are left out.
+                self.case(vec![self.typing.again(filter)?, argument, Expr::default()], false)
             } else {
                 Ok(argument)
             }
@@ -135,7 +152,8 @@ impl Rows<'_> {
         let args =
             arguments.iter().map(|argument| typing.again(argument)).collect::<Result<_>>()?;
         let Some(window) = &self.window else {
-            let key = |key: &SortExpr| Ok(key.with_expr(self.place.key(typing.again(&key.expr)?)?));
+            let by = if self.is_distinct { Place::key } else { Place::rank };
+            let key = |key: &SortExpr| Ok(key.with_expr(by(self.place, typing.again(&key.expr)?)?));
             let is_ordered = name.ends_with("_agg") || name.ends_with("_value");
             let order = self.order.iter().filter(|_| is_ordered).map(key).collect::<Result<_>>()?;
             return Ok(Expr::AggregateFunction(AggregateFunction::new_udf(
@@ -255,35 +273,17 @@ impl Rows<'_> {
             {
                 self.engine(name, &arguments)
             }
+            // The engine's own cannot leave rows behind.
+            ("bool_and" | "every" | "bool_or", _, [Kind::Bool]) if self.window.is_some() => {
+                self.engine(if name == "bool_or" { "max" } else { "min" }, &arguments)
+            }
             ("bool_and" | "every" | "bool_or", _, [Kind::Bool]) => {
                 self.engine(&name.replace("every", "bool_and"), &arguments)
             }
             ("bit_and" | "bit_or" | "bit_xor", _, [kind]) if kind.is_integer() => {
                 self.engine(name, &arguments)
             }
-            ("array_agg", _, [Kind::List(_)]) => Err(unsupported("arrays of several dimensions")),
-            ("array_agg", [_], _) => self.gathered(name, &arguments),
-            ("string_agg", [value, between], _)
-                if kinds.iter().all(|kind| kind.widens_to(&Kind::Text)) =>
-            {
-                let between = place.convert(between.clone(), &Kind::Text)?;
-                let between = place.constant(&between)?.ok_or_else(|| {
-                    unsupported("string_agg with a delimiter that is no constant")
-                })?;
-                let value = if kinds[0] == Kind::Unknown {
-                    place.convert(value.clone(), &Kind::Text)?
-                } else {
-                    value.clone()
-                };
-                self.gathered(name, &[value, lit(between.text())])
-            }
-            ("json_agg" | "jsonb_agg", [_], _)
-            | ("json_object_agg" | "jsonb_object_agg", [_, _], _) => {
-                let lists = arguments
-                    .iter()
-                    .map(|value| self.gathered("array_agg", std::slice::from_ref(value)));
-                place.function(&format!("{name} of"), lists.collect::<Result<_>>()?)
-            }
+            _ if name.ends_with("_agg") => self.of_all(name, &arguments, &kinds),
             (_, [_, _], _) if OF_PAIRS.contains(&name) && are_numbers => {
                 let answer = self.engine(name, &floats()?)?;
                 Ok(if name == "regr_count" { cast(answer, Kind::Int8.arrow()) } else { answer })
@@ -305,10 +305,51 @@ impl Rows<'_> {
         }
     }
 
+    /// Those that keep each value.
+    fn of_all(&self, name: &str, arguments: &[Expr], kinds: &[Kind]) -> Result<Expr> {
+        let place = self.place;
+        match (name, arguments, kinds) {
+            ("array_agg", _, [Kind::List(_)]) => Err(unsupported("arrays of several dimensions")),
+            ("array_agg", [_], _) => self.gathered(name, arguments),
+            ("string_agg", [value, between], _)
+                if kinds.iter().all(|kind| kind.widens_to(&Kind::Text)) =>
+            {
+                let between = place.convert(between.clone(), &Kind::Text)?;
+                let between = place.constant(&between)?.ok_or_else(|| {
+                    unsupported("string_agg with a delimiter that is no constant")
+                })?;
+                let value = if kinds[0] == Kind::Unknown {
+                    place.convert(value.clone(), &Kind::Text)?
+                } else {
+                    value.clone()
+                };
+                self.gathered(name, &[value, lit(between.text())])
+            }
+            ("json_agg" | "jsonb_agg", [_], _)
+            | ("json_object_agg" | "jsonb_object_agg", [_, _], _) => {
+                let lists = arguments
+                    .iter()
+                    .map(|value| self.gathered("array_agg", std::slice::from_ref(value)));
+                place.function(&format!("{name} of"), lists.collect::<Result<_>>()?)
+            }
+            _ => Err(place.undefined(name, arguments)),
+        }
+    }
+
     fn sum(&self, value: &Expr, kind: &Kind) -> Result<Expr> {
         let place = self.place;
         match kind {
-            Kind::Int2 | Kind::Int4 | Kind::Float8 | Kind::Numeric(_) => {
+            // The engine's would begin again below zero where it has too many digits.
+            Kind::Numeric(_) => {
+                let sums = [value.clone(), place.convert(value.clone(), &Kind::Float8)?];
+                place.function(
+                    "sum of",
+                    sums.map(|value| self.engine("sum", &[value]))
+                        .into_iter()
+                        .collect::<Result<_>>()?,
+                )
+            }
+            Kind::Int2 | Kind::Int4 | Kind::Float8 => {
                 self.engine("sum", std::slice::from_ref(value))
             }
             Kind::Int8 => self.engine("sum", &[cast(value.clone(), Kind::Numeric(0).arrow())]),
@@ -330,6 +371,28 @@ impl Rows<'_> {
                 )
             }
         }
+    }
+
+    /// A percentile for each of a list.
+    fn of_fractions(&self, name: &str, fraction: Expr) -> Result<Expr> {
+        let place = self.place;
+        let fractions = place.convert(fraction, &Kind::Float8.list())?;
+        let fractions = match (place.constant(&fractions)?, super::coercion::own_call(&fractions)) {
+            (Some(all), _) => all.items().iter().map(|fraction| lit(fraction.float())).collect(),
+            (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING => {
+                array.args[1..].to_vec()
+            }
+            _ => {
+                return Err(unsupported(format!("{name} of fractions that are no constants")));
+            }
+        };
+        place.call(
+            "array",
+            fractions
+                .into_iter()
+                .map(|fraction| self.of_ordered(name, vec![fraction]))
+                .collect::<Result<_>>()?,
+        )
     }
 
     /// `WITHIN GROUP`.
@@ -359,28 +422,7 @@ impl Rows<'_> {
             return back(place.function("mode of", vec![all()?])?);
         };
         if place.kind(&fraction)?.item().is_some() {
-            let fractions = place.convert(fraction, &Kind::Float8.list())?;
-            let fractions =
-                match (place.constant(&fractions)?, super::coercion::own_call(&fractions)) {
-                    (Some(all), _) => {
-                        all.items().iter().map(|fraction| lit(fraction.float())).collect()
-                    }
-                    (_, Some((_, [Expr::ScalarFunction(array)]))) if array.name() == GROWING => {
-                        array.args[1..].to_vec()
-                    }
-                    _ => {
-                        return Err(unsupported(format!(
-                            "{name} of fractions that are no constants"
-                        )));
-                    }
-                };
-            return place.call(
-                "array",
-                fractions
-                    .into_iter()
-                    .map(|fraction| self.of_ordered(name, vec![fraction]))
-                    .collect::<Result<_>>()?,
-            );
+            return self.of_fractions(name, fraction);
         }
         let fraction = place.constant(&place.convert(fraction, &Kind::Float8)?)?;
         let fraction = fraction

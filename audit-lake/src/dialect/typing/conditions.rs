@@ -2,10 +2,12 @@
 
 use std::collections::HashSet;
 
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::{InSubquery, Like, SetComparison, SetQuantifier};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, not,
+    BinaryExpr, Expr, LogicalPlanBuilder, Operator, Subquery, binary_expr, cast, lit, not,
 };
 use writ_model::sqlstate::{SYNTAX_ERROR, SqlState};
 
@@ -41,7 +43,7 @@ pub(in crate::dialect) fn fields(expr: &Expr) -> Option<&[Expr]> {
 }
 
 /// With `OR`, or with `AND`, in a tree that is no deeper than it has to be.
-fn joined(mut all: Vec<Expr>, is_any: bool) -> Expr {
+pub(super) fn joined(mut all: Vec<Expr>, is_any: bool) -> Expr {
     if all.len() < 2 {
         return all.pop().unwrap_or_else(|| lit(!is_any));
     }
@@ -61,6 +63,28 @@ pub(super) fn may_fail(expr: &Expr) -> bool {
             .any(|known| name.starts_with(known))
             && is_read(last)
     })
+}
+
+/// What it looks for in a list, where the engine may make one `IN` of it.
+fn listed(expr: &Expr) -> Option<&Expr> {
+    fn compared(expr: &Expr) -> Option<&Expr> {
+        match expr {
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, .. }) => Some(left),
+            Expr::InList(within) => Some(&within.expr),
+            _ => None,
+        }
+    }
+    match expr {
+        Expr::InList(within) => Some(&within.expr),
+        Expr::Not(other) => listed(other),
+        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, right, .. }) => compared(right),
+        _ => None,
+    }
+}
+
+/// The same truth, which the engine does not look into. It would merge two lists for one value, and forget NULL.
+fn apart(truth: Expr) -> Expr {
+    cast(cast(truth, DataType::Int8), DataType::Boolean)
 }
 
 impl Place<'_> {
@@ -90,7 +114,16 @@ impl Place<'_> {
         if kind.is_none() {
             return Err(self.undefined("=", &all[..all.len().min(2)]));
         }
-        self.unify(all)?.into_iter().map(|value| self.key(value)).collect()
+        self.unify(all)?.into_iter().map(|value| self.compared(value)).collect()
+    }
+
+    /// What a value is compared by.
+    fn compared(self, value: Expr) -> Result<Expr> {
+        if self.kind(&value)? == Kind::Jsonb {
+            self.function("bare of", vec![value])
+        } else {
+            self.key(value)
+        }
     }
 
     /// What a value is ordered by: an interval by its length.
@@ -99,6 +132,15 @@ impl Place<'_> {
             self.function("span of", vec![value])
         } else {
             Ok(value)
+        }
+    }
+
+    /// The same where nothing but the order counts.
+    pub(in crate::dialect) fn rank(self, value: Expr) -> Result<Expr> {
+        if self.kind(&value)? == Kind::Jsonb {
+            self.function("rank of", vec![value])
+        } else {
+            self.key(value)
         }
     }
 
@@ -118,6 +160,9 @@ impl Place<'_> {
             return Err(self.undefined(name, &both));
         }
         let mut both = self.comparable(both.into())?;
+        if !is_equality && self.kind(&both[0])?.item().is_some() {
+            return Ok(binary_expr(self.function("order of", both)?, operator, lit(0)));
+        }
         Ok(binary_expr(both.remove(0), operator, both.remove(0)))
     }
 
@@ -150,7 +195,13 @@ impl Place<'_> {
             && !items.is_empty()
         {
             let mut all = self.comparable([value].into_iter().chain(items).collect())?;
-            return Ok(all.remove(0).in_list(all, !is_any));
+            let (value, count) = (all.remove(0), all.len());
+            all.retain(|item| !matches!(self.constant(item), Ok(Some(Value::Null))));
+            let unknown = (all.len() < count).then(|| lit(ScalarValue::Boolean(None)));
+            let is_open = all.iter().any(|item| item.any_column_refs() || item.contains_outer());
+            let within = (!all.is_empty()).then(|| value.in_list(all, !is_any));
+            let within = if is_open { within.map(apart) } else { within };
+            return Ok(joined(within.into_iter().chain(unknown).collect(), is_any));
         }
         let one = |item| self.condition(operator, vec![self.typing.again(&value)?, item]);
         Ok(joined(items.into_iter().map(one).collect::<Result<_>>()?, is_any))
@@ -210,8 +261,8 @@ impl Place<'_> {
                     &kinds.map(|kind| literal(&Value::Null, &kind).unwrap_or_default()),
                 )
             })?;
-            ours.push(self.key(self.convert(value, &kind)?)?);
-            theirs.push(inside.key(inside.convert(column, &kind)?)?);
+            ours.push(self.compared(self.convert(value, &kind)?)?);
+            theirs.push(inside.compared(inside.convert(column, &kind)?)?);
         }
         let one = |mut all: Vec<Expr>| {
             if all.len() == 1 { Ok(all.remove(0)) } else { self.engine("struct", all) }
@@ -279,6 +330,16 @@ impl Place<'_> {
             self.truth(left)?,
             self.truth(right)?,
         );
+        // Wherever they stand in the two: constants between them are gone when the engine looks.
+        let is_in_both = |part: &Expr| {
+            listed(part).is_some_and(|value| has(&left, |other| listed(other) == Some(value)))
+        };
+        if (is_and || has(&right, |part| matches!(part, Expr::Not(_))))
+            && has(&right, is_in_both)
+            && !has(&right, |part| subqueries::of(part).is_some())
+        {
+            right = apart(right);
+        }
         let has_subquery = |expr: &Expr| has(expr, |part| subqueries::of(part).is_some());
         if may_fail(&right) && !has_subquery(&right) {
             let (columns, mut before, mut guards): (HashSet<_>, _, _) =

@@ -6,6 +6,7 @@ mod conditions;
 mod session;
 mod sets;
 
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
@@ -31,7 +32,7 @@ use super::functions::{self, Body, Described, Function, Slot};
 use super::values::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
 use super::values::interval::Unit;
 use super::values::{Kind, Zone};
-use super::{Change, Parameter, Planned, Scene};
+use super::{Change, Parameter, Planned, Scene, Stop};
 
 /// The function that holds the arguments of a call until it is answered.
 pub(super) const ARGUMENTS: &str = "arguments";
@@ -56,6 +57,10 @@ pub(super) struct Typing {
     scene: Scene,
     parameters: Mutex<Vec<Parameter>>,
     changes: Mutex<Vec<Change>>,
+    /// Those that were read.
+    settings: Mutex<BTreeMap<String, String>>,
+    /// The tables that an outer join may find no row in.
+    optional: HashSet<String>,
     copies: AtomicUsize,
 }
 
@@ -68,12 +73,19 @@ pub(super) struct Place<'t> {
 }
 
 impl Typing {
-    pub(super) fn new(engine: SessionState, scene: Scene, parameters: Vec<Parameter>) -> Self {
+    pub(super) fn new(
+        engine: SessionState,
+        scene: Scene,
+        parameters: Vec<Parameter>,
+        optional: HashSet<String>,
+    ) -> Self {
         Self {
             engine,
             scene,
             parameters: Mutex::new(parameters),
             changes: Mutex::default(),
+            settings: Mutex::default(),
+            optional,
             copies: AtomicUsize::new(0),
         }
     }
@@ -86,7 +98,12 @@ impl Typing {
     pub(super) fn planned(&self, plan: LogicalPlan) -> Planned {
         let parameters =
             self.parameters.lock().iter().map(|parameter| parameter.kind.clone()).collect();
-        Planned { plan, parameters, changes: self.changes.lock().clone() }
+        Planned {
+            plan,
+            parameters,
+            changes: self.changes.lock().clone(),
+            settings: self.settings.lock().clone().into_iter().collect(),
+        }
     }
 
     fn count(&self) -> Result<TreeNodeRecursion> {
@@ -125,6 +142,7 @@ impl ExprPlanner for Typing {
         said: RawBinaryExpr,
         schema: &DFSchema,
     ) -> Result<PlannerResult<RawBinaryExpr>> {
+        Stop::within(self.engine.config_options()).check()?;
         let place = self.at(schema);
         Ok(PlannerResult::Planned(match (said.op, said.left) {
             (BinaryOperator::Custom(name), Expr::ScalarFunction(all)) => place.call(
@@ -151,6 +169,7 @@ pub(super) fn has(name: &str) -> bool {
         "current_database",
         "unnest",
         "pg_typeof",
+        "session_scope",
     ];
     is_aggregate(name) || others.contains(&name)
 }
@@ -209,6 +228,16 @@ impl Place<'_> {
             ("row_to_json" | "to_json" | "to_jsonb", [row]) if self.whole_row(row).is_some() => {
                 self.row_as_json(row, name == "to_jsonb")
             }
+            (
+                "json_build_object" | "jsonb_build_object" | "json_build_array"
+                | "jsonb_build_array",
+                all,
+            ) if all.iter().any(|value| self.whole_row(value).is_some()) => {
+                for row in all.iter_mut().filter(|value| self.whole_row(value).is_some()) {
+                    *row = self.row_as_json(row, false)?;
+                }
+                self.function(name, arguments)
+            }
             ("aggregate of", [name, carrier]) => {
                 self.aggregate(said(name), std::mem::take(carrier))
             }
@@ -223,6 +252,9 @@ impl Place<'_> {
                 "number as",
                 vec![lit(name.trim_start_matches("to_")), std::mem::take(said), lit(true)],
             ),
+            ("row", all) if all.iter().any(|field| fields(field).is_some()) => {
+                Err(unsupported("a row inside a row"))
+            }
             ("row", _) => self.engine("struct", arguments),
             ("extract" | "date_part" | "date_trunc", [field, ..]) => {
                 *field = match self.text(field)? {
@@ -283,15 +315,17 @@ impl Place<'_> {
     }
 
     fn row_as_json(self, name: &Expr, is_binary: bool) -> Result<Expr> {
-        let members = self
-            .whole_row(name)
-            .into_iter()
-            .flatten()
-            .flat_map(|column| [lit(super::shown(&column.name)), Expr::Column(column)]);
-        self.function(
-            if is_binary { "jsonb_build_object" } else { "json of row" },
-            members.collect(),
-        )
+        let columns = self.whole_row(name).unwrap_or_default();
+        let members = columns
+            .iter()
+            .flat_map(|column| [lit(super::shown(&column.name)), Expr::Column(column.clone())]);
+        let name_of_it = if is_binary { "jsonb_build_object" } else { "json of row" };
+        let json = self.function(name_of_it, members.collect())?;
+        if !name.try_as_col().is_some_and(|table| self.typing.optional.contains(&table.name)) {
+            return Ok(json);
+        }
+        let known = columns.into_iter().map(|column| Expr::Column(column).is_not_null());
+        self.case(vec![conditions::joined(known.collect(), true), json, Expr::default()], false)
     }
 
     fn engine(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
@@ -305,18 +339,16 @@ impl Place<'_> {
     fn undefined(self, name: &str, arguments: &[Expr]) -> DataFusionError {
         let kinds: Vec<String> =
             self.kinds(arguments).unwrap_or_default().iter().map(Kind::to_string).collect();
-        let what = match &kinds[..] {
+        let text = match &kinds[..] {
             [left, right] if !name.starts_with(char::is_alphabetic) => {
-                format!("operator does not exist: {left} {name} {right}")
+                format!("operator does not exist: {left} {name} {right}; a cast may be missing")
             }
-            _ => format!("function {name}({}) does not exist", kinds.join(", ")),
-        };
-        fault(
-            UNDEFINED_FUNCTION,
-            format!(
-                "{what}; a cast may be missing, or the lake does not have it (\\df {name} says)"
+            _ => format!(
+                "function {name}({}) does not exist; a cast may be missing, or the lake does not have it (\\df {name} says)",
+                kinds.join(", ")
             ),
-        )
+        };
+        fault(UNDEFINED_FUNCTION, text)
     }
 
     /// One of the tables'.
@@ -348,21 +380,22 @@ impl Place<'_> {
         let gives = self.result(function, &arguments, item)?;
         match function.entry.body {
             Body::Rows(_) => Ok(self.own(function, gives, arguments)),
-            Body::Engine(name) => self.engine(name, self.for_engine(name, arguments)?),
+            Body::Engine(name @ "to_char") => self.engine(
+                name,
+                arguments.into_iter().map(|it| self.in_zone(it)).collect::<Result<_>>()?,
+            ),
+            Body::Engine(name) => self.engine(name, arguments),
         }
     }
 
-    /// `to_char` goes by the zone that a time's type has.
-    fn for_engine(self, name: &str, mut arguments: Vec<Expr>) -> Result<Vec<Expr>> {
-        if let ("to_char", [time, ..]) = (name, &mut arguments[..])
-            && let DataType::Timestamp(unit, Some(_)) = self.kind(time)?.arrow()
-        {
-            *time = cast(
-                std::mem::take(time),
-                DataType::Timestamp(unit, Some(self.zone().name().into())),
-            );
-        }
-        Ok(arguments)
+    /// The engine, and `to_char`, go by the zone that a time's type has.
+    fn in_zone(self, time: Expr) -> Result<Expr> {
+        Ok(match self.kind(&time)?.arrow() {
+            DataType::Timestamp(unit, Some(_)) => {
+                cast(time, DataType::Timestamp(unit, Some(self.zone().name().into())))
+            }
+            _ => time,
+        })
     }
 
     fn zone(self) -> Zone {

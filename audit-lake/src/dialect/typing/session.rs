@@ -10,6 +10,7 @@ use super::{Place, said};
 use crate::dialect::fault::{UNDEFINED_OBJECT, fault, quoted, unsupported};
 use crate::dialect::values::{Kind, Value};
 use crate::dialect::{Change, Parameter};
+use crate::sql::DATABASE;
 
 /// So many has the protocol room for.
 const PARAMETERS_MAX: usize = u16::MAX as usize;
@@ -37,7 +38,12 @@ impl Place<'_> {
                 text(Some(&who.user))
             }
             ("session_scope", []) => text(who.scope.as_deref()),
-            ("current_database" | "current_catalog", []) => text(Some(&who.database)),
+            ("current_database" | "current_catalog", []) => {
+                if who.database != DATABASE {
+                    self.note("current_database", &who.database);
+                }
+                text(Some(&who.database))
+            }
             ("pg_backend_pid", []) => Ok(lit(who.session)),
             ("pg_typeof", [value]) => text(Some(&self.kind(value)?.to_string())),
             ("pg_setting_names", []) => literal(
@@ -57,9 +63,15 @@ impl Place<'_> {
         answer.map(Some)
     }
 
+    /// The client has said it, outside of the statement: it is recorded with the question.
+    fn note(self, name: &str, value: &str) {
+        self.typing.settings.lock().insert(name.to_owned(), value.to_owned());
+    }
+
     fn setting(self, name: &Expr, may_miss: bool) -> Result<Expr> {
         let (all, name) = (&self.typing.scene.settings, self.convert(name.clone(), &Kind::Text)?);
         let Some(name) = self.text(&name)? else {
+            all.iter().for_each(|(name, value)| self.note(name, value));
             let each = all.iter().flat_map(|(name, value)| [lit(name.to_lowercase()), lit(value)]);
             return self.case(
                 [self.function("lower", vec![name])?]
@@ -70,7 +82,8 @@ impl Place<'_> {
                 true,
             );
         };
-        match all.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name)) {
+        let found = all.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
+        match found.inspect(|(name, value)| self.note(name, value)) {
             None if !may_miss => Err(fault(
                 UNDEFINED_OBJECT,
                 format!("unrecognized configuration parameter {}", quoted(&name)),

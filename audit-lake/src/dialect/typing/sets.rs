@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use datafusion::common::{Column, DFSchema};
+use datafusion::common::{Column, DFSchema, TableReference};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
 use datafusion::logical_expr::{
-    Expr, ExprFunctionExt, JoinType, LogicalPlan, LogicalPlanBuilder, Union, cast, lit,
+    Expr, ExprFunctionExt, JoinType, LogicalPlan, LogicalPlanBuilder, Union, cast, ident, lit,
 };
 use datafusion::sql::sqlparser::ast::{
     SetExpr, SetOperator, SetQuantifier, TableFactor, TableWithJoins, Values,
@@ -20,7 +20,7 @@ use writ_model::sqlstate::SYNTAX_ERROR;
 use super::{Typing, coercion};
 use crate::dialect::fault::{fault, unsupported};
 use crate::dialect::values::Kind;
-use crate::dialect::{MARK, syntax};
+use crate::dialect::{MARK, has, subqueries, syntax};
 
 impl RelationPlanner for Typing {
     fn plan_relation(
@@ -95,12 +95,14 @@ impl Typing {
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
         let last = all.joins.pop().and_then(|join| Some((syntax::merging(&join)?, join.relation)));
-        let ((kind, mut names), right) = last.ok_or_else(|| unsupported("this join"))?;
+        let ((kind, names), right) = last.ok_or_else(|| unsupported("this join"))?;
         let (left, right) = (
             context
                 .plan(TableFactor::NestedJoin { table_with_joins: Box::new(all), alias: None })?,
             context.plan(right)?,
         );
+        let (mut kept, mut names): (Vec<_>, Vec<_>) =
+            names.into_iter().partition(|name| name.contains(MARK));
         if names.is_empty() {
             names = left
                 .schema()
@@ -119,11 +121,12 @@ impl Typing {
             );
             let pair = vec![Expr::Column(own.clone()), Expr::from(other)];
             keys.push(place.call("=", pair.clone())?);
-            items.push(match kind {
-                JoinType::Full => place.call("coalesce", pair)?.alias_qualified(own.relation, name),
-                JoinType::Right => Expr::from(other).alias_qualified(own.relation, name),
-                _ => Expr::Column(own),
-            });
+            let merged = match kind {
+                JoinType::Full => place.call("coalesce", pair)?,
+                _ => place.unify(pair)?.remove(usize::from(kind == JoinType::Right)),
+            };
+            let is_own = merged.try_as_col() == Some(&own);
+            items.push(if is_own { merged } else { merged.alias_qualified(own.relation, name) });
         }
         items.extend(
             both.columns()
@@ -131,6 +134,23 @@ impl Typing {
                 .filter(|column| !names.contains(&column.name))
                 .map(Expr::Column),
         );
+        if kept.extract_if(.., |name| name.len() == MARK.len_utf8()).count() > 0 {
+            let place = |item: &Expr| {
+                let (table, name) = item.qualified_name();
+                both.index_of_column_by_name(table.as_ref(), &name)
+            };
+            items.sort_by_cached_key(place);
+        }
+        // An earlier join may have kept one already.
+        for name in kept.iter().filter(|name| !both.has_column_with_unqualified_name(name)) {
+            let (column, table) = name.split_once(MARK).unwrap_or_default();
+            items.push(
+                Expr::from(
+                    both.qualified_field_with_name(Some(&TableReference::bare(table)), column)?,
+                )
+                .alias(name),
+            );
+        }
         LogicalPlanBuilder::from(left)
             .join_on(right, kind, keys.into_iter().chain([lit(true)]))?
             .project(items)?
@@ -159,7 +179,30 @@ impl Typing {
             .collect::<Result<Vec<_>>>()?;
         let rows: Vec<Vec<Expr>> =
             (0..count).map(|_| columns.iter_mut().filter_map(Iterator::next).collect()).collect();
-        LogicalPlanBuilder::values(rows)?.build()
+        let is_open = |part: &Expr| {
+            subqueries::of(part).is_some() || matches!(part, Expr::OuterReferenceColumn(..))
+        };
+        if !rows.iter().flatten().any(|value| has(value, is_open)) {
+            return LogicalPlanBuilder::values(rows)?.build();
+        }
+        // The engine has only constants there: each row becomes a query.
+        let names: Vec<String> =
+            (1..=columns.len()).map(|place| format!("column{place}")).collect();
+        let number = format!("row{MARK}");
+        let query = |(row, at): (Vec<Expr>, i64)| {
+            let values = row.into_iter().zip(&names).map(|(value, name)| value.alias(name));
+            LogicalPlanBuilder::empty(true).project(values.chain([lit(at).alias(&number)]))?.build()
+        };
+        let mut all = rows.into_iter().zip(0..).map(query).collect::<Result<Vec<_>>>()?;
+        let all = if count == 1 {
+            all.remove(0)
+        } else {
+            combined((SetOperator::Union, SetQuantifier::All), all)?
+        };
+        LogicalPlanBuilder::from(all)
+            .sort_by([ident(&number)])?
+            .project(names.iter().map(ident))?
+            .build()
     }
 
     /// With the same types, and the names of the first.

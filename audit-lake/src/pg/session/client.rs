@@ -1,6 +1,7 @@
 //! The messages of one session. Whatever is said goes through here, and so behind the question that it answers.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::{BufMut, BytesMut};
 use pgwire::messages::data::{FieldDescription, RowDescription};
@@ -10,6 +11,7 @@ use pgwire::messages::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
+use writ_model::sqlstate::PROTOCOL_VIOLATION;
 
 use super::rows::{Column, Formats};
 use crate::dialect::fault::Fault;
@@ -37,9 +39,14 @@ impl Client {
     /// The next message; `None`: it has gone. All that was said is sent before it is waited for.
     pub(super) async fn next(&mut self) -> io::Result<Option<PgWireFrontendMessage>> {
         loop {
-            if let Some(message) = PgWireFrontendMessage::decode(&mut self.heard, &self.context)
-                .map_err(io::Error::other)?
-            {
+            // The library panics over a message that is shorter than its parts.
+            let decode = || PgWireFrontendMessage::decode(&mut self.heard, &self.context);
+            let Ok(Ok(decoded)) = catch_unwind(AssertUnwindSafe(decode)) else {
+                let text = "invalid message format".to_owned();
+                self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });
+                return self.flush().await.map(|()| None);
+            };
+            if let Some(message) = decoded {
                 self.context.awaiting_frontend_startup = false;
                 self.drain().await?;
                 return Ok(Some(message));
@@ -62,6 +69,11 @@ impl Client {
             encode(&question, &mut self.unsent);
         }
         &mut self.unsent
+    }
+
+    /// Sends that question now: how long a statement runs is an answer too, and its client need not wait for the end.
+    pub(super) async fn announce(&mut self) -> io::Result<()> {
+        if self.unsent.len() < self.buffer().len() { self.flush().await } else { Ok(()) }
     }
 
     pub(super) fn say(&mut self, message: &PgWireBackendMessage) {

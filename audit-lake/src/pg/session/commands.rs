@@ -8,11 +8,37 @@ use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::copy_out::Style;
 use super::settings;
+use crate::dialect::Grammar;
 use crate::dialect::fault::{fault, quoted, unsupported};
 use crate::dialect::functions::in_quotes;
 use crate::dialect::tokens::{self, syntax_error};
 use crate::dialect::values::text::truth;
 use crate::dialect::{Change, read_only};
+
+/// The words that statements begin with, beside queries.
+const COMMANDS: [&str; 21] = [
+    "explain",
+    "copy",
+    "declare",
+    "fetch",
+    "move",
+    "close",
+    "set",
+    "reset",
+    "show",
+    "begin",
+    "start transaction",
+    "commit",
+    "end",
+    "rollback",
+    "abort",
+    "savepoint",
+    "release",
+    "discard",
+    "deallocate",
+    "unlisten",
+    "prepare",
+];
 
 /// What PostgreSQL's other statements begin with.
 const WRITING: [&str; 27] = [
@@ -92,7 +118,8 @@ pub(super) enum Command {
 
 impl Command {
     pub(super) fn read(tokens: Vec<Token>) -> Result<Self> {
-        let mut words = Words(tokens::parser(tokens));
+        let grammar = Grammar::default();
+        let mut words = Words(grammar.parser(tokens));
         let command = words.command()?;
         if words.is_at_end() { Ok(command) } else { Err(words.unexpected()) }
     }
@@ -104,9 +131,9 @@ impl Command {
 }
 
 /// What is left of a statement.
-pub(super) struct Words(Parser<'static>);
+pub(super) struct Words<'g>(Parser<'g>);
 
-impl Words {
+impl Words<'_> {
     fn is_at_end(&self) -> bool {
         self.0.peek_token_ref().token == Token::EOF
     }
@@ -205,32 +232,9 @@ impl Words {
     }
 
     fn command(&mut self) -> Result<Command> {
-        let known = [
-            "explain",
-            "copy",
-            "declare",
-            "fetch",
-            "move",
-            "close",
-            "set",
-            "reset",
-            "show",
-            "begin",
-            "start transaction",
-            "commit",
-            "end",
-            "rollback",
-            "abort",
-            "savepoint",
-            "release",
-            "discard",
-            "deallocate",
-            "unlisten",
-            "prepare",
-        ];
         let name_or_all =
             |words: &mut Self| if words.take("all") { Ok(None) } else { words.name().map(Some) };
-        Ok(match self.one_of(&known) {
+        Ok(match self.one_of(&COMMANDS) {
             None => Command::Query(self.query()?, Purpose::Answer("SELECT")),
             Some("explain") => self.explain()?,
             Some("copy") => self.copy()?,

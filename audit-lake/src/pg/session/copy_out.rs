@@ -42,7 +42,7 @@ pub(super) struct Style {
 
 impl Style {
     /// From the options in parentheses, or as they were written before there were such.
-    pub(super) fn read(words: &mut Words) -> Result<Self> {
+    pub(super) fn read(words: &mut Words<'_>) -> Result<Self> {
         let mut style = Self::default();
         if words.mark(&Token::LParen) {
             words.enclosed(|words| match words.name()?.as_str() {
@@ -64,7 +64,7 @@ impl Style {
         style.checked()
     }
 
-    fn force(&mut self, words: &mut Words) -> Result<()> {
+    fn force(&mut self, words: &mut Words<'_>) -> Result<()> {
         self.forced = Some(match words.mark(&Token::Mul) {
             true => Vec::new(),
             false if words.mark(&Token::LParen) => words.enclosed(Words::name)?,
@@ -237,7 +237,7 @@ pub(super) async fn send(
     // Drivers expect its beginning in one message with the first row.
     let (mut count, mut body, binary) =
         (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), Formats(vec![1]));
-    while let Some(row) = rows.next(zone).await? {
+    while let Some(row) = rows.next(zone, client).await? {
         match is_binary {
             true => rows.write(row, &binary, &mut body)?,
             false => body.extend_from_slice(style.line(&rows.texts(row)?, &forced).as_bytes()),

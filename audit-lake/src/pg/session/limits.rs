@@ -8,16 +8,20 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use writ_model::sqlstate::TOO_LARGE;
 
-use crate::dialect::fault::fault;
+use crate::dialect::MARK;
+use crate::dialect::fault::{fault, unsupported};
 
 /// The longest text, in bytes.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// The longest run of tokens without a comma, counted with the parentheses around it. Lists may be as long as they like:
 /// they make a tree wide, not deep.
 const RUN_TOKENS_MAX: usize = 4_000;
+
+const SET_OPERATIONS_MAX: usize = 1_000;
 
 /// The most tokens of a text once the queries of WITH stand in the place of their names.
 const EXPANDED_TOKENS_MAX: u64 = 200_000;
@@ -43,6 +47,21 @@ pub(super) fn check(text: &str) -> Result<()> {
         return Err(too_large(format!(
             "with the queries of WITH in the place of their names the text has {expanded} parts, {EXPANDED_TOKENS_MAX} are the \
              most; use each name less often"
+        )));
+    }
+    let words = || {
+        tokens
+            .iter()
+            .filter_map(|token| if let Token::Word(word) = token { Some(word) } else { None })
+    };
+    if words().any(|word| word.value.contains(MARK)) {
+        return Err(unsupported("the control character U+001F in a name"));
+    }
+    // Commas stand between them, and still each makes the tree deeper.
+    let joining = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
+    if words().filter(|word| joining.contains(&word.keyword)).count() > SET_OPERATIONS_MAX {
+        return Err(too_large(format!(
+            "a text may have {SET_OPERATIONS_MAX} times UNION, INTERSECT and EXCEPT; write VALUES, or ask in parts"
         )));
     }
     let run = longest_run(&tokens);
@@ -109,8 +128,8 @@ fn longest_run(tokens: &[Token]) -> usize {
             Token::Comma | Token::SemiColon => {
                 level.end_run();
             }
-            Token::LParen => outer.push(std::mem::take(&mut level)),
-            Token::RParen => {
+            Token::LParen | Token::LBracket => outer.push(std::mem::take(&mut level)),
+            Token::RParen | Token::RBracket => {
                 let inner = level.end_run();
                 level = outer.pop().unwrap_or_default();
                 level.run += 1;

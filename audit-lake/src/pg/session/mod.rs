@@ -24,6 +24,8 @@ use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
 use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage};
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::UnixStream;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::asked::Questions;
 use super::auditor::Auditor;
@@ -35,6 +37,7 @@ use crate::shares::Share;
 use crate::sql::{DATABASE, SqlEngine};
 use client::Client;
 use portals::{Portal, Prepared};
+use running::Work;
 use settings::Settings;
 use transaction::Transaction;
 
@@ -63,6 +66,9 @@ struct Session {
     who: Arc<Who>,
     share: Arc<Share>,
     cancel: Arc<ConnectionHandle>,
+    /// Whether its client has.
+    gone: CancellationToken,
+    work: Work,
     resident: Resident,
     settings: Settings,
     /// What the client has been told of them.
@@ -87,14 +93,22 @@ impl SqlSessions {
         }
         let stream = stream.into_std()?;
         let other_end = UnixStream::from_std(stream.try_clone()?)?;
-        tokio::select! {
-            ended = self.session(UnixStream::from_std(stream)?, auditor) => ended,
-            // Whoever asked has gone, so what still runs is for nobody.
-            gone = closed(&other_end) => gone,
-        }
+        // Where whoever asked has gone, what still runs is for nobody. The session's own thread may be too busy to see it.
+        let gone = CancellationToken::new();
+        let tell = gone.clone().drop_guard();
+        let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
+            let _tell = tell;
+            closed(&other_end).await
+        }));
+        self.session(UnixStream::from_std(stream)?, auditor, gone).await
     }
 
-    async fn session(&self, stream: UnixStream, auditor: Auditor) -> io::Result<()> {
+    async fn session(
+        &self,
+        stream: UnixStream,
+        auditor: Auditor,
+        gone: CancellationToken,
+    ) -> io::Result<()> {
         let share = self.engine.share(&auditor.responsible);
         let mut state = self
             .engine
@@ -132,6 +146,8 @@ impl SqlSessions {
         let (reported, transaction, statements, portals) = Default::default();
         Session {
             client,
+            gone,
+            work: Work::of(&mut state),
             state,
             who,
             share,

@@ -196,6 +196,7 @@ impl Session {
         if self.settings.is_repeatable() {
             planned.plan = at_one_moment(planned.plan, &mut self.transaction().snapshot)?.data;
         }
+        portal.asked.reads(planned.settings);
         (portal.rows, portal.changes) =
             (Some(Rows::new(columns, planned.plan, state)), planned.changes);
         Ok(portal)
@@ -269,7 +270,7 @@ impl Session {
             return Ok(0);
         };
         while most != Some(count)
-            && let Some(row) = rows.next(zone).await?
+            && let Some(row) = rows.next(zone, &mut self.client).await?
         {
             count += 1;
             if let Some(formats) = formats {
@@ -279,7 +280,7 @@ impl Session {
                 self.client.drain().await?;
             }
         }
-        Ok(count)
+        rows.park().map(|()| count)
     }
 
     /// Runs it, up to so many rows.

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use pgwire::api::Type;
@@ -14,6 +14,7 @@ use pgwire::messages::extendedquery::{
 use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
+use tokio_util::task::AbortOnDropHandle;
 use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
@@ -21,7 +22,7 @@ use writ_model::sqlstate::{
 use super::commands::Command;
 use super::portals::{Prepared, no_portal};
 use super::rows::Formats;
-use super::running::{end_of_statement, survive};
+use super::running::{Work, end_of_statement, survive};
 use super::transaction::Transaction;
 use super::{Session, limits};
 use crate::dialect::fault::{Fault, fault, quoted, unsupported};
@@ -33,7 +34,7 @@ impl Session {
         self.ready();
         // After an error in the extended protocol, nothing is heard before `Sync`.
         let mut is_skipping = false;
-        while let Some(message) = self.client.next().await? {
+        while let Some(message) = self.client.next().await?.filter(|_| !self.gone.is_cancelled()) {
             match message {
                 Heard::Terminate(_) => break,
                 Heard::Sync(_) => {
@@ -116,22 +117,36 @@ impl Session {
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<()>>,
     ) -> Result<()> {
-        let (end, share) = (
-            end_of_statement(&self.cancel, self.settings.timeout(), self.resident).await,
-            Arc::clone(&self.share),
-        );
+        let (given, gone) = (self.settings.timeout(), self.gone.clone());
+        let end = end_of_statement(&self.cancel, given, self.resident, gone).await;
+        let (share, stop) = (Arc::clone(&self.share), self.work.0.clone());
+        // On a task of its own, which has begun before the work does: that may keep this thread for long.
+        let mut end = AbortOnDropHandle::new(tokio::spawn(end.inspect(move |_| stop.set(true))));
+        tokio::task::yield_now().await;
         let run = async {
             let _turn = share.turn().await;
-            work(self).await
+            work(self).await?;
+            Ok(self.client.drain().await?)
         };
         let ended = tokio::select! {
             biased;
-            ended = end => ended,
-            done = survive(run) => return done,
+            ended = &mut end => ended,
+            done = survive(run) => {
+                // Where it has told the work to stop, it comes to its end all the same.
+                end.abort();
+                match end.await {
+                    Ok(ended) if done.is_err() => Ok(ended),
+                    _ => {
+                        self.work.0.set(false);
+                        return done;
+                    }
+                }
+            }
         };
         // What cursors still had to do is done for nobody.
         self.portals.clear();
-        Err(ended)
+        self.work = Work::of(&mut self.state);
+        Err(ended.unwrap_or_else(|error| DataFusionError::ExecutionJoin(Box::new(error))))
     }
 
     /// All statements of a text are read before the first runs.
@@ -144,7 +159,6 @@ impl Session {
         }
         for statement in statements {
             self.bounded(|session| session.at_once(statement).boxed()).await?;
-            self.client.drain().await?;
         }
         Ok(())
     }
@@ -211,7 +225,10 @@ impl Session {
         self.admit(&statement.command)?;
         limits::check_kept(
             "prepared statements",
-            self.statements.iter().map(|(name, it)| name.len() + it.text.len()).chain([name.len()]),
+            self.statements
+                .iter()
+                .map(|(name, it)| name.len() + it.text.len() + size_of_val(&it.oids[..]))
+                .chain([name.len()]),
         )?;
         let kind = |oid: &u32| match Type::from_oid(*oid) {
             _ if *oid == 0 => Ok(Kind::Unknown),

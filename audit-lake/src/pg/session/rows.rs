@@ -2,22 +2,29 @@
 
 use bytes::{BufMut, BytesMut};
 use datafusion::arrow::array::RecordBatch;
+use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::error::Result;
 use datafusion::execution::SendableRecordBatchStream;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::execute_stream;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
+use writ_model::sqlstate::TOO_LARGE;
 
+use super::client::Client;
 use super::running::survive;
-use crate::dialect::fault::{Fault, OUT_OF_MEMORY};
+use crate::dialect::fault::{Fault, OUT_OF_MEMORY, fault};
 use crate::dialect::values::{Kind, Reader, Value, Zone, binary, text};
 
 /// What wants the memory where a join does not fit, in the words of the engine.
 const QUICK_JOIN: &str = "HashJoinInput";
 /// How many rows the other joins work on at once: of each sorted run some are in memory, and they may be long.
 const SORTED_ROWS_AT_ONCE: usize = 64;
+
+/// The longest row, in bytes: the engine has a value once that stands in many columns, a message has it for each.
+const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Its name and its type.
 pub(super) type Column = (String, Kind);
@@ -47,6 +54,8 @@ pub(super) struct Rows {
     source: Source,
     /// The rows that the engine gave last, and those of them that are left.
     batch: (Vec<Reader>, std::ops::Range<usize>),
+    /// What they take while nobody asks for them, and how many bytes that is.
+    parked: (MemoryReservation, usize),
     /// That of the session when the last were asked for.
     zone: Zone,
 }
@@ -55,9 +64,12 @@ pub(super) struct Rows {
 fn begun<'p>(
     plan: &'p LogicalPlan,
     state: &'p SessionState,
+    client: &'p mut Client,
 ) -> BoxFuture<'p, Result<(Option<RecordBatch>, SendableRecordBatchStream)>> {
     let run = async move {
-        let mut rest = execute_stream(state.create_physical_plan(plan).await?, state.task_ctx())?;
+        let planned = state.create_physical_plan(plan).await?;
+        client.announce().await?;
+        let mut rest = execute_stream(planned, state.task_ctx())?;
         Ok((rest.try_next().await?, rest))
     };
     survive(run).boxed()
@@ -67,6 +79,7 @@ impl Rows {
     pub(super) fn new(columns: Vec<Column>, plan: LogicalPlan, state: SessionState) -> Self {
         Self {
             columns,
+            parked: (MemoryConsumer::new("cursor").register(&state.runtime_env().memory_pool), 0),
             source: Source::Waiting(Box::new((plan, state))),
             batch: (Vec::new(), 0..0),
             zone: Zone::UTC,
@@ -74,15 +87,17 @@ impl Rows {
     }
 
     /// The place of the next row; `None`: there is no more. After an error there is none either.
-    pub(super) async fn next(&mut self, zone: Zone) -> Result<Option<usize>> {
+    pub(super) async fn next(&mut self, zone: Zone, client: &mut Client) -> Result<Option<usize>> {
         self.zone = zone;
         loop {
             if let Some(row) = self.batch.1.next() {
                 return Ok(Some(row));
             }
             self.batch.0.clear();
+            self.parked.0.free();
+            self.parked.1 = 0;
             let (batch, rest) = match std::mem::replace(&mut self.source, Source::Ended) {
-                Source::Waiting(query) => first(query.0, query.1).await?,
+                Source::Waiting(query) => first(query.0, query.1, client).await?,
                 Source::Running(mut rest) => (rest.try_next().await?, rest),
                 Source::Ended => return Ok(None),
             };
@@ -95,19 +110,29 @@ impl Rows {
                     .collect::<Result<_>>()?,
                 0..batch.num_rows(),
             );
-            self.source = Source::Running(rest);
+            (self.source, self.parked.1) =
+                (Source::Running(rest), get_record_batch_memory_size(&batch));
             // An answer that is there at once would never let a request to cancel be heard.
             tokio::task::yield_now().await;
         }
     }
 
+    /// No more are asked for now. A session may keep many like this, so they count in its share.
+    pub(super) fn park(&mut self) -> Result<()> {
+        self.parked.0.try_resize(self.parked.1)
+    }
+
     /// Those of a row that [`Self::next`] has just named, each with its type.
     fn values(&self, row: usize) -> impl Iterator<Item = Result<(Value<'_>, &Kind)>> {
-        self.batch
-            .0
-            .iter()
-            .zip(&self.columns)
-            .map(move |(column, (_, kind))| Ok((column.get(row)?, kind)))
+        let mut bytes = 0;
+        self.batch.0.iter().zip(&self.columns).map(move |(column, (_, kind))| {
+            let value = column.get(row)?;
+            bytes += value.items().iter().chain([&value]).map(|part| 1 + part.bytes().len()).sum::<usize>();
+            if bytes > ROW_BYTES_MAX {
+                return Err(fault(TOO_LARGE, format!("a row may have {ROW_BYTES_MAX} bytes; ask for fewer columns, or for shorter ones")));
+            }
+            Ok((value, kind))
+        })
     }
 
     /// As a `DataRow` has it, and `COPY` in its binary format.
@@ -140,8 +165,9 @@ impl Rows {
 async fn first(
     plan: LogicalPlan,
     mut state: SessionState,
+    client: &mut Client,
 ) -> Result<(Option<RecordBatch>, SendableRecordBatchStream)> {
-    match begun(&plan, &state).await {
+    match begun(&plan, &state, client).await {
         Err(error)
             if Fault::of(&error).state == OUT_OF_MEMORY
                 && error.to_string().contains(QUICK_JOIN) =>
@@ -149,7 +175,7 @@ async fn first(
             let config = state.config_mut();
             *config = config.clone().with_batch_size(config.batch_size().min(SORTED_ROWS_AT_ONCE));
             config.options_mut().optimizer.prefer_hash_join = false;
-            begun(&plan, &state).await
+            begun(&plan, &state, client).await
         }
         answer => answer,
     }

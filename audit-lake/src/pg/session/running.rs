@@ -5,11 +5,13 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::session_state::SessionState;
 use futures::FutureExt;
 use pgwire::api::ConnectionHandle;
-use writ_model::sqlstate::SqlState;
+use tokio_util::sync::CancellationToken;
 
-use crate::dialect::fault::{INTERNAL, OUT_OF_MEMORY, fault};
+use crate::dialect::Stop;
+use crate::dialect::fault::{ENDED, INTERNAL, OUT_OF_MEMORY, fault};
 use crate::resident::{RESIDENT_BYTES_MAX, Resident, outgrown};
 use crate::table::MERGED_KEPT;
 
@@ -18,14 +20,12 @@ pub const STATEMENT_MAX: Duration = Duration::from_secs(480);
 // The files that it reads are there until it ends, whatever is merged meanwhile.
 const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
 
-/// A statement that was ended, as PostgreSQL says it.
-const ENDED: SqlState = SqlState("57014");
-
 /// A statement begins now, which its client gives so much time. What comes back returns when it has to end, with what its client is told.
 pub(super) async fn end_of_statement(
     cancel: &ConnectionHandle,
     given: Option<Duration>,
     resident: Resident,
+    gone: CancellationToken,
 ) -> impl Future<Output = DataFusionError> + Send + use<> {
     let (given, cancelled) =
         (given.filter(|given| *given < STATEMENT_MAX), cancel.start_query().await);
@@ -42,6 +42,7 @@ pub(super) async fn end_of_statement(
                  for fewer columns or for smaller windows, or again when others are done",
                 RESIDENT_BYTES_MAX / (1024 * 1024)
             )),
+            () = gone.cancelled() => ended("canceling statement: its client has gone".to_owned()),
             () = cancelled => ended("canceling statement due to user request".to_owned()),
             () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => ended(match given {
                 Some(_) => "canceling statement due to statement timeout".to_owned(),
@@ -51,6 +52,25 @@ pub(super) async fn end_of_statement(
                 ),
             }),
         }
+    }
+}
+
+/// Tells all that was planned with it to stop when it is dropped.
+pub(super) struct Work(pub(super) Stop);
+
+impl Work {
+    /// All that is planned in this state from now on.
+    pub(super) fn of(state: &mut SessionState) -> Self {
+        let stop = Stop::of(state.config_mut().options_mut());
+        // Functions get the options as they are at this call.
+        state.mark_start_execution();
+        Self(stop)
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        self.0.set(true);
     }
 }
 

@@ -1,0 +1,258 @@
+//! Steps of a plan that the engine would take otherwise than PostgreSQL.
+
+use std::sync::Arc;
+
+use datafusion::common::Column;
+use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::functions_window::expr_fn::row_number;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    Aggregate, Distinct, DistinctOn, Expr, ExprSchemable, Join, JoinType, LogicalPlan,
+    LogicalPlanBuilder as Builder, RecursiveQuery, Sort, SortExpr, Unnest, build_join_schema, when,
+};
+
+use super::{Joiner, columns, of, outer};
+use crate::dialect::fault::unsupported;
+use crate::dialect::values::Kind;
+use crate::dialect::{MARK, has};
+use crate::once::Once;
+
+/// Aggregates whose answer is the same in whatever order their rows come, but for that of floats.
+const STEADY: [&str; 7] = ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
+
+/// A plan that is read twice: where it could have other rows the second time, it is run once.
+pub(super) fn settled(plan: LogicalPlan, once: Once) -> Result<LogicalPlan> {
+    let (mut may_differ, mut rounds, mut reads_round) = (false, Vec::new(), false);
+    plan.apply_with_subqueries(|node| {
+        let is_unsteady = |part: &Expr| match part {
+            Expr::AggregateFunction(call) => !STEADY.contains(&call.func.name()),
+            other => other.is_volatile_node(),
+        };
+        may_differ |= node.expressions().iter().any(|expr| has(expr, is_unsteady));
+        match node {
+            // One of the lake's tables, or settled already.
+            LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_some() => {
+                return Ok(TreeNodeRecursion::Jump);
+            }
+            LogicalPlan::Extension(_) => return Ok(TreeNodeRecursion::Jump),
+            LogicalPlan::Limit(_)
+            | LogicalPlan::Window(_)
+            | LogicalPlan::Distinct(Distinct::On(_)) => may_differ = true,
+            LogicalPlan::Aggregate(it) => {
+                may_differ |= it.schema.fields().iter().any(|field| field.data_type().is_floating())
+            }
+            LogicalPlan::RecursiveQuery(it) => rounds.push(it.name.clone()),
+            LogicalPlan::TableScan(scan) => {
+                let name = scan.table_name.table();
+                reads_round |= name.contains(MARK) && !rounds.iter().any(|round| round == name);
+            }
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    // What reads a row around it, or the last round of a recursion, is meant to have other rows each time.
+    Ok(if may_differ && !reads_round && outer(&plan)?.is_empty() { once.of(plan) } else { plan })
+}
+
+impl Joiner<'_> {
+    pub(super) fn step(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
+        match node {
+            LogicalPlan::Sort(mut sort) => {
+                for key in &mut sort.expr {
+                    key.expr =
+                        self.typing.at(sort.input.schema()).rank(std::mem::take(&mut key.expr))?;
+                }
+                if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
+                    return self.with_what_is_read(sort);
+                }
+                // `random()` becomes a column: a sort needs one, and would draw anew at each of its steps.
+                let (all, plan) = (columns(&sort.input), LogicalPlan::Sort(sort));
+                Builder::from(self.ordered(&plan)?.map_or(plan, |(plan, _)| plan))
+                    .project(all)?
+                    .build()
+            }
+            LogicalPlan::SubqueryAlias(mut it) => {
+                if let Some((2.., once)) = self.uses.get(it.alias.table()) {
+                    it.input = Arc::new(settled(Arc::unwrap_or_clone(it.input), once.clone())?);
+                }
+                Ok(LogicalPlan::SubqueryAlias(it))
+            }
+            LogicalPlan::Aggregate(it) => self.gathered_in_order(it),
+            LogicalPlan::Unnest(it) => without_keys(it),
+            LogicalPlan::RecursiveQuery(it) => {
+                keeps_decimals(&it).map(|()| LogicalPlan::RecursiveQuery(it))
+            }
+            other => Ok(other),
+        }
+    }
+
+    /// The engine keeps the columns that keys read for a sort, but not those that their subqueries read.
+    fn with_what_is_read(&mut self, sort: Sort) -> Result<LogicalPlan> {
+        let (LogicalPlan::Projection(shown), mut read) = (sort.input.as_ref(), Vec::new()) else {
+            return Ok(LogicalPlan::Sort(sort));
+        };
+        for key in &sort.expr {
+            key.expr.apply(|part| {
+                read.extend(
+                    of(part).map(|it| outer(&it.subquery)).transpose()?.into_iter().flatten(),
+                );
+                Ok(TreeNodeRecursion::Continue)
+            })?;
+        }
+        let is_missing =
+            |column: &Column| read.contains(column) && !shown.schema.has_column(column);
+        let missing: Vec<_> = shown
+            .input
+            .schema()
+            .columns()
+            .into_iter()
+            .filter(is_missing)
+            .map(Expr::Column)
+            .collect();
+        if missing.is_empty() {
+            return Ok(LogicalPlan::Sort(sort));
+        }
+        let input = Builder::from(LogicalPlan::clone(&shown.input))
+            .project(shown.expr.iter().cloned().chain(missing))?
+            .build()?;
+        let sorted =
+            self.node(LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }))?;
+        Builder::from(sorted).project(columns(&sort.input))?.build()
+    }
+
+    /// Columns for these keys, and the keys by them.
+    fn as_columns(&mut self, keys: &[SortExpr]) -> (Vec<Expr>, Vec<SortExpr>) {
+        let named = |key: &SortExpr| {
+            let name = self.name();
+            (key.expr.clone().alias(&name.name), key.with_expr(Expr::Column(name)))
+        };
+        keys.iter().map(named).unzip()
+    }
+
+    /// A plan whose rows have an order, with further columns for its keys, and these; `None`: they have none.
+    pub(super) fn ordered(
+        &mut self,
+        plan: &LogicalPlan,
+    ) -> Result<Option<(LogicalPlan, Vec<SortExpr>)>> {
+        let input = match plan {
+            LogicalPlan::Sort(sort) => {
+                let (named, keys) = self.as_columns(&sort.expr);
+                let rows = Builder::from(LogicalPlan::clone(&sort.input))
+                    .project(columns(&sort.input).into_iter().chain(named))?;
+                return Ok(Some((rows.sort_with_limit(keys.clone(), sort.fetch)?.build()?, keys)));
+            }
+            LogicalPlan::Distinct(Distinct::On(it)) if let Some(own) = &it.sort_expr => {
+                let (named, keys) = self.as_columns(own);
+                let all = it.select_expr.iter().cloned().chain(named).collect();
+                let wider = DistinctOn::try_new(
+                    it.on_expr.clone(),
+                    all,
+                    it.sort_expr.clone(),
+                    Arc::clone(&it.input),
+                )?;
+                return Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)));
+            }
+            // All who read these rows have the same columns, so they are counted afterwards.
+            LogicalPlan::Extension(it) if self.ordered(it.node.inputs()[0])?.is_some() => {
+                let name = self.name();
+                let counted =
+                    Builder::from(plan.clone()).window([row_number().alias(&name.name)])?;
+                return Ok(Some((counted.build()?, vec![Expr::Column(name).sort(true, false)])));
+            }
+            LogicalPlan::Join(it) if it.join_type == JoinType::Left => &it.left,
+            LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_none() => &it.input,
+            LogicalPlan::Projection(it) => &it.input,
+            LogicalPlan::Filter(it) => &it.input,
+            LogicalPlan::Limit(it) => &it.input,
+            _ => return Ok(None),
+        };
+        let Some((input, keys)) = self.ordered(input)? else { return Ok(None) };
+        let plan = match plan {
+            LogicalPlan::Projection(it) => Builder::from(input)
+                .project(it.expr.iter().chain(keys.iter().map(|key| &key.expr)).cloned())?
+                .build()?,
+            LogicalPlan::Join(it) => {
+                let schema =
+                    Arc::new(build_join_schema(input.schema(), it.right.schema(), &it.join_type)?);
+                LogicalPlan::Join(Join { left: Arc::new(input), schema, ..it.clone() })
+            }
+            other => other.with_new_exprs(other.expressions(), vec![input])?,
+        };
+        let here = |key: SortExpr| {
+            let column = plan
+                .schema()
+                .qualified_field_with_unqualified_name(&key.expr.qualified_name().1)?;
+            Ok(key.with_expr(Expr::from(column)))
+        };
+        let keys = keys.into_iter().map(here).collect::<Result<_>>()?;
+        Ok(Some((plan, keys)))
+    }
+
+    /// `SELECT array_agg(x) FROM (… ORDER BY …) t` has that order in PostgreSQL.
+    fn gathered_in_order(&mut self, it: Aggregate) -> Result<LogicalPlan> {
+        let is_open = |expr: &Expr| matches!(expr, Expr::AggregateFunction(call) if call.func.name().ends_with("_agg") && call.params.order_by.is_empty());
+        let ordered =
+            if it.aggr_expr.iter().any(is_open) { self.ordered(&it.input)? } else { None };
+        let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Aggregate(it)) };
+        let names = NamePreserver::new_for_projection();
+        let in_order = |mut expr: Expr| {
+            let name = names.save(&expr);
+            if let (true, Expr::AggregateFunction(call)) = (is_open(&expr), &mut expr) {
+                call.params.order_by.clone_from(&keys);
+            }
+            name.restore(expr)
+        };
+        Aggregate::try_new(
+            Arc::new(input),
+            it.group_expr,
+            it.aggr_expr.into_iter().map(in_order).collect(),
+        )
+        .map(LogicalPlan::Aggregate)
+    }
+}
+
+/// What was a key of the rows is none after `unnest`. The engine goes on believing it, unless the column is computed.
+fn without_keys(it: Unnest) -> Result<LogicalPlan> {
+    let schema = it.input.schema();
+    let keys = schema.functional_dependencies();
+    if keys.is_empty() {
+        return Ok(LogicalPlan::Unnest(it));
+    }
+    let hidden = |(at, (table, field))| {
+        let column = Expr::from((table, field));
+        if !keys.iter().any(|key| key.source_indices.contains(&at)) {
+            return Ok(column);
+        }
+        let name = column.qualified_name();
+        Ok(when(column.clone().is_not_null(), column).end()?.alias_qualified(name.0, name.1))
+    };
+    let all = schema.iter().enumerate().map(hidden).collect::<Result<Vec<_>>>()?;
+    Builder::from(LogicalPlan::clone(&it.input))
+        .project(all)?
+        .unnest_columns_with_options(it.exec_columns, it.options)?
+        .build()
+}
+
+/// The engine would round each round to the types of the first.
+fn keeps_decimals(it: &RecursiveQuery) -> Result<()> {
+    let LogicalPlan::Projection(later) = it.recursive_term.as_ref() else { return Ok(()) };
+    for expr in &later.expr {
+        if let Expr::Cast(cast) = expr.clone().unalias() {
+            let (from, to) = (
+                Kind::of(&cast.expr.get_type(later.input.schema())?),
+                Kind::of(cast.field.data_type()),
+            );
+            if from.is_number()
+                && to.is_number()
+                && (!from.widens_to(&to) && !from.is_integer()
+                    || matches!(to, Kind::Numeric(_)) && from.scale() > to.scale())
+            {
+                return Err(unsupported(
+                    "a recursion whose later rounds have more decimals than its first; cast both to numeric(30, 6), or to float8",
+                ));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! How large a tree may be, with all that is written out in it. The engine plans without a pause, and by the square or the cube of these.
+
+use std::ops::ControlFlow;
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::{
+    Expr, GroupByExpr, Select, TableFactor, TableWithJoins, Visit, visit_expressions,
+};
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::joins_conditions;
+use crate::dialect::fault::fault;
+
+/// How deep expressions may be in each other, beside `AND` and `OR`.
+const DEPTH_MAX: usize = 128;
+/// How many there may be.
+const PARTS_MAX: usize = 400_000;
+/// Of a select list or of `GROUP BY`, as in PostgreSQL.
+pub(super) const ITEMS_MAX: usize = 1_664;
+/// As in PostgreSQL.
+const GROUPING_SETS_MAX: usize = 4_096;
+/// In all of them together.
+const KEYS_OF_SETS_MAX: usize = 256;
+/// In one `FROM`.
+const TABLES_MAX: usize = 64;
+
+/// Those of what was looked at so far.
+#[derive(Default)]
+pub(super) struct Sizes {
+    depth: usize,
+    parts: usize,
+}
+
+pub(super) fn within(count: usize, most: usize, what: &str) -> Result<()> {
+    match count <= most {
+        true => Ok(()),
+        false => Err(fault(TOO_LARGE, format!("a statement may have {most} {what}"))),
+    }
+}
+
+fn levels(expr: &Expr) -> usize {
+    match expr {
+        Expr::CompoundFieldAccess { access_chain, .. } => access_chain.len(),
+        other => usize::from(!joins_conditions(other)),
+    }
+}
+
+impl Sizes {
+    fn count(&mut self, parts: usize) -> Result<()> {
+        self.parts += parts;
+        within(self.parts, PARTS_MAX, "parts once all is written out; ask in smaller parts")
+    }
+
+    pub(super) fn enter(&mut self, expr: &Expr) -> Result<()> {
+        self.depth += levels(expr);
+        let what =
+            "levels in an expression; write its parts with WITH, or concat() instead of many ||";
+        within(self.depth, DEPTH_MAX, what).and_then(|()| self.count(1))
+    }
+
+    pub(super) fn leave(&mut self, expr: &Expr) {
+        self.depth -= levels(expr);
+    }
+
+    /// The same once more, while there is room for it.
+    pub(super) fn copy<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
+        let mut parts = 0;
+        let _: ControlFlow<()> = visit_expressions(part, |expr| {
+            // A long text is there for each copy.
+            parts += if let Expr::Value(said) = expr { 1 + said.to_string().len() / 64 } else { 1 };
+            ControlFlow::Continue(())
+        });
+        self.count(parts).map(|()| part.clone())
+    }
+}
+
+fn tables(from: &TableWithJoins) -> usize {
+    let one = |table: &TableFactor| match table {
+        TableFactor::NestedJoin { table_with_joins, .. } => tables(table_with_joins),
+        _ => 1,
+    };
+    one(&from.relation) + from.joins.iter().map(|join| one(&join.relation)).sum::<usize>()
+}
+
+pub(super) fn select(select: &Select) -> Result<()> {
+    within(select.projection.len(), ITEMS_MAX, "columns in a select list")?;
+    within(select.from.iter().map(tables).sum(), TABLES_MAX, "tables in one FROM")?;
+    let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
+    // How many keys it has, and how many sets of them.
+    let size = |key: &Expr| match key {
+        Expr::Cube(all) => (all.iter().flatten().count(), 1 << all.len().min(31)),
+        Expr::Rollup(all) => (all.iter().flatten().count(), all.len() + 1),
+        Expr::GroupingSets(all) => (all.iter().flatten().count(), all.len()),
+        Expr::Tuple(all) => (all.len(), 1),
+        _ => (1, 1),
+    };
+    let (keys, sets) = keys
+        .iter()
+        .map(size)
+        .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
+    within(sets, GROUPING_SETS_MAX, "grouping sets")?;
+    within(keys, if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX }, "keys in such a GROUP BY")
+}
