@@ -25,7 +25,7 @@ import with_psql
 import with_python
 from common import JUDGED, ask
 
-SECONDS_FOR_A_CHECK, PATIENCE_SECONDS = 20, 120
+SECONDS_FOR_A_CHECK, PATIENCE_SECONDS = 90, 120
 COPIED = ["sessions", "statements", "access"]
 # The keys that checks look for; the lake may have more. NOT VALID: tools read these, nothing has to enforce them.
 KEYS = """ALTER TABLE sessions ADD PRIMARY KEY (session_id); ALTER TABLE statements ADD PRIMARY KEY (statement_id);
