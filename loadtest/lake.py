@@ -17,7 +17,8 @@ asked = json.loads((lake / "asked.json").read_text())
 
 
 def connect():
-    database = duckdb.connect(config={"memory_limit": "1GB", "temp_directory": str(lake / "spill")})
+    # With the 1 GB that the lake has, DuckDB 2.0.1 gave up `bulk`.
+    database = duckdb.connect(config={"memory_limit": "4GB", "temp_directory": str(lake / "spill")})
     database.execute("SET TimeZone = 'UTC'; SET parquet_metadata_cache = true")
     return database
 
