@@ -804,6 +804,7 @@ def a_full_spool_stops_statements_and_loses_nothing():
             refused = error
     assert refused.pgcode == "58000" and "audit spool is full" in str(refused), refused
     assert passed > 20, passed
+    assert psql("ADMIN", "SELECT 1") == "1", "who has not filled it goes on"
     bring_back("lake")
 
     def works():
@@ -952,6 +953,7 @@ smoke_traces.add(step, sys.modules[__name__])
 smoke_operations.add_last(step, sys.modules[__name__])
 smoke_cluster.add_last(step, sys.modules[__name__])
 smoke_regions.add_last(step, sys.modules[__name__])
+smoke_lake.add_last(step, sys.modules[__name__])
 collector = None
 
 

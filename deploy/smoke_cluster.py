@@ -137,6 +137,7 @@ class Three:
         rows = self.smoke.lake("SELECT source, count(*) AS n, count(DISTINCT event_seq) AS d, max(event_seq) AS last FROM control_events "
                                "GROUP BY source ORDER BY last DESC")
         assert rows[0]["n"] == rows[0]["d"] and int(rows[0]["last"]) >= last, rows
+        assert all(int(row["last"]) < last for row in rows[1:]), f"another stream has the same events: {rows}"
 
 
 class Work:

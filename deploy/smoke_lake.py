@@ -1,6 +1,9 @@
 """The lake stands, whatever its auditors ask and whoever else lives on its machine."""
 
+import glob
+import json
 import os
+import shutil
 import signal
 import socket
 import stat
@@ -41,6 +44,31 @@ def add(step, smoke):
         smoke.until("the record", lambda: smoke.lake(
             "SELECT 1 FROM statements WHERE statement_text LIKE '%without auditors%'"))
         assert process_for_sql() not in (None, before)
+
+    @step
+    def a_kept_checkpoint_shows_a_lake_that_was_rolled_back():
+        def verify(directory, *options):
+            return smoke.writ("audit", "verify", directory, *options, check=False)
+
+        def newest():
+            return max(glob.glob(f"{live}/tables/checkpoints/*.json"))
+
+        live, old, kept = (f"{smoke.DIR}/{name}" for name in ["lake", "rolled-back", "kept.json"])
+        smoke.kill("LAKE")
+        shutil.copytree(live, old)
+        then = newest()
+        smoke.bring_back("lake")
+        smoke.psql("DEVELOPER", "SELECT 'after the copy'")
+        smoke.until("another checkpoint", lambda: newest() != then, 60.0)
+        shutil.copy(newest(), kept)
+        key = ["--key", f"{live}/keys/checkpoint.pub"]
+        alone, with_key = verify(old), verify(old, *key, "--json")
+        assert alone.returncode == 0 and "The key is the one that lies in the lake" in alone.stdout, alone
+        assert with_key.returncode == 0 and not json.loads(with_key.stdout)["key_of_the_lake"], with_key
+        found = verify(old, *key, "--checkpoint", kept)
+        assert found.returncode == 1 and "TAMPERED" in found.stdout, found
+        assert verify(live, *key, "--checkpoint", kept).returncode == 0, "the control"
+        shutil.rmtree(old)
 
     @step
     def a_decision_says_what_policy_was_asked():
@@ -90,3 +118,25 @@ def add(step, smoke):
             for path in paths:
                 mode = os.lstat(path).st_mode
                 assert stat.S_ISLNK(mode) or mode & 0o077 == 0, f"{path}: {mode:o}"
+
+
+def add_last(step, smoke):
+    """Adds the step after which the edge's stream has another name."""
+
+    @step
+    def an_edge_that_lost_its_disk_says_so_and_ships_on_although_the_lake_is_away():
+        def gaps():
+            return len(smoke.lake("SELECT 1 FROM gaps WHERE reason LIKE '%empty disk%'"))
+
+        before = gaps()
+        smoke.kill("LAKE")
+        smoke.psql("DEVELOPER", "SELECT 'goes with the disk'")
+        smoke.kill("EDGE")
+        for spool in glob.glob(f"{smoke.DIR}/edge/spool*"):
+            shutil.rmtree(spool)
+        smoke.bring_back("edge")
+        smoke.psql("DEVELOPER", "SELECT 'on a new disk'")
+        smoke.bring_back("lake")
+        smoke.until("its record", lambda: smoke.lake("SELECT 1 FROM statements WHERE statement_text LIKE '%on a new disk%'"), 60.0)
+        assert gaps() == before + 1
+        assert not smoke.lake("SELECT 1 FROM statements WHERE statement_text LIKE '%goes with the disk%'"), "the control"

@@ -58,7 +58,7 @@ FROM events WHERE kind = 'connection_refused'"#;
 const DECISIONS: &str = r#"
 SELECT "time", statement_id, session_id, actor_user, actor_kind, on_behalf_of, environment, "database",
   statement_kinds, decision, effect, rules, reason, epoch, approval_id, masked_columns, opaque,
-  facts, rows_expected, source, seq
+  facts, rows_expected, source, seq, statement_text
 FROM statements"#;
 
 pub(crate) const ACCESS: &str = r#"

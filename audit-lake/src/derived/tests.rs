@@ -448,3 +448,32 @@ async fn what_has_no_end_for_long_is_set_aside() {
     let count = engine.query("SELECT count(ended_at) FROM statements").await.expect("answered");
     assert_eq!(lines(&count), [(ended.len()).to_string()]);
 }
+
+#[tokio::test]
+async fn a_question_reads_no_file_that_it_does_not_need() {
+    let (rows, lake) = (records(&mut Any(3), 300), Lake::new());
+    let files = vec![lake.put(&rows[..100]), lake.put(&rows[100..200]), lake.put(&rows[200..])];
+    let oldest = lake.directory().join(crate::table::DIRECTORY).join(&files[0].path);
+    lake.show(files);
+    assert!(lake.extend(150));
+    let ask = async |sql: &str| {
+        let engine = SqlEngine::new(Arc::<Lake>::clone(&lake)).expect("an engine");
+        engine.query(sql).await.map(|found| lines(&found))
+    };
+    let (newest, next) = (
+        "SELECT * FROM statements ORDER BY time DESC LIMIT 200",
+        "SELECT * FROM statements WHERE lake_index > 280 ORDER BY lake_index LIMIT 500",
+    );
+    let before = (ask(newest).await.expect("answered"), ask(next).await.expect("answered"));
+    assert!(before.0.len() > 100 && !before.1.is_empty());
+    std::fs::remove_file(oldest).expect("removed");
+    ask("SELECT * FROM records").await.expect_err("the control");
+    assert_eq!(ask(newest).await.expect("nothing is joined with old records"), before.0);
+    for part in read(lake.directory(), lake.key()).parts {
+        part.files
+            .values()
+            .for_each(|file| std::fs::remove_file(lake.path(file)).expect("removed"));
+    }
+    ask(newest).await.expect_err("the control");
+    assert_eq!(ask(next).await.expect("who follows the lake reads what is new"), before.1);
+}

@@ -181,3 +181,21 @@ async fn what_is_drawn_is_drawn_for_each_row() {
     let sql = "SELECT 1 FROM r WHERE length(environment) * random() < 2 GROUP BY lake_index / 50";
     assert_eq!(answer(&read, sql).await.expect("drawn").0, (FILES * FILE_ROWS / 50) as usize);
 }
+
+#[tokio::test]
+async fn what_footers_rule_out_is_not_unpacked() {
+    let (lake, [read, kept]) = both(64);
+    let oldest = lake.path().join(DIRECTORY).join("0.parquet");
+    let mut bytes = std::fs::read(&oldest).expect("read");
+    // The pages of its first rows, which stand behind four letters.
+    bytes[4..2_000].fill(0xff);
+    std::fs::write(oldest, bytes).expect("written");
+    answer(&read, "SELECT * FROM r").await.expect_err("the control");
+    for sql in [
+        "SELECT count(*) FROM r",
+        "SELECT * FROM r WHERE \"at\" > to_timestamp_micros(1400000) ORDER BY lake_index",
+        "SELECT * FROM r WHERE source = 'edge-4' ORDER BY lake_index",
+    ] {
+        assert_eq!(answer(&read, sql).await.expect(sql), answer(&kept, sql).await.expect(sql));
+    }
+}

@@ -1,6 +1,6 @@
 //! Small files become large ones, commits fail, disks are full: nobody who ships waits for it, and nothing is left behind.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use peak_alloc::PeakAlloc;
@@ -77,6 +77,53 @@ async fn a_merge_that_fails_stops_nothing_and_leaves_nothing() {
     let report = check(&files);
     assert!(matches!(report.findings[..], [Finding::FileMissing { first: 2, .. }]), "{report}");
     assert_eq!(report.leftovers, Vec::<String>::new());
+}
+
+/// Does this while a file is a pipe that nobody writes: whoever opens it waits until then.
+async fn while_it_hangs(file: &Path, work: impl Future<Output = ()>) {
+    let (aside, pipe) = (file.with_extension("aside"), file.with_extension("pipe"));
+    std::fs::rename(file, &aside).expect("set aside");
+    rustix::fs::mkfifoat(rustix::fs::CWD, file, rustix::fs::Mode::RWXU).expect("a pipe");
+    let done = tokio::time::timeout(IN_TIME, work).await;
+    std::fs::rename(file, &pipe).and_then(|()| std::fs::rename(aside, file)).expect("put back");
+    drop(std::fs::OpenOptions::new().read(true).write(true).open(&pipe).expect("opened"));
+    std::fs::remove_file(pipe).expect("removed");
+    done.expect("nobody who ships waits for that file");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_that_lasts_holds_up_no_commit() {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let lake = files.open().await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    while_it_hangs(&parquet_files(&files.lake())[0], async {
+        for _ in 0..40 {
+            append(&lake, "edge-1", edge.statements(1)).await.expect("appended all the same");
+        }
+        assert_eq!(lake.status().files, 41, "the control: the merge has not ended");
+    })
+    .await;
+    lake.close().await.expect("closed");
+    assert!(check(&files).is_intact());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_that_fails_reads_no_history() {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
+    let lake = files.open().await;
+    let early = next_commit(&files);
+    for _ in 0..3 {
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    }
+    let (framed, in_the_way) = (edge.statements(1), next_commit(&files).with_extension("json.tmp"));
+    std::fs::create_dir(&in_the_way).expect("made");
+    while_it_hangs(&early, async {
+        append(&lake, "edge-1", framed.clone()).await.expect_err("not committed");
+        std::fs::remove_dir(&in_the_way).expect("removed");
+        assert_eq!(append(&lake, "edge-1", framed).await, Ok(8));
+    })
+    .await;
+    lake.close().await.expect("closed");
 }
 
 /// The file of the commit that comes next.

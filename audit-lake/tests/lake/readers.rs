@@ -76,6 +76,7 @@ async fn what_people_were_not_told_is_for_auditors_alone() {
     }
     for texts in [
         "SELECT count(statement_text), count(bind_values) FROM statements WHERE statement_id = 'agents'",
+        "SELECT count(statement_text), count(*) FILTER (WHERE statement_text > '') FROM decisions WHERE statement_id = 'agents'",
         "SELECT count(query_info_query_string), count(*) FILTER (WHERE query_info_query_string > '') FROM ocsf_datastore_activity WHERE query_info_uid = 'agents'",
     ] {
         assert_eq!(service.answer("user:dana", texts).await.expect("her agent's"), ["1|1"]);

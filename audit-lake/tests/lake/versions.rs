@@ -41,6 +41,22 @@ fn check(files: &Files, keys: &[PublicKey]) -> Report {
 }
 
 #[tokio::test]
+async fn files_are_merged_beside_those_with_other_columns() {
+    let ((files, key), mut edge) = (first_form(), Source::new("edge-9"));
+    let (old, lake) = (parquet_files(&files.lake()), files.open().await);
+    let before = lake.status().files;
+    for _ in 0..40 {
+        append(&lake, "edge-9", edge.statements(1)).await.expect("appended");
+    }
+    until("a merge", async || lake.status().files < before + 16).await;
+    assert_eq!(count(&lake).await, "109");
+    lake.close().await.expect("closed");
+    let report = check(&files, &[key, files.public()]);
+    assert!(report.is_intact(), "{report}");
+    assert!(old.iter().filter(|file| file.exists()).count() as u64 >= before);
+}
+
+#[tokio::test]
 async fn a_lake_of_the_first_version_is_intact_and_goes_on() {
     let (files, key) = first_form();
     let report = check(&files, &[key]);

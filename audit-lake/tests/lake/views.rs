@@ -75,6 +75,8 @@ async fn sessions_decisions_and_the_activity_view() {
     assert_eq!(query(&lake, sql).await, ["s-1|agent:copilot|token|true|terminated|2"]);
     let sql = "SELECT decision, count(*) FROM decisions GROUP BY decision ORDER BY decision";
     assert_eq!(query(&lake, sql).await, ["allow|1", "deny|1", "mask|1"]);
+    let sql = "SELECT statement_text FROM decisions WHERE decision = 'deny'";
+    assert_eq!(query(&lake, sql).await, ["DROP TABLE customers"]);
     let sql = "SELECT class_uid, activity_id, type_uid, severity_id, status_id, disposition_id, actor_user_name, \
                query_info_query_string FROM ocsf_datastore_activity ORDER BY metadata_sequence";
     let expected = [
