@@ -49,6 +49,8 @@ pub(crate) struct Settings {
     ca: Option<PathBuf>,
     /// From a variable or a flag.
     token: Option<String>,
+    /// Where it is from, if from a file: a command that runs for long finds the next one there.
+    token_file: Option<PathBuf>,
     stored: Stored,
     /// Table or JSON.
     pub(crate) format: Format,
@@ -84,10 +86,13 @@ impl Settings {
     /// Resolves flags, variables (clap reads those) and the kept login.
     pub(crate) fn resolve(connection: &Connection) -> Result<Self> {
         let stored = stored_path().map_or_else(|| Ok(Stored::default()), |path| load(&path))?;
+        let given = given_token(connection);
+        let token_file = connection.token_file.clone().filter(|_| given.is_none());
         Ok(Self {
             control_plane: connection.control_plane.clone().or(stored.control_plane.clone()),
             ca: connection.ca.clone().or(stored.ca.clone()),
-            token: given_token(connection)?,
+            token: token_file.as_deref().map(private_text).transpose()?.or(given),
+            token_file,
             stored,
             format: if connection.json { Format::Json } else { Format::Table },
         })
@@ -99,6 +104,7 @@ impl Settings {
             control_plane: Some(control_plane),
             ca: Some(ca),
             token: Some(token),
+            token_file: None,
             stored: Stored::default(),
             format: Format::Table,
         }
@@ -106,7 +112,7 @@ impl Settings {
 
     /// The same place with another token.
     pub(crate) fn with_token(&self, token: String) -> Self {
-        Self { token: Some(token), ..self.clone() }
+        Self { token: Some(token), token_file: None, ..self.clone() }
     }
 
     /// URL of the control plane.
@@ -136,7 +142,9 @@ impl Settings {
     /// A token: the one given, the one kept, or a new one where this machine logs in by itself and that has ended.
     pub(crate) async fn session(&self) -> Result<String> {
         if let Some(token) = &self.token {
-            return Ok(token.clone());
+            // A pipe gives its token once.
+            let file = self.token_file.as_deref().filter(|path| path.is_file());
+            return file.map_or_else(|| Ok(token.clone()), private_text);
         }
         let kept = self.stored.token.as_ref();
         let Some((principal, key)) = self.login() else {
@@ -156,18 +164,15 @@ impl Settings {
     }
 }
 
-/// The token of this run: from the variable or a private file, so that no process list shows it.
-fn given_token(connection: &Connection) -> Result<Option<String>> {
+/// The token of this run where it is not from a file: best from the variable, so that no process list shows it.
+fn given_token(connection: &Connection) -> Option<String> {
     if let Some(token) = &connection.token {
         eprintln!(
             "writ: everyone on this machine can read --token in the process list; use WRIT_TOKEN or --token-file"
         );
-        return Ok(Some(token.clone()));
+        return Some(token.clone());
     }
-    if let Some(token) = std::env::var("WRIT_TOKEN").ok().filter(|token| !token.is_empty()) {
-        return Ok(Some(token));
-    }
-    connection.token_file.as_deref().map(private_text).transpose()
+    std::env::var("WRIT_TOKEN").ok().filter(|token| !token.is_empty())
 }
 
 /// The text of a file that nobody but its owner can read.

@@ -1,5 +1,6 @@
 //! `writ audit`: ask the lake in SQL, follow it, and prove it offline.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -18,6 +19,9 @@ use crate::token_exchange;
 const LAKE_DATABASE: &str = "lake";
 /// How often a cursor asks for what is new.
 const TAIL_EVERY: Duration = Duration::from_millis(500);
+/// How long it waits after the first failure, and after many.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The most statements that it asks for at once.
 const TAIL_ROWS_MAX: usize = 500;
 /// What `tail` shows.
@@ -249,9 +253,40 @@ impl Cursor {
 /// Prints each statement as it comes.
 async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
     let client = connect_and_tell(settings, lake).await?;
-    let mut cursor = Cursor::new(TAILED.to_owned(), newest(&client).await?.unwrap_or(BEFORE_ALL));
+    let mut place = newest(&client).await?.unwrap_or(BEFORE_ALL);
+    let (mut first, mut pauses) = (Some(client), Pauses::default());
     loop {
-        cursor.next(&client).await?.iter().for_each(|row| print_statement(settings.format, row));
+        let before = place;
+        let follow = async {
+            let client = match first.take() {
+                Some(client) => client,
+                None => connect_and_tell(settings, lake).await?,
+            };
+            let mut cursor = Cursor::new(TAILED.to_owned(), place);
+            loop {
+                cursor
+                    .next(&client)
+                    .await?
+                    .iter()
+                    .for_each(|row| print_statement(settings.format, row));
+                place = cursor.last;
+            }
+        };
+        let Err(failure): Result<Infallible> = follow.await;
+        pauses.wait(&failure, place != before).await;
+    }
+}
+
+/// Between the attempts of whoever follows the lake: it is restarted, and a session ends with its token.
+#[derive(Default)]
+pub(super) struct Pauses(Duration);
+
+impl Pauses {
+    /// Says what has failed, and waits: the longer, the more attempts got no further.
+    pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
+        self.0 = if got_further { PAUSE_MIN } else { (self.0 * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        note(&format!("{failure}; nothing is lost, it is tried again in {} s", self.0.as_secs()));
+        tokio::time::sleep(self.0).await;
     }
 }
 

@@ -6,11 +6,10 @@ mod receiver;
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::Value;
 
-use super::audit::{self, BEFORE_ALL, Cursor};
+use super::audit::{self, BEFORE_ALL, Cursor, Pauses};
 use crate::args::Stream;
 use crate::failure::{Answer, Failure, Result, file};
 use crate::output::note;
@@ -20,9 +19,6 @@ use receiver::Receiver;
 
 /// So many bytes of events are sent together: a receiver that refuses more would get nothing ever after.
 const SENT_BYTES_MAX: usize = 256 * 1024;
-/// How long it waits after the first failure, and after many.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// The place of the last statement that the receiver has; `None`: it has had none.
 fn read_place(path: &Path) -> Result<Option<i64>> {
@@ -69,13 +65,11 @@ pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> 
     drop(client);
     note(&format!("sending statements from record {} on to {receiver}", place + 1));
     let send = async {
-        let mut pause = PAUSE_MIN;
+        let mut pauses = Pauses::default();
         loop {
             let before = place;
             let Err(error) = follow(settings, stream, &receiver, &mut place).await;
-            pause = if place == before { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
-            note(&format!("{error}; nothing is lost, it is tried again in {} s", pause.as_secs()));
-            tokio::time::sleep(pause).await;
+            pauses.wait(&error, place != before).await;
         }
     };
     tokio::select! {
@@ -91,7 +85,7 @@ async fn follow(
     receiver: &Receiver,
     place: &mut i64,
 ) -> Result<std::convert::Infallible> {
-    let client = audit::connect(settings, &stream.lake).await?;
+    let client = audit::connect_and_tell(settings, &stream.lake).await?;
     let (mut cursor, mut has_sent) = (Cursor::new(ocsf::rows(), *place), false);
     loop {
         let events: Vec<_> = cursor.next(&client).await?.iter().map(ocsf::event).collect();
