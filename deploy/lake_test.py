@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.parse
 
 import jsonschema
 import ocsf_json_schema
@@ -19,6 +20,10 @@ WRIT, WORK = os.path.abspath(sys.argv[1]), pathlib.Path(sys.argv[2])
 PORTS, WORKER_PORTS, HTTPS_PORT, SYSLOG_PORT = 20480, [20490, 20491, 20492], 20493, 20494
 DATA, CERTIFICATE, KEY = WORK / "dev", WORK / "siem.crt", WORK / "siem.key"
 PATIENCE_SECONDS = 120
+JOIN = "SELECT a.source, count(*) FROM records a, records b, records c, records d, records e, records f " \
+       "WHERE a.seq + b.seq + c.seq + d.seq + e.seq + f.seq = -1 GROUP BY 1"
+# Each search looks at four thousand states for each of many letters.
+SEARCH = "SELECT source, sum(regexp_count(repeat('ab', 20000 + (seq % 2)::int), '(?:.{200}){20}c')) FROM records GROUP BY 1"
 BY_PERSON = "SELECT actor_user, decision, count(*), sum(count(*)) OVER (PARTITION BY actor_user) FROM statements GROUP BY 1, 2 ORDER BY 1, 2"
 dev, started = {}, []
 
@@ -112,9 +117,7 @@ def busy(processes):
     return sum(sum(map(int, pathlib.Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13])) for it in processes)
 
 
-def what_nobody_waits_for_ends_at(workers):
-    endless = "SELECT a.source, count(*) FROM records a, records b, records c, records d, records e, records f " \
-              "WHERE a.seq + b.seq + c.seq + d.seq + e.seq + f.seq = -1 GROUP BY 1"
+def what_nobody_waits_for_ends_at(workers, endless):
     before = busy(workers)
     with contextlib.suppress(psycopg2.errors.QueryCanceled):
         sys.exit(f"lake-test: an answer that takes days came: {ask('WRIT_LAKE_URL', 'SET statement_timeout = 5000', endless)}")
@@ -137,7 +140,13 @@ def workers_answer_as_the_lake_does():
         return all(bytes_read(worker) > then + 10_000 for worker, then in zip(these, before))
 
     until("all three work", lambda: answered_by(workers))
-    what_nobody_waits_for_ends_at(workers)
+    what_nobody_waits_for_ends_at(workers, JOIN)
+    with contextlib.closing(psycopg2.connect(dev["WRIT_LAKE_URL"])) as beside:
+        # It stays a question that they have.
+        beside.cursor().execute("DECLARE c CURSOR FOR SELECT repeat(a.source, 500), b.seq FROM records a, records b, records c; FETCH c")
+        what_nobody_waits_for_ends_at(workers, SEARCH)
+    assert "begins anew" in "".join(file.read_text() for file in WORK.glob("worker-*.log")), "the control: it could not be interrupted"
+    until("all three work again", lambda: answered_by(workers))
     workers.pop().kill()
     until("two work", lambda: answered_by(workers) and f"localhost:{WORKER_PORTS[2]}" in log.read_text())
     writ("edges", "remove", "worker-2", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
@@ -228,6 +237,34 @@ def a_siem_gets_each_statement():
     assert refused == '["user:dana", 7]' and abs(in_syslog()[-1]["time"] / 1000 - time.time()) < 3600, refused
 
 
+def lake_token(valid):
+    issued = writ("--json", "token", "issue", "service:follower", "--for", "lake", "--valid", valid, WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
+    return json.loads(issued.stdout)["token"]
+
+
+def a_session_ends_with_its_token_and_tail_goes_on_with_the_next():
+    def tailed(name):
+        return until(name, lambda: ask("WRIT_URL_DEVELOPER", f"SELECT 1 AS {name}") and name in (WORK / "tail.log").read_text())
+
+    writ("identities", "add", "service:follower", "--group", "auditors", WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
+    token, file = lake_token("15s"), WORK / "token"
+    file.touch(0o600), file.write_text(token)
+    address = urllib.parse.urlsplit(dev["WRIT_LAKE_URL"])
+    tail = begin("tail", "env", "WRIT_LAKE_URL=", "WRIT_TOKEN=", f"WRIT_LAKE={address.hostname}:{address.port}", WRIT, "audit", "tail", "--token-file", file)
+    with contextlib.closing(psycopg2.connect(dev["WRIT_LAKE_URL"], user="follower", password=token)) as connection:
+        tailed("with_the_first")
+        file.write_text(lake_token("1h"))
+        connection.autocommit = True
+        cursor = connection.cursor()
+        cursor.execute("SELECT count(*) FROM statements")
+        until("the end of the session", lambda: connection.closed or cursor.execute("SELECT 1"))
+    until("its reason", lambda: "the token expired" in (DATA / "log/lake.log").read_text())
+    tailed("with_the_next")
+    stop_lake(), start_lake()
+    tailed("after_a_restart")
+    tail.kill()
+
+
 def an_erased_text_is_gone_and_the_lake_intact():
     statement = recorded("WRIT_URL_DEVELOPER", "SELECT 'hunter2' AS by_mistake")
     text = f"SELECT statement_text FROM statements WHERE statement_id = '{statement}'"
@@ -251,7 +288,7 @@ def main():
         writ("dev", "--data-dir", DATA, "--port-base", PORTS, "--separate", "--detach")
         read_dev()
         for step in (people_read_their_own_and_owners_their_databases, workers_answer_as_the_lake_does, an_erased_text_is_gone_and_the_lake_intact,
-                     a_siem_gets_each_statement):
+                     a_session_ends_with_its_token_and_tail_goes_on_with_the_next, a_siem_gets_each_statement):
             step()
             print(f"lake-test: {step.__name__.replace('_', ' ')}", flush=True)
     except subprocess.CalledProcessError as error:

@@ -87,6 +87,17 @@ environment() { # NAME PORT_BASE
   plain=${WRIT_URL_DEVELOPER%%\?*}?sslmode=disable
 }
 
+# The same where it is the lake that is measured: a release build where LAKE is not set.
+measured_lake() { # NAME PORT_BASE
+  if [ -z "${LAKE:-}" ]; then
+    (cd "$here" && cargo build --release --workspace --bin writ --quiet)
+    LAKE="$target/release/writ" EDGE=${EDGE:-$target/release/writ}
+  fi
+  environment "$1" "$2"
+  local task
+  for task in /proc/"$WRIT_PID_LAKE"/task/*; do chrt --other -p 0 "${task##*/}"; done
+}
+
 # What the edge takes; WRIT_TOKEN_* are for the control plane alone.
 password_of() { # URL
   local rest=${1#*://*:}

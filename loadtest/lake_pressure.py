@@ -2,13 +2,14 @@
 import collections
 import itertools
 import os
-import pathlib
 import statistics
 import sys
 import threading
 import time
 
 import psycopg2
+
+from processes import below, resident
 
 WORST = [
     "SELECT count(*) FROM records a CROSS JOIN records b CROSS JOIN records c WHERE a.seq + b.seq + c.seq = 7",
@@ -43,16 +44,11 @@ def ask_worst():
             ends[error.pgcode] += 1
 
 
-def resident(pid):
-    return int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
-
-
 def watch_memory():
     lake = os.environ["WRIT_PID_LAKE"]
     while not done.wait(0.1):
         try:
-            children = [child for file in pathlib.Path(f"/proc/{lake}/task").glob("*/children") for child in file.read_text().split()]
-            now = {"ingest": resident(lake), "SQL": sum(map(resident, children))}
+            now = {"ingest": resident(lake), "SQL": sum(map(resident, below(lake)))}
         except OSError:
             continue
         for name, size in {**now, "both": sum(now.values())}.items():

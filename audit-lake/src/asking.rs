@@ -15,8 +15,12 @@ impl Asking {
     pub(crate) fn note(config: &SessionConfig) {
         // The lake's own queries are nobody's question.
         if let Some(asking) = config.get_extension::<Self>() {
-            asking.0.store(true, Ordering::Relaxed);
+            asking.set();
         }
+    }
+
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 
     /// Has the sessions of this configuration say it here.

@@ -74,15 +74,14 @@ impl Authenticator for TokenAuthenticator {
             return Err(AuthError::BadToken(text));
         }
         let scope = scope(token.actor(), &config)?;
-        Ok(Identity { token, since: now, scope })
+        Ok(Identity { token, scope })
     }
 
     fn still_reads(&self, identity: &Identity, now: Timestamp) -> Result<(), AuthError> {
         let config = self.current(now)?;
-        let Identity { token, since, scope: begun_with } = identity;
-        // C6: whoever was disabled since, and whoever left the group, reads no more. A session may outlive the hours of
-        // its token, as it does at an edge, so the token is asked as of the login.
-        token.holds(&*config, *since).map_err(refused)?;
+        let Identity { token, scope: begun_with } = identity;
+        // C6: no more is read with a token that has ended, with its time too, or by whoever left the group.
+        token.holds(&*config, now).map_err(refused)?;
         let actor = config.actor(token.principal()).map_err(TokenError::Actor).map_err(refused)?;
         if scope(&actor, &config)?.covers(begun_with) {
             return Ok(());
@@ -159,7 +158,7 @@ mod tests {
                 ..EdgeConfig::default()
             };
             let actor = config.actor(&id).expect("an actor");
-            let claims = Claims::new(&actor, None, Audience::Lake, (NOW, later(60)), "j".into());
+            let claims = Claims::new(&actor, None, Audience::Lake, (NOW, later(7_200)), "j".into());
             let pkcs8 = pair.to_pkcs8().expect("pkcs8");
             let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
             let (config, config_seen) = watch::channel(Arc::new(config));
@@ -184,7 +183,11 @@ mod tests {
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let session = log_in().expect("an auditor");
         let reads = || world.authenticator.still_reads(&session, later(600));
-        assert_eq!(reads(), Ok(()), "a session may outlive its token");
+        assert_eq!(reads(), Ok(()));
+        world.heard.send_replace(Heard::at(later(7_000)));
+        let at = |seconds| world.authenticator.still_reads(&session, later(seconds));
+        assert_eq!(at(7_199), Ok(()));
+        assert!(matches!(at(7_800), Err(AuthError::BadToken(_))), "it ends with its token's time");
 
         world.change(|erin| erin.groups.clear());
         let refused = reads().expect_err("no auditor any more").to_string();

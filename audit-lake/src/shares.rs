@@ -1,4 +1,4 @@
-//! What queries may take of the process: memory and turns, divided between the people who ask. Nobody can take all of it,
+//! What queries may take of the memory, divided between the people who ask, in this process and in other runners. Nobody can take all of it,
 //! however many sessions they open.
 
 use std::collections::HashMap;
@@ -11,10 +11,9 @@ use datafusion::execution::memory_pool::{
     MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
 };
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// How many statements of one person run at once; more wait for these.
-pub(crate) const STATEMENTS_PER_PERSON_MAX: usize = 8;
+use crate::ledger::{Account, Shared};
+
 /// One person may have so many times what is free for everybody: three quarters of all where nobody else asks.
 const TIMES_FREE: usize = 3;
 const MIB: usize = 1024 * 1024;
@@ -25,16 +24,18 @@ const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
 #[derive(Debug)]
 pub(crate) struct Shares {
     bytes_max: usize,
+    /// In this process.
     used_bytes: Mutex<usize>,
+    /// Where others have a part of it too.
+    account: Option<Arc<Account>>,
     people: Mutex<HashMap<String, Arc<Person>>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Person {
     used_bytes: AtomicUsize,
     /// How many of their sorts and groups can go on with the disk.
     spilling: AtomicUsize,
-    statements: Semaphore,
 }
 
 /// One person's part, as one of their sessions has it.
@@ -47,26 +48,23 @@ pub(crate) struct Share {
 
 impl Shares {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, used_bytes: Mutex::default(), people: Mutex::default() })
+        Self::beside_others(bytes_max, None)
+    }
+
+    pub(crate) fn beside_others(bytes_max: usize, account: Option<Arc<Account>>) -> Arc<Self> {
+        let (used_bytes, people) = Default::default();
+        Arc::new(Self { bytes_max, used_bytes, account, people })
+    }
+
+    fn set_used(&self, used: &mut usize, bytes: usize) {
+        *used = bytes;
+        self.account.as_ref().inspect(|account| account.set(Shared::Memory, bytes as u64));
     }
 
     /// The part of this person, which all of their sessions have together.
     pub(crate) fn of(self: &Arc<Self>, name: &str) -> Arc<Share> {
-        let new = || {
-            let statements = Semaphore::new(STATEMENTS_PER_PERSON_MAX);
-            let (used_bytes, spilling) = Default::default();
-            Arc::new(Person { used_bytes, spilling, statements })
-        };
-        let person = Arc::clone(self.people.lock().entry(name.to_owned()).or_insert_with(new));
+        let person = Arc::clone(self.people.lock().entry(name.to_owned()).or_default());
         Arc::new(Share { all: Arc::clone(self), name: name.to_owned(), person })
-    }
-}
-
-impl Share {
-    /// Waits until this person may run one more statement.
-    pub(crate) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        // It is never closed.
-        self.person.statements.acquire().await.ok()
     }
 }
 
@@ -110,13 +108,16 @@ impl MemoryPool for Share {
     }
 
     fn grow(&self, _: &MemoryReservation, additional: usize) {
-        *self.all.used_bytes.lock() += additional;
+        let mut all = self.all.used_bytes.lock();
+        let bytes = *all + additional;
+        self.all.set_used(&mut all, bytes);
         self.person.used_bytes.fetch_add(additional, Ordering::Relaxed);
     }
 
     fn shrink(&self, _: &MemoryReservation, shrink: usize) {
         let mut all = self.all.used_bytes.lock();
-        *all = all.saturating_sub(shrink);
+        let bytes = all.saturating_sub(shrink);
+        self.all.set_used(&mut all, bytes);
         self.person.used_bytes.fetch_sub(shrink, Ordering::Relaxed);
     }
 
@@ -124,9 +125,12 @@ impl MemoryPool for Share {
         // Held, so that two who ask at once do not both get what is left.
         let mut all = self.all.used_bytes.lock();
         let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
-        let free = self.all.bytes_max.checked_sub(*all + additional);
+        let here = *all + additional;
+        let elsewhere = self.all.account.as_ref().map(|account| account.of_others(Shared::Memory));
+        let wanted = here + elsewhere.unwrap_or_default() as usize;
+        let free = self.all.bytes_max.checked_sub(wanted);
         // What can go on with the disk has half of what others leave, each the same: none fails for what another one holds.
-        let others = (*all + additional).saturating_sub(theirs);
+        let others = wanted.saturating_sub(theirs);
         let each = self.all.bytes_max.saturating_sub(others)
             / 2
             / self.person.spilling.load(Ordering::Relaxed).max(1);
@@ -145,7 +149,7 @@ impl MemoryPool for Share {
             );
             return Err(DataFusionError::ResourcesExhausted(text));
         }
-        *all += additional;
+        self.all.set_used(&mut all, here);
         self.person.used_bytes.store(theirs, Ordering::Relaxed);
         Ok(())
     }
@@ -219,18 +223,16 @@ mod tests {
         context.sql(&sql).await.expect("planned").collect().await.expect("sorted");
     }
 
-    #[tokio::test]
-    async fn statements_of_one_person_wait_for_each_other() {
-        let shares = Shares::new(MIB);
-        let (one, two) = (shares.of("user:erin"), shares.of("user:erin"));
-        let mut running = Vec::new();
-        for _ in 0..STATEMENTS_PER_PERSON_MAX {
-            running.push(one.turn().await.expect("a turn"));
-        }
-        let mut next = std::pin::pin!(two.turn());
-        assert!(futures::poll!(&mut next).is_pending());
-        assert!(shares.of("user:lee").turn().await.is_some(), "others do not wait");
-        running.pop();
-        assert!(next.await.is_some());
+    #[test]
+    fn runners_share_the_memory_and_one_that_is_killed_gives_back_its_part() {
+        let ledger = crate::ledger::Ledger::new().expect("a ledger");
+        let [erin, lee] = [0, 1].map(|place| {
+            let account = Account::open(&ledger.name(place)).expect("an account");
+            Shares::beside_others(64 * MIB, Some(Arc::new(account))).of("somebody")
+        });
+        let hers = take(&erin);
+        assert_eq!((hers.size(), take(&lee).size()), (48 * MIB, 12 * MIB));
+        ledger.clear(0);
+        assert_eq!(take(&lee).size(), 48 * MIB);
     }
 }

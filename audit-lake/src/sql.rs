@@ -1,7 +1,7 @@
 //! SQL over the lake: one DataFusion session per connection, all with the same catalog, which nobody can change.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
@@ -27,7 +27,7 @@ use writ_proto::places::DATABASE_SET;
 use crate::bounded::{BoundResults, ROWS_AT_ONCE};
 use crate::derived::{self, Table};
 use crate::dialect::values::Zone;
-use crate::dialect::{self, Scene, catalog, tokens};
+use crate::dialect::{self, Scene, Who, catalog, tokens};
 use crate::functions;
 use crate::log::Served;
 use crate::one_snapshot::OneSnapshot;
@@ -78,9 +78,15 @@ impl std::fmt::Debug for Template {
     }
 }
 
-/// What queries over the lake in `lake` run in.
-pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>) -> Result<Arc<RuntimeEnv>> {
-    let runtime = RuntimeEnvBuilder::new()
+/// What queries over the lake in `lake` run in; they spill into the directory for temporary files, where no other is given.
+pub(crate) fn runtime(
+    lake: &Path,
+    shares: &Arc<Shares>,
+    spill: Option<PathBuf>,
+) -> Result<Arc<RuntimeEnv>> {
+    let runtime = spill
+        .into_iter()
+        .fold(RuntimeEnvBuilder::new(), RuntimeEnvBuilder::with_temp_file_path)
         .with_memory_pool(shares.of(OURSELVES))
         .with_max_temp_directory_size(SPILL_BYTES_MAX)
         .build_arc()?;
@@ -91,8 +97,12 @@ pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>) -> Result<Arc<RuntimeEn
 impl SqlEngine {
     /// An engine over the lake that `lake` shows.
     pub(crate) fn new(lake: Arc<dyn Visible>) -> Result<Self> {
-        let shares = Shares::new(QUERY_MEMORY_BYTES_MAX);
-        let runtime = runtime(lake.directory(), &shares)?;
+        Self::sharing(lake, Shares::new(QUERY_MEMORY_BYTES_MAX))
+    }
+
+    /// The same, whose queries take their memory there.
+    pub(crate) fn sharing(lake: Arc<dyn Visible>, shares: Arc<Shares>) -> Result<Self> {
+        let runtime = runtime(lake.directory(), &shares, None)?;
         Ok(Self { lake, runtime, shares, templates: Arc::default(), workers: Arc::default() })
     }
 
@@ -104,6 +114,14 @@ impl SqlEngine {
     /// The workers that large questions are spread over.
     pub(crate) fn workers(&self) -> &Arc<Workers> {
         &self.workers
+    }
+
+    /// Its queries have spilled so many bytes, which is returned, and may have three quarters of the room beside `of_others`.
+    pub(crate) fn spilled_beside(&self, of_others: u64) -> u64 {
+        let disk = &self.runtime.disk_manager;
+        let _has_a_disk =
+            disk.set_max_temp_directory_size(SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3);
+        disk.used_disk_space()
     }
 
     /// The key by which the lake signs.
@@ -144,6 +162,8 @@ impl SqlEngine {
         let config = reading::config()
             // `SELECT * FROM (… ORDER BY n) t LIMIT 10` has the first ten in PostgreSQL, and tools count on it.
             .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
+            // And what comes in one stream, as a series does, stays in its order. Scans have as many streams as there are cores.
+            .with_round_robin_repartition(false)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)
             .with_batch_size(ROWS_AT_ONCE);
@@ -244,7 +264,7 @@ impl SqlEngine {
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         let (session, now) = (self.session().await?, dialect::now());
         let scene =
-            Scene { zone: Zone::UTC, began: (now, now), settings: Vec::new(), who: Arc::default() };
+            Scene { zone: Zone::UTC, began: (now, now), settings: Vec::new(), who: Who::default() };
         let planned =
             dialect::plan(tokens::query(sql)?, session.state(), scene, Vec::new()).await?;
         let rows = session.execute_logical_plan(planned.plan.clone()).await?.collect().await?;

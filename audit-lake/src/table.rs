@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use deltalake::DeltaTableBuilder;
 use deltalake::operations::create::CreateBuilder;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use writ_audit::{ChainHash, ChainState, Frontier, Retirement, SignedRetirement, SourceHead};
 use writ_model::{DurationMs, Timestamp};
@@ -31,7 +32,7 @@ pub const MERGED_KEPT: DurationMs = DurationMs::from_seconds(600);
 const ROWS_AT_ONCE: usize = 512;
 
 /// One visible Parquet file: records `first` to `first + count - 1` of the lake.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataFile {
     /// The first record's `lake_index`.
     pub first: u64,

@@ -64,6 +64,10 @@ impl Fault {
             return own.clone();
         }
         let text = root.message().replace(super::MARK, "#");
+        if text.contains("used disk space during the spilling") {
+            let text = "your statements and cursors take more of the disk than there is for them; ask for a shorter period or for fewer columns";
+            return Self { state: SqlState("53100"), text: text.to_owned() };
+        }
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));
         let noise = ["writ.public.", "public.", "While expanding wildcard, "]

@@ -25,6 +25,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::parser;
 use datafusion::sql::sqlparser::ast::{Query, Statement};
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use grammar::Grammar;
 pub(crate) use stop::Stop;
@@ -44,18 +45,18 @@ fn shown(name: &str) -> &str {
 }
 
 /// What a statement means beyond its text.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Scene {
     pub(crate) zone: Zone,
     /// When its transaction began, and when it did itself, in microseconds since 1970.
     pub(crate) began: (i64, i64),
     /// Each by its name.
     pub(crate) settings: Vec<(String, String)>,
-    pub(crate) who: Arc<Who>,
+    pub(crate) who: Who,
 }
 
 /// What stays all through a session.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Who {
     pub(crate) user: String,
     /// What they read; `None`: all.
@@ -74,7 +75,7 @@ pub(crate) struct Parameter {
 }
 
 /// What `set_config` is to do when its statement runs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) name: String,
     /// `None`: its default.

@@ -1,4 +1,5 @@
-//! How planning and functions learn that their statement has ended. They do not wait for anything, so they cannot be dropped.
+//! How planning and functions learn that their statement has ended. They do not wait for anything, so they cannot be dropped;
+//! what does not look here ends with its [runner](crate::runners), which costs the next statement a new one.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ConfigOptions, ExtensionOptions};
 use datafusion::error::Result;
+use datafusion::execution::session_state::SessionState;
 
 use super::fault::{ENDED, fault, unsupported};
 
@@ -14,11 +16,11 @@ use super::fault::{ENDED, fault, unsupported};
 pub(crate) struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// A new one, for all that is planned with these options from now on.
-    pub(crate) fn of(options: &mut ConfigOptions) -> Self {
-        let stop = Self::default();
-        options.extensions.insert(stop.clone());
-        stop
+    /// Makes it that of all that is planned in this state from now on.
+    pub(crate) fn of(&self, state: &mut SessionState) {
+        state.config_mut().options_mut().extensions.insert(self.clone());
+        // Functions get the options as they are at this call.
+        state.mark_start_execution();
     }
 
     /// That of these options; where they have none, one that is never set.
@@ -26,8 +28,8 @@ impl Stop {
         options.extensions.get::<Self>().cloned().unwrap_or_default()
     }
 
-    pub(crate) fn set(&self, is_ended: bool) {
-        self.0.store(is_ended, Ordering::Relaxed);
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn check(&self) -> Result<()> {

@@ -54,7 +54,7 @@ pub(crate) fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
                     .find(|(_, place)| *place == span.start)
                     .map_or(text.len(), |(at, _)| at + 1);
                 let piece = Piece {
-                    text: text[std::mem::replace(&mut begin, end)..end].trim(),
+                    text: text[std::mem::replace(&mut begin, end)..end].trim_ascii(),
                     tokens: std::mem::take(&mut tokens),
                 };
                 pieces.extend(Some(piece).filter(|piece| !piece.tokens.is_empty()));

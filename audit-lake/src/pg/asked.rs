@@ -17,7 +17,6 @@ use sha2::{Digest, Sha256};
 use writ_audit::{BindValue, BindValues};
 
 use crate::asking::Asking;
-use crate::dialect::tokens;
 
 /// Whoever asks the same again and again is recorded so often.
 const AGAIN_AFTER: Duration = Duration::from_secs(3_600);
@@ -44,7 +43,14 @@ pub(super) struct Asked {
     /// Those that it reads, each with its value: they can say what it is about.
     settings: Vec<(String, String)>,
     binds: Vec<Bound>,
+    /// Where it asks for what comes after a place.
+    #[serde(skip)]
+    following: Option<Following>,
 }
+
+/// What a question is without its place, as a digest, and that place.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Following([u8; 32], i64);
 
 impl Asked {
     pub(super) fn new(text: &str, values: &[Option<Bytes>], zone: &str) -> Self {
@@ -57,12 +63,18 @@ impl Asked {
             },
         };
         let binds = values.iter().map(bound).collect();
-        Self { text: text.to_owned(), zone: zone.to_owned(), settings: Vec::new(), binds }
+        Self {
+            text: text.to_owned(),
+            zone: zone.to_owned(),
+            settings: Vec::new(),
+            binds,
+            following: None,
+        }
     }
 
     /// It was planned, and reads these.
-    pub(super) fn reads(&mut self, settings: Vec<(String, String)>) {
-        self.settings = settings;
+    pub(super) fn reads(&mut self, settings: Vec<(String, String)>, following: Option<Following>) {
+        (self.settings, self.following) = (settings, following);
     }
 
     /// How long it is.
@@ -140,6 +152,11 @@ impl Questions {
         self.state.lock().current = Some(asked);
     }
 
+    /// It does.
+    pub(super) fn reads_the_lake(&self) {
+        self.asking.set();
+    }
+
     /// What has to be said before the client hears anything: the statement reads the lake, and it was not said yet.
     pub(super) fn to_say(&self) -> Option<PgWireBackendMessage> {
         if !self.asking.take() {
@@ -153,7 +170,10 @@ impl Questions {
 
 impl State {
     fn is_new(&mut self, asked: &Asked, now: Instant) -> bool {
-        let (text, from) = without_place(&asked.text);
+        let (text, from) = match &asked.following {
+            Some(Following(digest, from)) => (Ok(digest), *from),
+            None => (Err(&asked.text), 0),
+        };
         let shape = serde_json::to_vec(&(text, &asked.zone, &asked.settings, &asked.binds))
             .unwrap_or_default();
         let shape: [u8; 32] = Sha256::digest(shape).into();
@@ -172,22 +192,13 @@ impl State {
 
 /// `WHERE lake_index > 7 AND …` as `WHERE lake_index > 0 AND …`, and the 7: from a later place on, the same question is about fewer
 /// records. All other numbers count, and this one, too, where `lake_index` may be something else than the place of a record.
-fn without_place(text: &str) -> (String, i64) {
-    let whole = || (text.to_owned(), 0);
-    let Ok(mut query) = tokens::query(text) else { return whole() };
-    if !is_in_order(&query) {
-        return whole();
-    }
-    let SetExpr::Select(select) = query.body.as_mut() else { return whole() };
-    match select.selection.as_mut().and_then(place_of) {
-        Some(number) => {
-            let place = number.parse().unwrap_or(0);
-            "0".clone_into(number);
-            // As SQL, two texts with quotes in them may be printed alike.
-            (format!("{query:?}"), place)
-        }
-        None => whole(),
-    }
+pub(super) fn following(query: &Query) -> Option<Following> {
+    let mut query = Some(query).filter(|query| is_in_order(query))?.clone();
+    let SetExpr::Select(select) = query.body.as_mut() else { return None };
+    let number = select.selection.as_mut().and_then(place_of)?;
+    let place = std::mem::replace(number, "0".to_owned()).parse().unwrap_or(0);
+    // As SQL, two texts with quotes in them may be printed alike.
+    Some(Following(Sha256::digest(format!("{query:?}")).into(), place))
 }
 
 /// Whether a query reads one table alone, in no other order than that of its records.
@@ -251,7 +262,7 @@ mod tests {
     #[test]
     fn a_setting_cannot_pass_for_the_question() {
         let mut asked = Asked::new("SELECT 2", &[], "");
-        asked.reads(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())]);
+        asked.reads(vec![("a.b\" = 1; --".to_owned(), "'; --".to_owned())], None);
         assert_eq!(asked.text(), r#"SET "a.b"" = 1; --" = '''; --'; SELECT 2"#);
     }
 
@@ -259,7 +270,8 @@ mod tests {
     fn the_same_question_is_new_once_an_hour() {
         let (mut state, begun) = (State::default(), Instant::now());
         let mut is_new = |text: &str, value: &str, after: u64| {
-            let asked = Asked::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
+            let mut asked = Asked::new(text, &[Some(Bytes::copy_from_slice(value.as_bytes()))], "");
+            asked.reads(Vec::new(), following(&crate::dialect::tokens::query(text).expect(text)));
             state.is_new(&asked, begun + Duration::from_secs(after))
         };
         assert!(is_new("SELECT * FROM access", "user:dana", 0));

@@ -47,8 +47,6 @@ const CANCEL_MAX: Duration = Duration::from_secs(5);
 pub struct Identity {
     /// What they proved it with.
     pub token: VerifiedToken,
-    /// When that was.
-    pub since: Timestamp,
     /// What they read.
     pub scope: Scope,
 }
@@ -187,7 +185,10 @@ async fn session(
     let ended = ports.end_sessions.subscribe();
     let mut session = ports.connector.connect(&identity.scope).await?;
     Auditor::of(&identity).write(&mut session).await?;
+    // The relay does not read from a client while its session does not take what was said before.
+    let same = listen::Twin::of(client.get_ref().0)?;
     let refusal = tokio::select! {
+        () = same.closed() => None,
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,
         () = revoked(&identity, ended) => {
             tracing::info!(%principal, %peer, "session ended by an administrator");

@@ -13,8 +13,8 @@ use super::wire::{ERROR, Frames, Refusal, Said, TERMINATE};
 
 /// How much is passed on at once, in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The longest message of a client, in bytes: a statement with its parameters.
-pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The longest message of a client, in bytes: more than a text or its values may have, so that who sends too much is told in a session that goes on.
+pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// How long a session may take to begin.
 const BEGIN_MAX: Duration = Duration::from_secs(15);
 

@@ -6,29 +6,28 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use datafusion::common::exec_err;
-use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
-use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
-use crate::around::{Around, Way};
-use crate::paced::Paced;
+use super::rest::Leftovers;
+use crate::around::Way;
+use crate::work::Work;
 
 tokio::task_local! {
     /// Of the request that a task answers.
-    static ENDED: CancellationToken;
+    static REQUEST: Work;
 }
 
 /// Says to what it calls when the request is over. That which brings a plan goes on for as long as its question.
-#[derive(Debug, Clone)]
-pub(super) struct Ending<S>(pub(super) S);
+#[derive(Clone)]
+pub(super) struct Ending<S>(pub(super) S, pub(super) Leftovers);
 
 impl<S: NamedService> NamedService for Ending<S> {
     const NAME: &'static str = S::NAME;
@@ -47,37 +46,39 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let ended = CancellationToken::new();
-        let guard = ended.clone().drop_guard();
+        let work = Work::new();
+        let guard = Open(work.clone(), self.1.clone());
         let held = move |frame| {
             let _with_the_body = &guard;
             frame
         };
         let request = request.map(|body| Body::new(body.map_frame(held)));
-        Box::pin(ENDED.scope(ended, self.0.call(request)))
+        Box::pin(REQUEST.scope(work, self.0.call(request)))
     }
 }
 
-/// Gives no more rows once a request is over.
+/// Ends the work of a request when it is dropped.
+struct Open(Work, Leftovers);
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.1.add(self.0.clone());
+    }
+}
+
+/// Runs a plan as the work of a request, and gives no more rows once that is over.
 #[derive(Debug, Clone)]
-pub(super) struct UntilEnded(CancellationToken);
+pub(super) struct UntilEnded(Work);
 
 impl UntilEnded {
     /// Of the request that is being answered.
     pub(super) fn of_request() -> Self {
-        Self(ENDED.try_with(Clone::clone).unwrap_or_default())
+        Self(REQUEST.try_get().unwrap_or_else(|_| Work::new()))
     }
+}
 
-    /// Everywhere in `plan` that work begins: where rows are read, and where a join takes its next ones.
-    pub(super) fn within(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-        let ended = plan.transform_up(|step| {
-            Ok(match step.children().is_empty() || step.is::<Around<Paced>>() {
-                true => Transformed::yes(self.clone().around(step)),
-                false => Transformed::no(step),
-            })
-        })?;
-        Ok(ended.data)
-    }
+fn ended<T>() -> Result<T> {
+    exec_err!("nobody waits for this answer any more")
 }
 
 impl Way for UntilEnded {
@@ -89,12 +90,11 @@ impl Way for UntilEnded {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        let ended = self.0.clone();
-        let rows =
-            input.execute(partition, context)?.map(move |batch| match ended.is_cancelled() {
-                true => exec_err!("nobody waits for this answer any more"),
-                false => batch,
-            });
+        let work = self.0.clone();
+        let mut rows = work.step(|| input.execute(partition, context)).unwrap_or_else(ended)?;
+        let rows = stream::poll_fn(move |cx| {
+            work.step(|| rows.poll_next_unpin(cx)).unwrap_or_else(|| Poll::Ready(Some(ended())))
+        });
         Ok(Box::pin(RecordBatchStreamAdapter::new(input.schema(), rows)))
     }
 }

@@ -3,6 +3,7 @@
 
 mod ending;
 mod plans;
+mod rest;
 mod spread;
 mod worker;
 

@@ -204,9 +204,9 @@ impl Question {
             if urls.is_empty() {
                 break;
             }
+            tracing::info!(workers = urls.len(), "a question is spread over workers");
             match self.on_workers(&urls).await {
                 Ok(rows) => {
-                    tracing::info!(workers = urls.len(), "a question is spread over workers");
                     return Ok(rows
                         .or_else(move |error| self.explain(urls.clone(), error))
                         .boxed());

@@ -19,13 +19,18 @@ use writ_proto::peer::Role;
 
 use super::ending::{Ending, UntilEnded};
 use super::plans::Settings;
+use super::rest::Leftovers;
 use super::{Channels, Roster, Team, VERSION, Workers};
+use crate::around::Way;
 use crate::auth::TokenAuthenticator;
 use crate::error::LakeError;
 use crate::shares::Shares;
 use crate::sql::{self, QUERY_MEMORY_BYTES_MAX};
 use crate::table::{self, file_error};
 use crate::{app, derived, functions, grpc, listen, tls};
+
+/// The directory below its data directory where queries put what does not fit into memory.
+const SPILL: &str = "sql-spill";
 
 /// Everything that a worker is told.
 #[derive(Debug, Clone)]
@@ -41,6 +46,7 @@ pub struct Config {
 /// A serving worker. Dropping it stops it: whoever has asked it asks others.
 pub struct Running {
     address: SocketAddr,
+    leftovers: Leftovers,
     _followed: Followed,
     _stop: DropGuard,
 }
@@ -57,6 +63,17 @@ impl Running {
     pub fn address(&self) -> SocketAddr {
         self.address
     }
+
+    /// Calls `begin_anew`, on a thread of its own, when the work of a question goes on after its end. Nothing but the end of the process ends
+    /// that, so this is for a process that does nothing else.
+    pub fn when_stuck(&self, begin_anew: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+        let (leftovers, runtime) = (self.leftovers.clone(), tokio::runtime::Handle::current());
+        let watch = move || {
+            leftovers.wait_until_stuck(&runtime);
+            begin_anew();
+        };
+        std::thread::Builder::new().name("worker-watch".to_owned()).spawn(watch).map(drop)
+    }
 }
 
 /// Starts a worker; returns when it serves. Its runtime should be like that of [`sql_process`](crate::sql_process).
@@ -67,6 +84,10 @@ pub async fn start(config: Config, clock: Clock) -> Result<Running, LakeError> {
         return Err(LakeError::NoTables(tables));
     }
     private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
+    // One that was killed left what it had there.
+    let spill = node.data_dir.join(SPILL);
+    let _none = std::fs::remove_dir_all(&spill);
+    private_directory(&spill).map_err(file_error(&spill))?;
     let listener = listen::bind(listen, "listen").await?;
     let address = app::address(&listener, "listen")?;
     let identity = enroll_or_load(&node).await?;
@@ -82,12 +103,17 @@ pub async fn start(config: Config, clock: Clock) -> Result<Running, LakeError> {
     tokio::spawn(tls::follow(followed.identity.clone(), own_tls, unused, stop.clone()));
     let known = Arc::new(TokenAuthenticator::of(&followed));
     let admit = move |request| admit(request, &known, &clock);
-    tokio::spawn(serve(listener, tls, (worker(&tables, others)?, admit), stop.clone()));
-    Ok(Running { address, _followed: followed, _stop: stop.drop_guard() })
+    let (worker, leftovers) = (worker(&tables, spill, others)?, Leftovers::default());
+    tokio::spawn(serve(listener, tls, (worker, admit, leftovers.clone()), stop.clone()));
+    Ok(Running { address, leftovers, _followed: followed, _stop: stop.drop_guard() })
 }
 
-fn worker(tables: &std::path::Path, others: Arc<Workers>) -> Result<Worker, LakeError> {
-    let runtime = sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX))?;
+fn worker(
+    tables: &std::path::Path,
+    spill: PathBuf,
+    others: Arc<Workers>,
+) -> Result<Worker, LakeError> {
+    let runtime = sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX), Some(spill))?;
     // A plan names its files itself: it finds none but the lake's.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
     let functions = functions::all();
@@ -96,7 +122,7 @@ fn worker(tables: &std::path::Path, others: Arc<Workers>) -> Result<Worker, Lake
         let until = UntilEnded::of_request();
         let builder = builder.with_distributed_worker_plan_rewrite_handler(
             move |event: WorkerPlanRewriteEvent<'_>| {
-                until.within(event.plan).map(WorkerPlanRewriteEventResponse::new)
+                Ok(WorkerPlanRewriteEventResponse::new(until.clone().around(event.plan)))
             },
         );
         std::future::ready(
@@ -123,13 +149,17 @@ fn admit(
 async fn serve(
     listener: TcpListener,
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-    (worker, admit): (Worker, impl tonic::service::Interceptor + Clone + Send + Sync + 'static),
+    (worker, admit, leftovers): (
+        Worker,
+        impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
+        Leftovers,
+    ),
     stop: CancellationToken,
 ) {
     let (accepting, incoming) = grpc::connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .http2_adaptive_window(Some(true))
-        .add_service(InterceptedService::new(Ending(worker.into_worker_server()), admit))
+        .add_service(InterceptedService::new(Ending(worker.into_worker_server(), leftovers), admit))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     if let (Err(error), ()) = tokio::join!(serving, accepting) {
         tracing::error!(%error, "the worker's server ended");

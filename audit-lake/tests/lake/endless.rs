@@ -1,6 +1,5 @@
 //! Statements without end: they hold up nobody, and end when they are told to.
 
-use std::path::Path;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -12,12 +11,12 @@ use crate::source::Source;
 use crate::sql_port::{process_of, with_process};
 
 /// Far longer than ending takes, so that a busy machine fails no test; without an end all of them last for hours.
-const IN_TIME: Duration = Duration::from_secs(60);
+pub const IN_TIME: Duration = Duration::from_secs(60);
 /// How much of a processor an idle process uses at most, in hundredths of a second a second.
 const IDLE_TICKS_MAX: u64 = 20;
 
 /// Looks for one number in a million million, beside each record.
-const JOIN: &str =
+pub const JOIN: &str =
     "SELECT count(*) FROM records a JOIN generate_series(1, 1000000000000) b ON a.seq + b.b = -7";
 /// Wants all triples of records in memory, whichever side the engine keeps there.
 const LARGE: &str = "WITH triples AS (SELECT a.seq AS x, b.seq AS y, c.seq AS z FROM records a, records b, records c) \
@@ -26,7 +25,7 @@ const LARGE: &str = "WITH triples AS (SELECT a.seq AS x, b.seq AS y, c.seq AS z 
 const SKEWED: &str = "SELECT count(*) FROM records a JOIN records b ON a.kind = b.kind JOIN records c \
      ON b.kind = c.kind AND a.seq + b.seq + c.seq = -7";
 
-async fn filled() -> Service {
+pub async fn filled() -> Service {
     let service = with_process().await;
     let mut client = service.edge("edge-1").await;
     let framed = Source::new("edge-1").statements(1_000);
@@ -35,29 +34,54 @@ async fn filled() -> Service {
     service
 }
 
-async fn erin(service: &Service) -> Client {
+pub async fn erin(service: &Service) -> Client {
     let token = service.authority.token("user:erin", 60);
     service.driver("erin", &token).await.expect("connected")
 }
 
-fn code(error: &tokio_postgres::Error) -> Option<&str> {
+pub fn code(error: &tokio_postgres::Error) -> Option<&str> {
     error.as_db_error().map(|error| error.code().code())
 }
 
-/// What the process has used of the processors, in hundredths of a second.
+/// The processes that one has started.
+pub fn children(pid: i32) -> Vec<i32> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it runs").flatten();
+    let lists = threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok());
+    let ids = lists.collect::<Vec<_>>().join(" ");
+    ids.split_whitespace().map(|id| id.parse().expect("an id")).collect()
+}
+
+/// What the process and its runners have used of the processors, with those that have ended, in hundredths of a second.
 fn ticks(pid: i32) -> u64 {
-    let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
-    let stat = stat.expect("it runs");
-    let fields = stat.rsplit(')').next().expect("a name before it").split_whitespace();
-    fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum()
+    let of = |pid: i32| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let fields = stat.rsplit(')').next()?.split_whitespace().skip(11).take(4);
+        fields.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()
+    };
+    loop {
+        // One that ends meanwhile would be counted twice, or not at all.
+        let runners = children(pid);
+        let all = runners.iter().chain([&pid]).map(|pid| of(*pid)).sum::<Option<u64>>();
+        if let Some(all) = all.filter(|_| children(pid) == runners) {
+            return all;
+        }
+    }
+}
+
+/// Returns when the process has worked for a second.
+pub async fn at_work(pid: i32) {
+    let before = ticks(pid);
+    while ticks(pid) < before + 100 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
 }
 
 /// Returns when the process does nothing any more.
-async fn idle(pid: i32) {
+pub async fn idle(pid: i32) {
     loop {
         let before = ticks(pid);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if ticks(pid) - before <= IDLE_TICKS_MAX {
+        if ticks(pid).abs_diff(before) <= IDLE_TICKS_MAX {
             return;
         }
     }
@@ -103,10 +127,10 @@ async fn a_statement_ends_with_its_time_and_with_its_client() {
     let in_one = format!("SET statement_timeout = '0.3 s'; {JOIN}");
     let ended = tokio::time::timeout(IN_TIME, client.simple_query(&in_one)).await.expect("ended");
     assert_eq!(code(&ended.expect_err("no answer")), Some("57014"));
-    client.simple_query("SET statement_timeout = '300ms'").await.expect("set");
     let cursor = format!("DECLARE c CURSOR FOR {JOIN}");
     for sql in [JOIN, "FETCH ALL FROM c", "FETCH 3 FROM c"] {
-        client.simple_query(&format!("BEGIN; {cursor}")).await.expect("nothing is asked of it yet");
+        let begin = format!("BEGIN; {cursor}; SET statement_timeout = '300ms'");
+        client.simple_query(&begin).await.expect("nothing is asked of it yet");
         let ended = tokio::time::timeout(IN_TIME, client.simple_query(sql)).await.expect("ended");
         assert_eq!(code(&ended.expect_err("no answer")), Some("57014"), "{sql}");
         client.simple_query("ROLLBACK").await.expect("the session goes on");
@@ -117,7 +141,7 @@ async fn a_statement_ends_with_its_time_and_with_its_client() {
 }
 
 /// Goes away while this runs, and returns when the process has given it up.
-async fn leave_during(service: &Service, pid: i32, sql: &str) {
+pub async fn leave_during(service: &Service, pid: i32, sql: &str) {
     let token = service.authority.token("user:erin", 60);
     let mut config = tokio_postgres::Config::new();
     config.user("erin").password(&token).ssl_mode(SslMode::Disable);

@@ -19,6 +19,7 @@ mod questions;
 mod read_back;
 mod readers;
 mod retention;
+mod runners;
 mod service;
 mod shown;
 mod source;

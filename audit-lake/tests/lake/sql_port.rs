@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use writ_audit_lake::{SqlHost, SqlProgram, pg, sql_process};
 
+use crate::endless::code;
 use crate::service::{Service, batch, ship};
 use crate::source::Source;
 
@@ -83,8 +84,10 @@ async fn no_statement_ends_the_lake() {
     let each =
         format!("SELECT sum(length('{constant}' || value)) FROM generate_series(1, 2000) value");
     driver.simple_query(&each).await.expect("a few rows at once");
-    let changed = driver.simple_query("SET datafusion.runtime.memory_limit = '100G'").await;
-    changed.expect_err("the limits are for all");
+    for setting in ["memory_limit = '100G'", "temp_directory = '/tmp'"] {
+        let changed = driver.simple_query(&format!("SET datafusion.runtime.{setting}")).await;
+        assert_eq!(code(&changed.expect_err("the limits are for all")), Some("42501"));
+    }
     driver.simple_query("SET extra_float_digits = 3").await.expect("what drivers do");
     driver.simple_query("SELECT 1").await.expect("the same session goes on");
 }

@@ -1,5 +1,6 @@
 //! The lake, its process for SQL and its workers, from their configuration files; and what is done to a lake that is stopped.
 
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -88,12 +89,24 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
         data_dir,
     };
     let failed = |error: &dyn std::fmt::Display| Failure::no(format!("worker: {error}"));
+    sql_process::call_this_process("writ");
     sql_process::limit_memory().map_err(|error| failed(&error))?;
     let running = workers::start(workers::Config { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
+    running.when_stuck(begin_anew).map_err(|error| failed(&error))?;
     tracing::info!(address = %running.address(), "the worker serves; a lake that has it in `workers` gives it work");
     notify::ready();
     asked_to_end().await.map(|()| Answer::Done)
+}
+
+/// Puts this program in the place of this process, as it was started.
+fn begin_anew() {
+    tracing::warn!("a statement went on after its end; the worker begins anew");
+    let mut arguments = std::env::args_os();
+    let mut program = std::process::Command::new("/proc/self/exe");
+    let error = program.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
+    tracing::error!(%error, "the worker cannot begin anew");
+    std::process::exit(1)
 }
 
 fn parsed<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<Option<T>> {

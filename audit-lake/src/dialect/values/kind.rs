@@ -4,6 +4,7 @@ use std::fmt;
 
 use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use pgwire::api::Type;
+use serde::{Deserialize, Serialize};
 
 use super::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
 
@@ -11,7 +12,7 @@ use super::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
 const UTC: &str = "UTC";
 
 /// A type.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// Of NULL, of a constant in quotes and of a parameter, until its place says what it is.
     Unknown,

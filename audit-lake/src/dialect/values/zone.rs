@@ -3,6 +3,7 @@
 use chrono::{DateTime, MappedLocalTime, Offset, TimeZone};
 use chrono_tz::{TZ_VARIANTS, Tz};
 use datafusion::error::Result;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::time::{DAY, HOUR, MINUTE, SECOND};
 use crate::dialect::fault::{INVALID_VALUE, fault, quoted};
@@ -37,11 +38,19 @@ const ABBREVIATIONS: [(&str, i64); 23] = [
 const OFFSET_MAX: i64 = 16 * HOUR;
 
 /// What the clocks of a place show.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Zone {
-    Named(Tz),
+    Named(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Tz),
     /// So many microseconds ahead of UTC.
     Fixed(i64),
+}
+
+fn write_name<S: Serializer>(zone: &Tz, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(zone.name())
+}
+
+fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Tz, D::Error> {
+    String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
 }
 
 impl Zone {

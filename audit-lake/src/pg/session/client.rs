@@ -3,44 +3,36 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::{BufMut, BytesMut};
 use pgwire::messages::data::{FieldDescription, RowDescription};
 use pgwire::messages::response::{CommandComplete, ErrorResponse};
 use pgwire::messages::{
     DecodeContext, PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion,
 };
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use writ_model::sqlstate::PROTOCOL_VIOLATION;
 
+use super::link::Link;
 use super::rows::{Column, Formats};
 use crate::dialect::fault::Fault;
 use crate::pg::asked::Questions;
 
-/// So much is gathered before it is sent, in bytes.
-const BUFFER_BYTES: usize = 32 * 1024;
-
 pub(super) struct Client {
-    stream: UnixStream,
-    heard: BytesMut,
-    /// Whole messages alone: a statement may be dropped wherever it waits.
-    unsent: BytesMut,
+    link: Link,
     context: DecodeContext,
     pub(super) questions: Questions,
 }
 
 impl Client {
-    pub(super) fn new(stream: UnixStream, questions: Questions) -> Self {
+    pub(super) fn new(link: Link, questions: Questions) -> Self {
         let mut context = DecodeContext::new(ProtocolVersion::PROTOCOL3_0);
         context.awaiting_frontend_ssl = false;
-        Self { stream, heard: BytesMut::new(), unsent: BytesMut::new(), context, questions }
+        Self { link, context, questions }
     }
 
     /// The next message; `None`: it has gone. All that was said is sent before it is waited for.
     pub(super) async fn next(&mut self) -> io::Result<Option<PgWireFrontendMessage>> {
         loop {
             // The library panics over a message that is shorter than its parts.
-            let decode = || PgWireFrontendMessage::decode(&mut self.heard, &self.context);
+            let decode = || PgWireFrontendMessage::decode(&mut self.link.heard, &self.context);
             let Ok(Ok(decoded)) = catch_unwind(AssertUnwindSafe(decode)) else {
                 let text = "invalid message format".to_owned();
                 self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });
@@ -48,44 +40,31 @@ impl Client {
             };
             if let Some(message) = decoded {
                 self.context.awaiting_frontend_startup = false;
-                self.drain().await?;
+                self.link.drain().await?;
                 return Ok(Some(message));
             }
-            self.flush().await?;
-            if self.heard.is_empty() {
-                // An idle session keeps nothing of its longest message.
-                (self.heard, self.unsent) = Default::default();
-            }
-            self.heard.reserve(BUFFER_BYTES / 4);
-            if self.stream.read_buf(&mut self.heard).await? == 0 {
+            if !self.link.hear().await? {
                 return Ok(None);
             }
         }
     }
 
     /// Where the statement has read the lake, that is said first.
-    fn buffer(&mut self) -> &mut BytesMut {
+    pub(super) fn link(&mut self) -> &mut Link {
         if let Some(question) = self.questions.to_say() {
-            encode(&question, &mut self.unsent);
+            self.link.say(&question);
         }
-        &mut self.unsent
+        &mut self.link
     }
 
-    /// Sends that question now: how long a statement runs is an answer too, and its client need not wait for the end.
+    /// The statement reads the lake. That is sent now: how long it runs is an answer too, and its client need not wait for the end.
     pub(super) async fn announce(&mut self) -> io::Result<()> {
-        if self.unsent.len() < self.buffer().len() { self.flush().await } else { Ok(()) }
+        self.questions.reads_the_lake();
+        self.link().flush().await
     }
 
     pub(super) fn say(&mut self, message: &PgWireBackendMessage) {
-        encode(message, self.buffer());
-    }
-
-    /// A message of this type, which the library has no shape for that could be filled in place.
-    pub(super) fn say_bytes(&mut self, kind: u8, body: &[u8]) {
-        let buffer = self.buffer();
-        buffer.put_u8(kind);
-        buffer.put_u32((body.len() + size_of::<u32>()) as u32);
-        buffer.put_slice(body);
+        self.link().say(message);
     }
 
     pub(super) fn complete(&mut self, tag: &str) {
@@ -116,18 +95,7 @@ impl Client {
         )));
     }
 
-    /// Sends what was said, where that is much: however long an answer is, it takes no memory.
-    pub(super) async fn drain(&mut self) -> io::Result<()> {
-        if self.unsent.len() >= BUFFER_BYTES { self.flush().await } else { Ok(()) }
-    }
-
     pub(super) async fn flush(&mut self) -> io::Result<()> {
-        self.stream.write_all_buf(&mut self.unsent).await
-    }
-}
-
-fn encode(message: &PgWireBackendMessage, to: &mut BytesMut) {
-    if let Err(error) = message.encode(to) {
-        tracing::error!(%error, "a message for an auditor could not be written");
+        self.link.flush().await
     }
 }

@@ -4,6 +4,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::Query;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
+use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::copy_out::Style;
@@ -40,6 +41,9 @@ const COMMANDS: [&str; 21] = [
     "prepare",
 ];
 
+/// Those of them that have a query in them, or become one.
+const WITH_QUERY: [&str; 4] = ["explain", "copy", "declare", "show"];
+
 /// What PostgreSQL's other statements begin with.
 const WRITING: [&str; 27] = [
     "alter",
@@ -72,10 +76,12 @@ const WRITING: [&str; 27] = [
 ];
 
 /// What becomes of the rows of a query.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Purpose {
-    /// They are sent, with this word behind them.
-    Answer(&'static str),
+    /// They are sent.
+    Answer,
+    /// The same, and it is called otherwise.
+    Show,
     Explain {
         verbose: bool,
         analyze: bool,
@@ -88,10 +94,10 @@ pub(super) enum Purpose {
     },
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Command {
     Empty,
-    Query(Box<Query>, Purpose),
+    Query(Purpose),
     /// `count`: `None` is all.
     Fetch {
         cursor: String,
@@ -101,9 +107,9 @@ pub(super) enum Command {
     /// `None`: all.
     Close(Option<String>),
     /// With the word that answers it.
-    Set(Vec<Change>, &'static str),
+    Set(Vec<Change>, String),
     ResetAll,
-    Begin(Vec<Change>, &'static str),
+    Begin(Vec<Change>, String),
     End {
         commits: bool,
         chains: bool,
@@ -117,11 +123,21 @@ pub(super) enum Command {
 }
 
 impl Command {
-    pub(super) fn read(tokens: Vec<Token>) -> Result<Self> {
+    /// With its query, where it has one.
+    pub(super) fn read(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
         let grammar = Grammar::default();
-        let mut words = Words(grammar.parser(tokens));
+        let mut words = Words(grammar.parser(tokens), None);
         let command = words.command()?;
-        if words.is_at_end() { Ok(command) } else { Err(words.unexpected()) }
+        if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected()) }
+    }
+
+    /// Whether these are of a statement that has no query, if they are of any.
+    pub(super) fn is_plain(tokens: &[Token]) -> bool {
+        let Some(Token::Word(first)) = tokens.first() else { return false };
+        let is_it = |words: &&str| {
+            words.split(' ').next().is_some_and(|word| first.value.eq_ignore_ascii_case(word))
+        };
+        COMMANDS.iter().find(|words| is_it(words)).is_some_and(|words| !WITH_QUERY.contains(words))
     }
 
     /// Whether it is heard in a transaction that has failed.
@@ -130,8 +146,8 @@ impl Command {
     }
 }
 
-/// What is left of a statement.
-pub(super) struct Words<'g>(Parser<'g>);
+/// What is left of a statement, and the query that was found in it.
+pub(super) struct Words<'g>(Parser<'g>, Option<Box<Query>>);
 
 impl Words<'_> {
     fn is_at_end(&self) -> bool {
@@ -231,28 +247,34 @@ impl Words<'_> {
         if begins { self.0.parse_query().map_err(syntax_error) } else { Err(self.unexpected()) }
     }
 
+    /// The rest is a query.
+    fn query_for(&mut self, purpose: Purpose) -> Result<Command> {
+        self.1 = Some(self.query()?);
+        Ok(Command::Query(purpose))
+    }
+
     fn command(&mut self) -> Result<Command> {
         let name_or_all =
             |words: &mut Self| if words.take("all") { Ok(None) } else { words.name().map(Some) };
         Ok(match self.one_of(&COMMANDS) {
-            None => Command::Query(self.query()?, Purpose::Answer("SELECT")),
+            None => self.query_for(Purpose::Answer)?,
             Some("explain") => self.explain()?,
             Some("copy") => self.copy()?,
             Some("declare") => self.declare()?,
             Some(word @ ("fetch" | "move")) => self.fetch(word == "move")?,
             Some("close") => Command::Close(name_or_all(self)?),
-            Some("set") => Command::Set(self.set()?, "SET"),
+            Some("set") => Command::Set(self.set()?, "SET".into()),
             Some("reset") if self.take("all") => Command::ResetAll,
             Some("reset") => Command::Set(
                 vec![Change { name: self.setting()?, value: None, is_local: false }],
-                "RESET",
+                "RESET".into(),
             ),
             Some("show") => self.show()?,
             Some(word @ ("begin" | "start transaction")) => {
                 self.one_of(&["work", "transaction"]);
                 Command::Begin(
                     self.modes("", true)?,
-                    if word == "begin" { "BEGIN" } else { "START TRANSACTION" },
+                    if word == "begin" { "BEGIN" } else { "START TRANSACTION" }.into(),
                 )
             }
             Some("savepoint") => Command::Savepoint(self.name()?),
@@ -262,9 +284,9 @@ impl Words<'_> {
                 .ok_or_else(|| self.unexpected())?
             {
                 "all" => Command::DiscardAll,
-                "plans" => Command::Set(Vec::new(), "DISCARD PLANS"),
-                "sequences" => Command::Set(Vec::new(), "DISCARD SEQUENCES"),
-                _ => Command::Set(Vec::new(), "DISCARD TEMP"),
+                "plans" => Command::Set(Vec::new(), "DISCARD PLANS".into()),
+                "sequences" => Command::Set(Vec::new(), "DISCARD SEQUENCES".into()),
+                _ => Command::Set(Vec::new(), "DISCARD TEMP".into()),
             },
             Some("deallocate") => {
                 self.take("prepare");
@@ -272,7 +294,7 @@ impl Words<'_> {
             }
             // Pools say it before they hand a connection on.
             Some("unlisten") if self.mark(&Token::Mul) || self.name().is_ok() => {
-                Command::Set(Vec::new(), "UNLISTEN")
+                Command::Set(Vec::new(), "UNLISTEN".into())
             }
             Some("prepare" | "unlisten") => {
                 return Err(unsupported("PREPARE; drivers' own prepared statements work"));
@@ -312,7 +334,7 @@ impl Words<'_> {
                 }
             }
         }
-        Ok(Command::Query(self.query()?, Purpose::Explain { verbose, analyze }))
+        self.query_for(Purpose::Explain { verbose, analyze })
     }
 
     fn copy(&mut self) -> Result<Command> {
@@ -338,7 +360,8 @@ impl Words<'_> {
             return Err(read_only());
         }
         self.take("with");
-        Ok(Command::Query(query, Purpose::Copy(Style::read(self)?)))
+        self.1 = Some(query);
+        Ok(Command::Query(Purpose::Copy(Style::read(self)?)))
     }
 
     fn declare(&mut self) -> Result<Command> {
@@ -351,7 +374,7 @@ impl Words<'_> {
         self.expect("cursor")?;
         let is_held = self.one_of(&["with hold", "without hold"]) == Some("with hold");
         self.expect("for")?;
-        Ok(Command::Query(self.query()?, Purpose::Declare { name, is_held, is_binary }))
+        self.query_for(Purpose::Declare { name, is_held, is_binary })
     }
 
     fn fetch(&mut self, is_move: bool) -> Result<Command> {
@@ -409,7 +432,8 @@ impl Words<'_> {
             "all" => "SELECT name, setting, short_desc AS description FROM pg_settings ORDER BY lower(name)".to_owned(),
             name => format!("SELECT current_setting('{}') AS {}", name.replace('\'', "''"), in_quotes(settings::spelled(name))),
         };
-        Ok(Command::Query(Box::new(tokens::query(&text)?), Purpose::Answer("SHOW")))
+        self.1 = Some(Box::new(tokens::query(&text)?));
+        Ok(Command::Query(Purpose::Show))
     }
 
     fn set(&mut self) -> Result<Vec<Change>> {

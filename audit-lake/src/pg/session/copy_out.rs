@@ -5,11 +5,12 @@ use datafusion::error::Result;
 use datafusion::sql::sqlparser::tokenizer::Token;
 use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::copy::{CopyDone, CopyOutResponse};
+use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::{SYNTAX_ERROR, UNDEFINED_COLUMN};
 
-use super::client::Client;
 use super::commands::Words;
 use super::rows::{Formats, Rows};
+use super::runner::Caller;
 use crate::dialect::fault::{INVALID_VALUE, fault, quoted, unsupported};
 use crate::dialect::values::Zone;
 use crate::dialect::values::text::truth;
@@ -19,7 +20,7 @@ const DATA: u8 = b'd';
 /// What the binary format begins with: its signature, no flags and no extension. And what it ends with.
 const BINARY: (&[u8], &[u8]) = (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
 
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 enum Format {
     #[default]
     Text,
@@ -28,7 +29,7 @@ enum Format {
 }
 
 /// How rows are written.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Style {
     format: Format,
     delimiter: Option<char>,
@@ -211,7 +212,7 @@ pub(super) async fn send(
     rows: &mut Rows,
     style: &Style,
     zone: Zone,
-    client: &mut Client,
+    caller: &mut Caller,
 ) -> Result<u64> {
     let names: Vec<Option<String>> =
         rows.columns.iter().map(|(name, _)| Some(name.clone())).collect();
@@ -230,27 +231,27 @@ pub(super) async fn send(
         names.len() as i16,
         vec![is_binary.into(); names.len()],
     );
-    client.say(&PgWireBackendMessage::CopyOutResponse(begin));
+    caller.link().say(&PgWireBackendMessage::CopyOutResponse(begin));
     if style.header {
-        client.say_bytes(DATA, style.line(&names, &[]).as_bytes());
+        caller.link().say_bytes(DATA, style.line(&names, &[]).as_bytes());
     }
     // Drivers expect its beginning in one message with the first row.
     let (mut count, mut body, binary) =
         (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), Formats(vec![1]));
-    while let Some(row) = rows.next(zone, client).await? {
+    while let Some(row) = rows.next(zone, caller).await? {
         match is_binary {
             true => rows.write(row, &binary, &mut body)?,
             false => body.extend_from_slice(style.line(&rows.texts(row)?, &forced).as_bytes()),
         }
-        client.say_bytes(DATA, &body);
-        client.drain().await?;
+        caller.link().say_bytes(DATA, &body);
+        caller.link().drain().await?;
         body.clear();
         count += 1;
     }
     if is_binary {
-        client.say_bytes(DATA, &[&body, BINARY.1].concat());
+        caller.link().say_bytes(DATA, &[&body, BINARY.1].concat());
     }
-    client.say(&PgWireBackendMessage::CopyDone(CopyDone::new()));
+    caller.link().say(&PgWireBackendMessage::CopyDone(CopyDone::new()));
     Ok(count)
 }
 

@@ -28,17 +28,21 @@ const EXPANDED_TOKENS_MAX: u64 = 200_000;
 
 /// How many prepared statements a session may keep, and as many cursors.
 const KEPT_MAX: usize = 1_024;
-/// And how long the texts of either may be together, in bytes: their trees take a hundred times that.
+/// And how long the texts of either may be together, in bytes.
 const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+pub(super) fn check_length(text: &str) -> Result<()> {
+    match text.len() {
+        ..=TEXT_BYTES_MAX => Ok(()),
+        length => Err(too_large(format!(
+            "the text has {length} bytes, {TEXT_BYTES_MAX} are the most; ask in smaller parts"
+        ))),
+    }
+}
 
 /// Refuses a text that is too large to be planned.
 pub(super) fn check(text: &str) -> Result<()> {
-    if text.len() > TEXT_BYTES_MAX {
-        let length = text.len();
-        return Err(too_large(format!(
-            "the text has {length} bytes, {TEXT_BYTES_MAX} are the most; ask in smaller parts"
-        )));
-    }
+    check_length(text)?;
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
     // What is no SQL is for the parser to say.
     let tokens = tokens.unwrap_or_default();

@@ -1,16 +1,25 @@
 //! One auditor's SQL session, behind a Unix socket. Who it is for was proven before: nothing here asks, and nothing
 //! that happens here reaches the process that takes records in, unless the lake was told to run both together.
+//!
+//! A session has the protocol, its settings and the texts of its statements. Its queries are planned and run by a [runner](crate::runners):
+//! [`answer`] is this side of that, [`runner`] the other, and [`talk`] what they say.
 
+mod answer;
 mod client;
 mod commands;
 mod copy_out;
 mod limits;
+mod link;
 mod portals;
 mod protocol;
+mod reading;
 mod rows;
+mod runner;
 mod running;
 mod settings;
+mod talk;
 mod transaction;
+mod turns;
 
 use std::collections::HashMap;
 use std::io;
@@ -18,29 +27,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use bytes::Bytes;
-use datafusion::execution::session_state::SessionState;
 use pgwire::api::{ConnectionHandle, ConnectionManager};
 use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
 use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage};
-use tokio::io::{AsyncReadExt, Interest};
+use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::asked::Questions;
 use super::auditor::Auditor;
-use crate::asking::Asking;
 use crate::dialect::Who;
 use crate::dialect::fault::Fault;
-use crate::resident::Resident;
-use crate::shares::Share;
-use crate::sql::{DATABASE, SqlEngine};
+use crate::listen::Twin;
+use crate::sql::DATABASE;
+use answer::Asker;
 use client::Client;
+use link::Link;
 use portals::{Portal, Prepared};
-use running::Work;
 use settings::Settings;
 use transaction::Transaction;
+use turns::People;
 
+pub(crate) use answer::Venue;
+pub(crate) use runner::Runner;
 pub use running::STATEMENT_MAX;
 
 /// The longest request to cancel, in bytes.
@@ -48,28 +58,23 @@ const CANCEL_BYTES_MAX: usize = 512;
 /// The key for it, in bytes: in the protocol's first version, and in later ones.
 const KEY_BYTES: (usize, usize) = (4, 32);
 
-/// Serves sessions that share an engine.
+/// Serves sessions that share their runners.
 #[derive(Debug, Clone)]
 pub(crate) struct SqlSessions {
-    engine: SqlEngine,
+    venue: Venue,
+    people: Arc<People>,
     running: Arc<ConnectionManager>,
     /// That of the next session.
     number: Arc<AtomicI32>,
-    resident: Resident,
 }
 
 /// One of them.
 struct Session {
     client: Client,
-    /// What each statement begins as.
-    state: SessionState,
-    who: Arc<Who>,
-    share: Arc<Share>,
+    auditor: Auditor,
+    who: Who,
+    asker: Asker,
     cancel: Arc<ConnectionHandle>,
-    /// Whether its client has.
-    gone: CancellationToken,
-    work: Work,
-    resident: Resident,
     settings: Settings,
     /// What the client has been told of them.
     reported: HashMap<&'static str, String>,
@@ -80,9 +85,9 @@ struct Session {
 }
 
 impl SqlSessions {
-    /// Sessions of this engine, which take the memory that `resident` tells of.
-    pub(crate) fn new(engine: SqlEngine, resident: Resident) -> Self {
-        Self { engine, running: Arc::default(), number: Arc::new(AtomicI32::new(1)), resident }
+    pub(crate) fn new(venue: Venue) -> Self {
+        let (people, running) = Default::default();
+        Self { venue, people, running, number: Arc::new(AtomicI32::new(1)) }
     }
 
     /// Serves one connection until it ends: a session, or a request to cancel what another one runs.
@@ -91,32 +96,26 @@ impl SqlSessions {
         if auditor.is_nobody() {
             return self.cancel(stream).await;
         }
-        let stream = stream.into_std()?;
-        let other_end = UnixStream::from_std(stream.try_clone()?)?;
-        // Where whoever asked has gone, what still runs is for nobody. The session's own thread may be too busy to see it.
-        let gone = CancellationToken::new();
+        // Where whoever asked has gone, what still runs is for nobody.
+        let (same, gone) = (Twin::of(&stream)?, CancellationToken::new());
         let tell = gone.clone().drop_guard();
         let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
             let _tell = tell;
-            closed(&other_end).await
+            same.closed().await
         }));
-        self.session(UnixStream::from_std(stream)?, auditor, gone).await
+        self.session(Link::new(stream), auditor, gone).await
     }
 
     async fn session(
         &self,
-        stream: UnixStream,
+        link: Link,
         auditor: Auditor,
         gone: CancellationToken,
     ) -> io::Result<()> {
-        let share = self.engine.share(&auditor.responsible);
-        let mut state = self
-            .engine
-            .session_of(Arc::clone(&share), &auditor.scope)
-            .await
-            .map_err(io::Error::other)?
-            .state();
-        let mut client = Client::new(stream, Questions::new(Asking::of(state.config_mut())));
+        let (venue, turns) = (self.venue.clone(), self.people.of(&auditor.responsible));
+        let (asking, ending) = Default::default();
+        let asker = Asker { venue, turns, asking, ending, gone: gone.clone() };
+        let mut client = Client::new(link, Questions::new(Arc::clone(&asker.asking)));
         let Some(PgWireFrontendMessage::Startup(startup)) = client.next().await? else {
             return Ok(());
         };
@@ -137,22 +136,15 @@ impl SqlSessions {
         client.say(&PgWireBackendMessage::BackendKeyData(BackendKeyData::new(number, key)));
         let database =
             startup.parameters.get("database").map_or(DATABASE, String::as_str).to_owned();
-        let who = Arc::new(Who {
-            user: auditor.principal,
-            scope: auditor.scope.words(),
-            database,
-            session: number,
-        });
+        let (user, scope) = (auditor.principal.clone(), auditor.scope.words());
+        let who = Who { user, scope, database, session: number };
         let (reported, transaction, statements, portals) = Default::default();
         Session {
             client,
-            gone,
-            work: Work::of(&mut state),
-            state,
+            auditor,
             who,
-            share,
+            asker,
             cancel,
-            resident: self.resident,
             settings,
             reported,
             transaction,
@@ -177,14 +169,4 @@ impl SqlSessions {
         }
         Ok(())
     }
-}
-
-/// Returns when the other side has closed the connection, also while nobody reads from it.
-async fn closed(stream: &UnixStream) -> io::Result<()> {
-    while !stream.ready(Interest::READABLE).await?.is_read_closed() {
-        // There is something to read, for somebody else: wait for the next event.
-        let wait = || -> io::Result<()> { Err(io::ErrorKind::WouldBlock.into()) };
-        let _waits = stream.try_io(Interest::READABLE, wait);
-    }
-    Ok(())
 }

@@ -2,30 +2,29 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::execution::session_state::SessionState;
 use pgwire::api::Type;
 use pgwire::messages::PgWireBackendMessage as Said;
 use pgwire::messages::extendedquery::PortalSuspended;
 use pgwire::messages::response::{EmptyQueryResponse, TransactionStatus};
-use writ_model::sqlstate::{SqlState, TOO_LARGE, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
+use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
+use super::answer::Answer;
 use super::commands::{Command, Purpose};
-use super::rows::{Column, Formats, Rows};
-use super::{Session, copy_out, limits};
-use crate::asking::Asking;
+use super::reading::Read;
+use super::rows::{COLUMN_BYTES, Column, Formats};
+use super::talk::{Fetch, Given, Outline, Question, Sees, Shape};
+use super::turns::Kept;
+use super::{Session, limits};
 use crate::bounded::rows_at_once;
 use crate::dialect::fault::{fault, quoted};
-use crate::dialect::values::{Kind, Value, Zone};
-use crate::dialect::{self, Change, Parameter, Planned, Scene, now};
-use crate::one_snapshot::at_one_moment;
+use crate::dialect::values::{Kind, Zone};
+use crate::dialect::{self, Change, Scene, now};
 use crate::pg::asked::Asked;
 
-/// As many as PostgreSQL's answers may have.
-const COLUMNS_MAX: usize = 1_664;
-/// The type of a `DataRow`.
-const ROW: u8 = b'D';
+/// How many bytes a list of short names takes for each of its text.
+const LIST_BYTES_EACH: usize = 16;
 
 /// A statement that was read.
 #[derive(Debug)]
@@ -37,17 +36,25 @@ pub(super) struct Prepared {
     pub(super) oids: Vec<u32>,
     /// Those of its answer, where it is a query that has one.
     pub(super) columns: Option<Vec<Column>>,
+    /// Where it stays beyond its message.
+    pub(super) kept: Option<Kept>,
 }
 
 impl Prepared {
-    pub(super) fn new(text: &str, command: Command) -> Self {
-        Self {
-            text: text.to_owned(),
-            command,
-            parameters: Vec::new(),
-            oids: Vec::new(),
-            columns: None,
-        }
+    pub(super) fn new(Read { text, command }: Read) -> Self {
+        Self { text, command, parameters: Vec::new(), oids: Vec::new(), columns: None, kept: None }
+    }
+
+    /// About how many bytes it has.
+    pub(super) fn bytes(&self) -> usize {
+        let has_lists = matches!(
+            self.command,
+            Command::Query(Purpose::Copy(_)) | Command::Set(..) | Command::Begin(..)
+        );
+        let columns = self.parameters.len() + self.columns.as_ref().map_or(0, Vec::len);
+        size_of::<Self>()
+            + self.text.len() * if has_lists { LIST_BYTES_EACH } else { 2 }
+            + COLUMN_BYTES * columns
     }
 }
 
@@ -58,7 +65,7 @@ pub(super) struct Portal {
     asked: Asked,
     pub(super) formats: Formats,
     /// Those of a query.
-    rows: Option<Rows>,
+    rows: Option<Answer>,
     changes: Vec<Change>,
     life: Life,
 }
@@ -92,38 +99,40 @@ impl Session {
     /// `None`: it is no query.
     async fn plan(
         &mut self,
-        command: &Command,
-        state: &SessionState,
-        parameters: Vec<Parameter>,
-    ) -> Result<Option<Planned>> {
-        let Command::Query(query, purpose) = command else { return Ok(None) };
-        let began = (self.transaction().began, now());
-        let scene = Scene {
-            zone: self.settings.zone(),
-            began,
-            settings: self.settings.all(),
-            who: Arc::clone(&self.who),
-        };
-        let planned = dialect::plan(Clone::clone(query), state.clone(), scene, parameters).await?;
-        if planned.plan.schema().fields().len() > COLUMNS_MAX {
-            return Err(fault(TOO_LARGE, format!("an answer may have {COLUMNS_MAX} columns")));
+        statement: &Prepared,
+        (values, formats): (&[Option<Bytes>], &Formats),
+        sees: Sees,
+    ) -> Result<Option<(Answer, Outline)>> {
+        let bytes = limits::check_values(values)? + statement.text.len();
+        if !matches!(statement.command, Command::Query(..)) {
+            return Ok(None);
         }
-        Ok(Some(if let Purpose::Explain { verbose, analyze } = purpose {
-            planned.explained(*verbose, *analyze)?
-        } else {
-            planned
-        }))
+        let given = |(at, kind): (usize, &Kind)| Given {
+            kind: kind.clone(),
+            bytes: values.get(at).and_then(Option::as_ref).map(hex::encode),
+            is_binary: formats.is_binary(at),
+        };
+        let question = Question {
+            auditor: self.auditor.clone(),
+            text: statement.text.clone(),
+            scene: Scene {
+                zone: self.settings.zone(),
+                began: (self.transaction().began, now()),
+                settings: self.settings.all(),
+                who: self.who.clone(),
+            },
+            parameters: statement.parameters.iter().enumerate().map(given).collect(),
+            rows_at_once: rows_at_once(bytes),
+            sees,
+        };
+        Answer::plan(&self.asker, question).await.map(Some)
     }
 
     /// Finds the types of its parameters, where the client has not said them, and of its columns.
     pub(super) async fn prepare(&mut self, statement: &mut Prepared) -> Result<()> {
-        let state = self.state.clone();
         loop {
-            let without_values = statement
-                .parameters
-                .iter()
-                .map(|kind| Parameter { kind: kind.clone(), value: Value::Null });
-            let planned = self.plan(&statement.command, &state, without_values.collect()).await?;
+            let planned = self.plan(statement, (&[], &Formats::default()), Sees::Newest).await?;
+            let planned = planned.map(|(_, outline)| outline);
             let found =
                 planned.as_ref().map_or(&statement.parameters, |planned| &planned.parameters);
             // What nothing says a type for is a text.
@@ -139,10 +148,9 @@ impl Session {
                 }
                 let is_answered = matches!(
                     statement.command,
-                    Command::Query(_, Purpose::Answer(_) | Purpose::Explain { .. })
+                    Command::Query(Purpose::Answer | Purpose::Show | Purpose::Explain { .. })
                 );
-                statement.columns =
-                    planned.filter(|_| is_answered).map(|planned| planned.columns());
+                statement.columns = planned.filter(|_| is_answered).map(|planned| planned.columns);
                 return Ok(());
             }
         }
@@ -152,8 +160,8 @@ impl Session {
     pub(super) async fn portal(
         &mut self,
         statement: Arc<Prepared>,
-        parameters: Vec<Parameter>,
         values: Vec<Option<Bytes>>,
+        of_values: &Formats,
         formats: Formats,
     ) -> Result<Portal> {
         self.admit(&statement.command)?;
@@ -169,14 +177,12 @@ impl Session {
             changes: Vec::new(),
             life: Life::Bound,
         };
-        if !matches!(statement.command, Command::Query(..)) {
-            return Ok(portal);
-        }
-        let mut state = self.state.clone();
-        let (config, bytes) =
-            (state.config_mut(), limits::check_values(&values)? + statement.text.len());
-        *config = config.clone().with_batch_size(rows_at_once(bytes));
-        let Some(mut planned) = self.plan(&statement.command, &state, parameters).await? else {
+        let sees = match self.settings.is_repeatable() {
+            true => Sees::Pinned(self.transaction().snapshot.clone()),
+            false => Sees::Newest,
+        };
+        let Some((answer, planned)) = self.plan(&statement, (&values, of_values), sees).await?
+        else {
             return Ok(portal);
         };
         if planned.parameters.len() > values.len() {
@@ -185,20 +191,21 @@ impl Session {
                 format!("there is no parameter ${}", planned.parameters.len()),
             ));
         }
-        let columns = planned.columns();
         if statement.columns.as_ref().is_some_and(|said| {
-            !said.iter().zip(&columns).all(|((_, said), (_, kind))| said.wire() == kind.wire())
+            !said
+                .iter()
+                .zip(&planned.columns)
+                .all(|((_, said), (_, kind))| said.wire() == kind.wire())
         }) {
             return Err(dialect::fault::unsupported(
                 "a statement whose columns have other types with these values; write a cast",
             ));
         }
-        if self.settings.is_repeatable() {
-            planned.plan = at_one_moment(planned.plan, &mut self.transaction().snapshot)?.data;
+        if planned.moment.is_some() {
+            self.transaction().snapshot = planned.moment;
         }
-        portal.asked.reads(planned.settings);
-        (portal.rows, portal.changes) =
-            (Some(Rows::new(columns, planned.plan, state)), planned.changes);
+        portal.asked.reads(planned.settings, planned.following);
+        (portal.rows, portal.changes) = (Some(answer), planned.changes);
         Ok(portal)
     }
 
@@ -245,42 +252,20 @@ impl Session {
     /// Those of its answer; `None`: it has no rows.
     pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<Column>>> {
         match (&portal.statement.command, portal.life) {
-            (Command::Query(_, Purpose::Copy(_) | Purpose::Declare { .. }), Life::Bound) => {
-                Ok(None)
-            }
+            (Command::Query(Purpose::Copy(_) | Purpose::Declare { .. }), Life::Bound) => Ok(None),
             (Command::Query(..), _) => Ok(portal.rows.as_ref().map(|rows| rows.columns.clone())),
             (other, _) => self.fetched_columns(other),
         }
     }
 
-    /// Sends so many rows, or only passes them; returns how many there were.
-    async fn send(
-        &mut self,
-        portal: &mut Portal,
-        most: Option<u64>,
-        formats: Option<&Formats>,
-    ) -> Result<u64> {
+    /// Sends so many rows; returns how many there were.
+    async fn send(&mut self, portal: &mut Portal, most: Option<u64>, shape: Shape) -> Result<u64> {
         self.client.questions.begin(portal.asked.clone());
         std::mem::take(&mut portal.changes)
             .iter()
             .try_for_each(|change| self.settings.set(change))?;
-        let (Some(rows), mut count, mut body, zone) =
-            (&mut portal.rows, 0, BytesMut::new(), self.settings.zone())
-        else {
-            return Ok(0);
-        };
-        while most != Some(count)
-            && let Some(row) = rows.next(zone, &mut self.client).await?
-        {
-            count += 1;
-            if let Some(formats) = formats {
-                body.clear();
-                rows.write(row, formats, &mut body)?;
-                self.client.say_bytes(ROW, &body);
-                self.client.drain().await?;
-            }
-        }
-        rows.park().map(|()| count)
+        let Some(rows) = &mut portal.rows else { return Ok(0) };
+        rows.fetch(Fetch { most, shape, zone: self.settings.zone() }, &mut self.client).await
     }
 
     /// Runs it, up to so many rows.
@@ -291,30 +276,26 @@ impl Session {
             Command::Empty => {
                 return Ok(self.client.say(&Said::EmptyQueryResponse(EmptyQueryResponse::new())));
             }
-            Command::Query(_, Purpose::Copy(style)) => {
-                self.client.questions.begin(portal.asked.clone());
-                let mut rows = portal
-                    .rows
-                    .take()
-                    .ok_or_else(|| fault(SqlState("55000"), "this portal has run already"))?;
-                format!(
-                    "COPY {}",
-                    copy_out::send(&mut rows, style, self.settings.zone(), &mut self.client)
-                        .await?
-                )
+            Command::Query(Purpose::Copy(_)) if portal.rows.is_none() => {
+                return Err(fault(SqlState("55000"), "this portal has run already"));
             }
-            Command::Query(_, Purpose::Declare { name, is_held, is_binary })
+            Command::Query(Purpose::Copy(style)) => {
+                let count = self.send(portal, None, Shape::Copy(style.clone())).await?;
+                portal.rows = None;
+                format!("COPY {count}")
+            }
+            Command::Query(Purpose::Declare { name, is_held, is_binary })
                 if portal.life == Life::Bound =>
             {
                 self.declare(portal, name, *is_held, *is_binary)?;
                 "DECLARE CURSOR".to_owned()
             }
-            Command::Query(_, purpose) => {
-                match (self.send(portal, most, Some(&formats)).await?, purpose) {
+            Command::Query(purpose) => {
+                match (self.send(portal, most, Shape::Rows(formats)).await?, purpose) {
                     (count, _) if Some(count) == most => {
                         return Ok(self.client.say(&Said::PortalSuspended(PortalSuspended::new())));
                     }
-                    (_, Purpose::Answer("SHOW")) => "SHOW".to_owned(),
+                    (_, Purpose::Show) => "SHOW".to_owned(),
                     (_, Purpose::Explain { .. }) => "EXPLAIN".to_owned(),
                     (count, _) => format!("SELECT {count}"),
                 }
@@ -325,7 +306,8 @@ impl Session {
                     .remove(name)
                     .filter(|cursor| cursor.rows.is_some())
                     .ok_or_else(|| no_portal(name))?;
-                let count = self.send(&mut cursor, *count, (!is_move).then_some(&formats)).await?;
+                let shape = if *is_move { Shape::Passed } else { Shape::Rows(formats) };
+                let count = self.send(&mut cursor, *count, shape).await?;
                 self.portals.insert(name.clone(), cursor);
                 format!("{} {count}", if *is_move { "MOVE" } else { "FETCH" })
             }
@@ -347,7 +329,7 @@ impl Session {
         }
         // This says what is asked; the first FETCH only begins to answer it.
         self.client.questions.begin(portal.asked.clone());
-        Asking::note(self.state.config());
+        self.client.questions.reads_the_lake();
         let (statement, asked, life) = (
             Arc::clone(&portal.statement),
             portal.asked.clone(),
@@ -368,7 +350,7 @@ impl Session {
     }
 
     /// Does what changes the session alone; returns the word that answers it.
-    fn change(&mut self, command: &Command) -> Result<&'static str> {
+    fn change<'c>(&mut self, command: &'c Command) -> Result<&'c str> {
         match command {
             Command::Close(None) => self.portals.clear(),
             Command::Close(Some(name)) => {
@@ -385,7 +367,11 @@ impl Session {
             Command::End { commits, chains } => return self.end(*commits, *chains),
             Command::Savepoint(name) => {
                 let settings = self.settings.clone();
-                self.transaction().save(name, &settings)?;
+                let bytes =
+                    settings.all().into_iter().map(|(name, value)| name.len() + value.len());
+                // Each may be there from the start, for the session and for the transaction.
+                let kept = self.asker.turns.keep(name.len() + 3 * bytes.sum::<usize>())?;
+                self.transaction().save(name, (settings, kept))?;
             }
             Command::Release(name) => self.transaction().release(name)?,
             Command::RollbackTo(name) => self.settings = self.transaction().roll_back_to(name)?,
@@ -436,7 +422,7 @@ impl Session {
         let commits = commits && self.transaction().status != TransactionStatus::Error;
         self.end_transaction(commits);
         if chains {
-            self.change(&Command::Begin(vec![level], ""))?;
+            self.change(&Command::Begin(vec![level], String::new()))?;
         }
         Ok(if commits { "COMMIT" } else { "ROLLBACK" })
     }

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use datafusion::error::{DataFusionError, Result};
+use datafusion::error::Result;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use pgwire::api::Type;
@@ -14,27 +15,32 @@ use pgwire::messages::extendedquery::{
 use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
-use tokio_util::task::AbortOnDropHandle;
 use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
 
 use super::commands::Command;
+use super::link::LONG_BYTES;
 use super::portals::{Prepared, no_portal};
 use super::rows::Formats;
-use super::running::{Work, end_of_statement, survive};
+use super::running::{end_of_statement, survive};
 use super::transaction::Transaction;
 use super::{Session, limits};
 use crate::dialect::fault::{Fault, fault, quoted, unsupported};
-use crate::dialect::values::{Kind, Value, binary, text};
-use crate::dialect::{Parameter, now, tokens};
+use crate::dialect::now;
+use crate::dialect::values::Kind;
+
+/// How long the error of a statement that was ended waits for the end of its work.
+const ENDING_MAX: Duration = Duration::from_millis(800);
 
 impl Session {
     pub(super) async fn serve(mut self) -> io::Result<()> {
         self.ready();
         // After an error in the extended protocol, nothing is heard before `Sync`.
         let mut is_skipping = false;
-        while let Some(message) = self.client.next().await?.filter(|_| !self.gone.is_cancelled()) {
+        while let Some(message) =
+            self.client.next().await?.filter(|_| !self.asker.gone.is_cancelled())
+        {
             match message {
                 Heard::Terminate(_) => break,
                 Heard::Sync(_) => {
@@ -44,7 +50,7 @@ impl Session {
                 Heard::Flush(_) => self.client.flush().await?,
                 _ if is_skipping => {}
                 Heard::Query(query) => {
-                    let done = self.text(&query.query).await;
+                    let done = self.text(query.query).await;
                     self.settle(done);
                     self.ready();
                 }
@@ -113,47 +119,42 @@ impl Session {
     }
 
     /// Does some work in the person's turn, unless it has to end first.
-    async fn bounded(
+    async fn bounded<T>(
         &mut self,
-        work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<()>>,
-    ) -> Result<()> {
-        let (given, gone) = (self.settings.timeout(), self.gone.clone());
-        let end = end_of_statement(&self.cancel, given, self.resident, gone).await;
-        let (share, stop) = (Arc::clone(&self.share), self.work.0.clone());
-        // On a task of its own, which has begun before the work does: that may keep this thread for long.
-        let mut end = AbortOnDropHandle::new(tokio::spawn(end.inspect(move |_| stop.set(true))));
-        tokio::task::yield_now().await;
+        work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
+    ) -> Result<T> {
+        let (given, gone) = (self.settings.timeout(), self.asker.gone.clone());
+        let (end, turns) =
+            (end_of_statement(&self.cancel, given, gone).await, Arc::clone(&self.asker.turns));
         let run = async {
-            let _turn = share.turn().await;
-            work(self).await?;
-            Ok(self.client.drain().await?)
+            let _turn = turns.turn().await;
+            let done = work(self).await?;
+            self.client.link().drain().await?;
+            Ok(done)
         };
         let ended = tokio::select! {
             biased;
-            ended = &mut end => ended,
-            done = survive(run) => {
-                // Where it has told the work to stop, it comes to its end all the same.
-                end.abort();
-                match end.await {
-                    Ok(ended) if done.is_err() => Ok(ended),
-                    _ => {
-                        self.work.0.set(false);
-                        return done;
-                    }
-                }
-            }
+            ended = end => ended,
+            done = survive(run) => return done,
         };
         // What cursors still had to do is done for nobody.
         self.portals.clear();
-        self.work = Work::of(&mut self.state);
-        Err(ended.unwrap_or_else(|error| DataFusionError::ExecutionJoin(Box::new(error))))
+        // As in PostgreSQL, the work is over when the client is told; the next statement would be lost with a runner that has to be killed.
+        self.asker.ending.close();
+        let _slow_machine = tokio::time::timeout(ENDING_MAX, self.asker.ending.wait()).await;
+        self.asker.ending.reopen();
+        Err(ended)
     }
 
     /// All statements of a text are read before the first runs.
-    async fn text(&mut self, text: &str) -> Result<()> {
+    async fn text(&mut self, text: String) -> Result<()> {
         self.statements.remove("");
         self.portals.remove("");
-        let statements = read(text)?;
+        let read = self.bounded(|session| async move { session.asker.read(&text).await }.boxed());
+        let statements: Vec<_> = read.await?.into_iter().map(Prepared::new).collect();
+        // Who has kept too much can still say so short a thing as `CLOSE ALL`.
+        let bytes = statements.iter().map(Prepared::bytes).sum::<usize>();
+        let _kept = self.asker.turns.keep(bytes.saturating_sub(LONG_BYTES))?;
         if statements.len() > 1 {
             self.transaction().is_of_several = true;
         }
@@ -164,8 +165,9 @@ impl Session {
     }
 
     async fn at_once(&mut self, statement: Prepared) -> Result<()> {
-        let mut portal =
-            self.portal(Arc::new(statement), Vec::new(), Vec::new(), Formats::default()).await?;
+        let mut portal = self
+            .portal(Arc::new(statement), Vec::new(), &Formats::default(), Formats::default())
+            .await?;
         if let Some(formats) = self.cursor_formats(&portal) {
             portal.formats = formats;
         }
@@ -210,10 +212,12 @@ impl Session {
     }
 
     async fn parse(&mut self, parse: Parse) -> Result<()> {
-        let (name, mut all) = (parse.name.unwrap_or_default(), read(&parse.query)?);
-        let mut statement = all.pop().filter(|_| all.is_empty()).ok_or_else(|| {
-            fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
-        })?;
+        let (name, mut all) =
+            (parse.name.unwrap_or_default(), self.asker.read(&parse.query).await?);
+        let mut statement =
+            all.pop().filter(|_| all.is_empty()).map(Prepared::new).ok_or_else(|| {
+                fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
+            })?;
         if name.is_empty() {
             self.statements.remove("");
         } else if self.statements.contains_key(&name) {
@@ -240,6 +244,10 @@ impl Session {
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
         self.prepare(&mut statement).await?;
+        // There is one without a name, by which drivers also say `CLOSE ALL`.
+        let free = if name.is_empty() { LONG_BYTES } else { 0 };
+        statement.kept =
+            Some(self.asker.turns.keep((name.len() + statement.bytes()).saturating_sub(free))?);
         self.statements.insert(name, Arc::new(statement));
         self.client.say(&Said::ParseComplete(ParseComplete::new()));
         Ok(())
@@ -267,32 +275,11 @@ impl Session {
             ));
         }
         limits::check_values(&bind.parameters)?;
-        let (zone, began) = (self.settings.zone(), self.transaction().began);
-        let parameter = |(at, (bytes, kind)): (usize, (&Option<bytes::Bytes>, &Kind))| {
-            let value = match bytes {
-                None => Value::Null,
-                Some(bytes) if formats.is_binary(at) => binary::read(bytes, kind)?,
-                Some(bytes) => text::read(binary::utf8(bytes)?, kind, zone, Some(began))?,
-            };
-            Ok(Parameter { kind: kind.clone(), value: value.owned() })
-        };
-        let parameters = bind
-            .parameters
-            .iter()
-            .zip(&statement.parameters)
-            .enumerate()
-            .map(parameter)
-            .collect::<Result<_>>()?;
         if name.is_empty() {
             self.portals.remove("");
         }
         let portal = self
-            .portal(
-                statement,
-                parameters,
-                bind.parameters,
-                Formats(bind.result_column_format_codes),
-            )
+            .portal(statement, bind.parameters, &formats, Formats(bind.result_column_format_codes))
             .await?;
         if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
             return Err(fault(
@@ -329,17 +316,4 @@ impl Session {
         }
         Ok(())
     }
-}
-
-/// The statements of a text; an empty one where it has none.
-fn read(text: &str) -> Result<Vec<Prepared>> {
-    limits::check(text)?;
-    let pieces = tokens::pieces(text)?;
-    if pieces.is_empty() {
-        return Ok(vec![Prepared::new(text, Command::Empty)]);
-    }
-    pieces
-        .into_iter()
-        .map(|piece| Ok(Prepared::new(piece.text, Command::read(piece.tokens)?)))
-        .collect()
 }

@@ -11,9 +11,10 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::execute_stream;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::TOO_LARGE;
 
-use super::client::Client;
+use super::runner::Caller;
 use super::running::survive;
 use crate::dialect::fault::{Fault, OUT_OF_MEMORY, fault};
 use crate::dialect::values::{Kind, Reader, Value, Zone, binary, text};
@@ -26,11 +27,14 @@ const SORTED_ROWS_AT_ONCE: usize = 64;
 /// The longest row, in bytes: the engine has a value once that stands in many columns, a message has it for each.
 const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
+/// How many bytes a [`Column`] takes at most.
+pub(super) const COLUMN_BYTES: usize = 128;
+
 /// Its name and its type.
 pub(super) type Column = (String, Kind);
 
 /// Which values are binary, as a client says it: nothing, one number for all, or one for each.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Formats(pub(super) Vec<i16>);
 
 impl Formats {
@@ -64,11 +68,12 @@ pub(super) struct Rows {
 fn begun<'p>(
     plan: &'p LogicalPlan,
     state: &'p SessionState,
-    client: &'p mut Client,
+    caller: &'p mut Caller,
 ) -> BoxFuture<'p, Result<(Option<RecordBatch>, SendableRecordBatchStream)>> {
     let run = async move {
         let planned = state.create_physical_plan(plan).await?;
-        client.announce().await?;
+        // That it reads the lake is sent now, where it does.
+        caller.link().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
         Ok((rest.try_next().await?, rest))
     };
@@ -87,7 +92,7 @@ impl Rows {
     }
 
     /// The place of the next row; `None`: there is no more. After an error there is none either.
-    pub(super) async fn next(&mut self, zone: Zone, client: &mut Client) -> Result<Option<usize>> {
+    pub(super) async fn next(&mut self, zone: Zone, caller: &mut Caller) -> Result<Option<usize>> {
         self.zone = zone;
         loop {
             if let Some(row) = self.batch.1.next() {
@@ -97,7 +102,7 @@ impl Rows {
             self.parked.0.free();
             self.parked.1 = 0;
             let (batch, rest) = match std::mem::replace(&mut self.source, Source::Ended) {
-                Source::Waiting(query) => first(query.0, query.1, client).await?,
+                Source::Waiting(query) => first(query.0, query.1, caller).await?,
                 Source::Running(mut rest) => (rest.try_next().await?, rest),
                 Source::Ended => return Ok(None),
             };
@@ -165,9 +170,9 @@ impl Rows {
 async fn first(
     plan: LogicalPlan,
     mut state: SessionState,
-    client: &mut Client,
+    caller: &mut Caller,
 ) -> Result<(Option<RecordBatch>, SendableRecordBatchStream)> {
-    match begun(&plan, &state, client).await {
+    match begun(&plan, &state, caller).await {
         Err(error)
             if Fault::of(&error).state == OUT_OF_MEMORY
                 && error.to_string().contains(QUICK_JOIN) =>
@@ -175,7 +180,7 @@ async fn first(
             let config = state.config_mut();
             *config = config.clone().with_batch_size(config.batch_size().min(SORTED_ROWS_AT_ONCE));
             config.options_mut().optimizer.prefer_hash_join = false;
-            begun(&plan, &state, client).await
+            begun(&plan, &state, caller).await
         }
         answer => answer,
     }

@@ -1,18 +1,15 @@
 //! What ends a statement before its last row: a request to cancel, the time that its client gives it, and the lake's own
-//! bounds of time and memory. Whoever runs it drops it then, and with it all that the engine does for it.
+//! bound of time. Whoever runs it drops it then, and with it all that the engine does for it.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use datafusion::error::{DataFusionError, Result};
-use datafusion::execution::session_state::SessionState;
 use futures::FutureExt;
 use pgwire::api::ConnectionHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::dialect::Stop;
-use crate::dialect::fault::{ENDED, INTERNAL, OUT_OF_MEMORY, fault};
-use crate::resident::{RESIDENT_BYTES_MAX, Resident, outgrown};
+use crate::dialect::fault::{ENDED, INTERNAL, fault};
 use crate::table::MERGED_KEPT;
 
 /// How long one statement may run, with the time that its client takes to read the answer.
@@ -24,7 +21,6 @@ const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
 pub(super) async fn end_of_statement(
     cancel: &ConnectionHandle,
     given: Option<Duration>,
-    resident: Resident,
     gone: CancellationToken,
 ) -> impl Future<Output = DataFusionError> + Send + use<> {
     let (given, cancelled) =
@@ -37,11 +33,6 @@ pub(super) async fn end_of_statement(
             }
         };
         tokio::select! {
-            () = outgrown(resident) => fault(OUT_OF_MEMORY, format!(
-                "canceling statement: while it ran, the lake's SQL grew beyond the {} MiB of memory that it has; ask for a shorter period, \
-                 for fewer columns or for smaller windows, or again when others are done",
-                RESIDENT_BYTES_MAX / (1024 * 1024)
-            )),
             () = gone.cancelled() => ended("canceling statement: its client has gone".to_owned()),
             () = cancelled => ended("canceling statement due to user request".to_owned()),
             () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => ended(match given {
@@ -52,25 +43,6 @@ pub(super) async fn end_of_statement(
                 ),
             }),
         }
-    }
-}
-
-/// Tells all that was planned with it to stop when it is dropped.
-pub(super) struct Work(pub(super) Stop);
-
-impl Work {
-    /// All that is planned in this state from now on.
-    pub(super) fn of(state: &mut SessionState) -> Self {
-        let stop = Stop::of(state.config_mut().options_mut());
-        // Functions get the options as they are at this call.
-        state.mark_start_execution();
-        Self(stop)
-    }
-}
-
-impl Drop for Work {
-    fn drop(&mut self) {
-        self.0.set(true);
     }
 }
 

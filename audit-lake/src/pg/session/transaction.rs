@@ -2,15 +2,14 @@
 //!
 //! As in PostgreSQL, every statement is in one: without `BEGIN` it ends with the message, or with `Sync`.
 
-use std::sync::Arc;
-
 use datafusion::error::Result;
 use pgwire::messages::response::TransactionStatus;
 use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::settings::Settings;
+use super::talk::Moment;
+use super::turns::Kept;
 use crate::dialect::fault::{fault, quoted};
-use crate::visible::Snapshot;
 
 /// How many savepoints a transaction may have at once.
 const SAVEPOINTS_MAX: usize = 256;
@@ -24,10 +23,10 @@ pub(super) struct Transaction {
     /// In microseconds since 1970.
     pub(super) began: i64,
     /// The lake as its first statement saw it, where all are to see that.
-    pub(super) snapshot: Option<Arc<Snapshot>>,
+    pub(super) snapshot: Option<Moment>,
     /// Those that a rollback goes back to.
     pub(super) before: Settings,
-    savepoints: Vec<(String, Settings)>,
+    savepoints: Vec<(String, (Settings, Kept))>,
 }
 
 impl Transaction {
@@ -55,7 +54,7 @@ impl Transaction {
         }
     }
 
-    pub(super) fn save(&mut self, name: &str, settings: &Settings) -> Result<()> {
+    pub(super) fn save(&mut self, name: &str, settings: (Settings, Kept)) -> Result<()> {
         self.needed_for("SAVEPOINT")?;
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(fault(
@@ -63,7 +62,7 @@ impl Transaction {
                 format!("a transaction may have {SAVEPOINTS_MAX} savepoints; release some"),
             ));
         }
-        self.savepoints.push((name.to_owned(), settings.clone()));
+        self.savepoints.push((name.to_owned(), settings));
         Ok(())
     }
 
@@ -84,6 +83,6 @@ impl Transaction {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);
         self.status = TransactionStatus::Transaction;
-        Ok(self.savepoints[at].1.clone())
+        Ok(self.savepoints[at].1.0.clone())
     }
 }

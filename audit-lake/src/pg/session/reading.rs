@@ -1,0 +1,107 @@
+//! From a text to its statements. The parser may take hours and gigabytes over a short query, so that is a runner's work like planning, and
+//! no tree is ever in the process of sessions. That reads what is short and no query by itself: it needs no runner to roll back.
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::Query;
+use serde::{Deserialize, Serialize};
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::commands::Command;
+use super::limits;
+use crate::dialect::fault::fault;
+use crate::dialect::tokens::{self, Piece};
+
+/// The longest text that a session reads itself, in bytes.
+const SHORT_BYTES_MAX: usize = 4 * 1024;
+/// How many statements a text may have.
+const STATEMENTS_MAX: usize = 4_096;
+
+/// One statement of a text.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Read {
+    pub(super) text: String,
+    pub(super) command: Command,
+}
+
+fn of(text: &str, pieces: Vec<Piece<'_>>) -> Result<Vec<Read>> {
+    if pieces.is_empty() {
+        return Ok(vec![Read { text: text.to_owned(), command: Command::Empty }]);
+    }
+    if pieces.len() > STATEMENTS_MAX {
+        return Err(fault(
+            TOO_LARGE,
+            format!("a text may have {STATEMENTS_MAX} statements; send them in parts"),
+        ));
+    }
+    let read = |piece: Piece<'_>| {
+        Ok(Read { text: piece.text.to_owned(), command: Command::read(piece.tokens)?.0 })
+    };
+    pieces.into_iter().map(read).collect()
+}
+
+fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
+    limits::check(text).and_then(|()| tokens::pieces(text))
+}
+
+/// For a session; `None`: a runner has to read it.
+pub(super) fn plain(text: &str) -> Result<Option<Vec<Read>>> {
+    limits::check_length(text)?;
+    if text.len() > SHORT_BYTES_MAX {
+        return Ok(None);
+    }
+    let pieces = pieces(text)?;
+    pieces
+        .iter()
+        .all(|piece| Command::is_plain(&piece.tokens))
+        .then(|| of(text, pieces))
+        .transpose()
+}
+
+/// For a runner: the statements of a text; an empty one where it has none.
+pub(super) fn statements(text: &str) -> Result<Vec<Read>> {
+    of(text, pieces(text)?)
+}
+
+/// For a runner: one of them again, with its query.
+pub(super) fn query(text: &str) -> Result<Option<(Command, Box<Query>)>> {
+    let Ok([piece]) = <[_; 1]>::try_from(tokens::pieces(text)?) else { return Ok(None) };
+    let (command, query) = Command::read(piece.tokens)?;
+    Ok(query.map(|query| (command, query)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_reads_no_query() {
+        for text in [
+            "",
+            "BEGIN; SET x.y = 'select'; FETCH 5 FROM c",
+            "start transaction",
+            "ROLLBACK TO a",
+            "CLOSE ALL",
+        ] {
+            assert!(plain(text).expect(text).is_some(), "{text}");
+        }
+        for text in [
+            "SELECT 1",
+            "(SELECT 1)",
+            "TABLE t",
+            "BEGIN; SHOW ALL",
+            "EXPLAIN SELECT 1",
+            "COPY t TO STDOUT",
+            "DECLARE c CURSOR FOR SELECT 1",
+        ] {
+            assert!(plain(text).expect(text).is_none(), "{text}");
+            let last = statements(text).expect(text).pop().expect(text);
+            assert!(query(&last.text).expect(text).is_some(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_statement_is_the_same_when_it_is_read_again() {
+        let all = statements("SELECT 1;\n SELECT 1 x\u{a0}").expect("read");
+        assert_eq!(all[1].text, "SELECT 1 x\u{a0}");
+    }
+}

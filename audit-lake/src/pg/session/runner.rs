@@ -1,0 +1,218 @@
+//! A runner's side of a query: plans it, and sends its rows when they are asked for.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::session_state::SessionState;
+use parking_lot::Mutex;
+use tokio::net::UnixStream;
+use tokio::runtime::Handle;
+use tokio_util::task::AbortOnDropHandle;
+use writ_model::sqlstate::TOO_LARGE;
+
+use super::commands::{Command, Purpose};
+use super::link::Link;
+use super::rows::Rows;
+use super::running::survive;
+use super::talk::{self, Fetch, Given, Moment, Outline, Question, Reply, Request, Sees, Shape};
+use super::{copy_out, reading};
+use crate::asking::Asking;
+use crate::dialect::fault::{INTERNAL, fault};
+use crate::dialect::values::{Value, binary, text};
+use crate::dialect::{self, Parameter, Planned, Scene, Stop};
+use crate::listen::Twin;
+use crate::one_snapshot::at_one_moment;
+use crate::pg::asked;
+use crate::pg::auditor::Auditor;
+use crate::sql::SqlEngine;
+use crate::visible::Snapshot;
+use crate::work::Work;
+
+/// As many as PostgreSQL's answers may have.
+const COLUMNS_MAX: usize = 1_664;
+/// The type of a `DataRow`.
+const ROW: u8 = b'D';
+/// How long the engine works ahead for a cursor that is not asked: no time is set to that, and it has nobody's turn.
+const AHEAD_MAX: Duration = Duration::from_millis(500);
+/// For how many auditors the catalog is kept: making one takes longer than most statements, and some megabytes.
+const KNOWN_MAX: usize = 8;
+
+/// Answers the queries of sessions.
+#[derive(Debug, Clone)]
+pub(crate) struct Runner {
+    engine: SqlEngine,
+    /// Where the engine works.
+    threads: Handle,
+    /// What the queries of those begin as who asked last; the very last is the first.
+    known: Arc<Mutex<VecDeque<(Auditor, SessionState)>>>,
+}
+
+/// The way back to the session. Whatever is said goes through here, and so behind the word that the lake is read.
+pub(super) struct Caller {
+    link: Link,
+    asking: Arc<Asking>,
+}
+
+impl Caller {
+    pub(super) fn link(&mut self) -> &mut Link {
+        if self.asking.take() {
+            talk::say(&mut self.link, &Reply::Reads);
+        }
+        &mut self.link
+    }
+}
+
+impl Runner {
+    /// Its queries run on the threads of this runtime.
+    pub(crate) fn new(engine: SqlEngine) -> Self {
+        Self { engine, threads: Handle::current(), known: Arc::default() }
+    }
+
+    /// Serves one query until its session closes the connection, and closes this side when nothing of its work runs. Should be called on a
+    /// runtime that no query can keep busy.
+    pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
+        let (same, stop, work) = (Twin::of(&stream)?, Stop::default(), Work::new());
+        let (threads, caller) =
+            (self.threads.clone(), Caller { link: Link::new(stream), asking: Arc::default() });
+        let answer = work.clone().of(self.answer(caller, stop.clone(), work.clone()));
+        let answer = AbortOnDropHandle::new(threads.spawn(answer));
+        tokio::select! {
+            () = same.closed() => {}
+            // That has no other end than the connection's.
+            _closed = answer => {}
+        }
+        stop.set();
+        work.end().await;
+        same.close().await
+    }
+
+    async fn answer(self, mut caller: Caller, stop: Stop, work: Work) -> io::Result<()> {
+        let request: Request<String, Question> = talk::hear(&mut caller.link).await?;
+        let mut rows = None;
+        let first = async {
+            match request {
+                Request::Read(text) => reading::statements(&text).map(Reply::Statements),
+                Request::Plan(question) => {
+                    let (outline, planned) = self.plan(question, &mut caller, &stop).await?;
+                    rows = Some(planned);
+                    Ok(Reply::Planned(outline))
+                }
+            }
+        };
+        let mut reply = survive(first).await.unwrap_or_else(|error| Reply::of(&error));
+        loop {
+            talk::say(caller.link(), &reply);
+            if tokio::time::timeout(AHEAD_MAX, caller.link.length()).await.is_err() {
+                work.pause();
+            }
+            let fetch = talk::hear(&mut caller.link).await?;
+            work.resume();
+            let rows = rows.as_mut().ok_or(io::ErrorKind::InvalidInput)?;
+            let sent = survive(send(rows, fetch, &mut caller)).await;
+            reply = sent.map_or_else(|error| Reply::of(&error), Reply::Sent);
+        }
+    }
+
+    async fn state(&self, auditor: Auditor) -> Result<SessionState> {
+        let is_theirs = |(of, _): &(Auditor, SessionState)| *of == auditor;
+        let known = self.known.lock().iter().find(|it| is_theirs(it)).map(|it| it.1.clone());
+        let state = match known {
+            Some(state) => state,
+            None => {
+                let share = self.engine.share(&auditor.responsible);
+                self.engine.session_of(share, &auditor.scope).await?.state()
+            }
+        };
+        let mut known = self.known.lock();
+        known.retain(|it| !is_theirs(it));
+        known.push_front((auditor, state.clone()));
+        known.truncate(KNOWN_MAX);
+        Ok(state)
+    }
+
+    async fn plan(
+        &self,
+        question: Question,
+        caller: &mut Caller,
+        stop: &Stop,
+    ) -> Result<(Outline, Rows)> {
+        let Question { auditor, text, scene, parameters, rows_at_once, sees } = question;
+        let Some((Command::Query(purpose), query)) = reading::query(&text)? else {
+            return Err(fault(INTERNAL, "a runner was given what is no query"));
+        };
+        let following =
+            matches!(purpose, Purpose::Answer).then(|| asked::following(&query)).flatten();
+        let mut state = self.state(auditor).await?;
+        let config = state.config_mut();
+        *config = std::mem::take(config).with_batch_size(rows_at_once);
+        caller.asking = Asking::of(config);
+        stop.of(&mut state);
+        let parameters = parameters.into_iter().map(|given| read(given, &scene));
+        let parameters = parameters.collect::<Result<_>>()?;
+        let mut planned = dialect::plan(*query, state.clone(), scene, parameters).await?;
+        if planned.plan.schema().fields().len() > COLUMNS_MAX {
+            return Err(fault(TOO_LARGE, format!("an answer may have {COLUMNS_MAX} columns")));
+        }
+        if let Purpose::Explain { verbose, analyze } = purpose {
+            planned = planned.explained(verbose, analyze)?;
+        }
+        let (columns, Planned { mut plan, parameters, changes, settings }) =
+            (planned.columns(), planned);
+        let mut moment = None;
+        if let Sees::Pinned(before) = sees {
+            let mut snapshot = before.as_ref().map(snapshot_of).transpose()?;
+            plan = at_one_moment(plan, &mut snapshot)?.data;
+            moment = snapshot.filter(|_| before.is_none()).map(|it| moment_of(&it)).transpose()?;
+        }
+        let rows = Rows::new(columns.clone(), plan, state);
+        Ok((Outline { columns, parameters, changes, settings, moment, following }, rows))
+    }
+}
+
+fn moment_of(snapshot: &Snapshot) -> Result<Moment> {
+    serde_json::value::to_raw_value(&(&*snapshot.files, &snapshot.derived)).map_err(external)
+}
+
+fn snapshot_of(moment: &Moment) -> Result<Arc<Snapshot>> {
+    let (files, derived) = serde_json::from_str(moment.get()).map_err(external)?;
+    Ok(Arc::new(Snapshot { files: Arc::new(files), derived }))
+}
+
+fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+fn read(Given { kind, bytes, is_binary }: Given, scene: &Scene) -> Result<Parameter> {
+    let bytes = bytes.map(hex::decode).transpose().map_err(external)?;
+    let value = match &bytes {
+        None => Value::Null,
+        Some(bytes) if is_binary => binary::read(bytes, &kind)?,
+        Some(bytes) => text::read(binary::utf8(bytes)?, &kind, scene.zone, Some(scene.began.0))?,
+    };
+    Ok(Parameter { value: value.owned(), kind })
+}
+
+/// Returns how many rows there were.
+async fn send(rows: &mut Rows, fetch: Fetch, caller: &mut Caller) -> Result<u64> {
+    let Fetch { most, shape, zone } = fetch;
+    if let Shape::Copy(style) = &shape {
+        return copy_out::send(rows, style, zone, caller).await;
+    }
+    let (mut count, mut body) = (0, BytesMut::new());
+    while most != Some(count)
+        && let Some(row) = rows.next(zone, caller).await?
+    {
+        count += 1;
+        if let Shape::Rows(formats) = &shape {
+            body.clear();
+            rows.write(row, formats, &mut body)?;
+            caller.link().say_bytes(ROW, &body);
+            caller.link().drain().await?;
+        }
+    }
+    rows.park().map(|()| count)
+}

@@ -1,0 +1,121 @@
+//! All that works for one query: its own task, what the engine starts for it, and what that starts. Whoever ends it learns when none of
+//! them is on a thread any more, however busy the threads are with other queries.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use datafusion::common::runtime::{JoinSetTracer, set_join_set_tracer};
+use futures::FutureExt;
+use futures::future::{BoxFuture, poll_fn};
+use parking_lot::Mutex;
+use tokio::sync::RwLock;
+
+/// How long work may go on that was told to end; with the end of its process that is less than a second.
+pub(crate) const GRACE: Duration = Duration::from_millis(600);
+/// A process that has had less of the processors in that time is not stubborn: the machine is busy.
+pub(crate) const WORKED_MIN: Duration = Duration::from_millis(200);
+
+tokio::task_local! {
+    static CURRENT: Work;
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Work(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Each task has it for reading while it is on a thread.
+    running: RwLock<()>,
+    /// The engine's tasks that wait for the end of a pause; `None`: there is none.
+    paused: Mutex<Option<Vec<Waker>>>,
+}
+
+impl Work {
+    pub(crate) fn new() -> Self {
+        let _set_before = set_join_set_tracer(&Inherit);
+        Self(Arc::default())
+    }
+
+    /// `task` as a part of it. After its end that is never run again, and waits to be dropped.
+    pub(crate) fn of<T: 'static>(
+        self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, T> {
+        let mut task = task.boxed();
+        poll_fn(move |cx| self.step(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)).boxed()
+    }
+
+    /// Does something as a part of it; `None`: it has ended.
+    pub(crate) fn step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+        let _on_a_thread = self.0.running.try_read().ok()?;
+        Some(CURRENT.sync_scope(self.clone(), step))
+    }
+
+    /// What the engine has started waits from now on.
+    pub(crate) fn pause(&self) {
+        self.0.paused.lock().get_or_insert_default();
+    }
+
+    pub(crate) fn resume(&self) {
+        let waiting = self.0.paused.lock().take();
+        waiting.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Returns when nothing of it runs.
+    pub(crate) async fn end(&self) {
+        std::mem::forget(self.0.running.write().await);
+    }
+}
+
+struct Inherit;
+
+type Anything = Box<dyn Any + Send>;
+
+impl JoinSetTracer for Inherit {
+    fn trace_future(&self, mut task: BoxFuture<'static, Anything>) -> BoxFuture<'static, Anything> {
+        let Ok(work) = CURRENT.try_get() else { return task };
+        work.clone().of(poll_fn(move |cx| {
+            if let Some(waiting) = &mut *work.0.paused.lock() {
+                waiting.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            task.poll_unpin(cx)
+        }))
+    }
+
+    /// These wait for files, and end by themselves.
+    fn trace_block(
+        &self,
+        block: Box<dyn FnOnce() -> Anything + Send>,
+    ) -> Box<dyn FnOnce() -> Anything + Send> {
+        block
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use datafusion::common::runtime::SpawnedTask;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn it_ends_when_its_tasks_leave_their_threads_and_not_before() {
+        let ((has_begun, begun), (leave, stay)) =
+            (tokio::sync::oneshot::channel(), std::sync::mpsc::channel());
+        let stubborn = async move {
+            has_begun.send(()).expect("heard");
+            stay.recv().expect("told");
+            tokio::task::yield_now().await;
+        };
+        let work = Work::new();
+        let query = tokio::spawn(work.clone().of(async { SpawnedTask::spawn(stubborn).await }));
+        begun.await.expect("it runs");
+        let mut end = std::pin::pin!(work.end());
+        assert!(futures::poll!(&mut end).is_pending());
+        leave.send(()).expect("it waits");
+        end.await;
+        assert!(work.clone().of(async {}).now_or_never().is_none() && !query.is_finished());
+        assert!(Work::new().of(async {}).now_or_never().is_some(), "the control");
+    }
+}

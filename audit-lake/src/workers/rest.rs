@@ -1,0 +1,56 @@
+//! Where the work of a question goes on after its end, the engine is in one of the places where it cannot be interrupted, and only the end of
+//! the process ends that. A worker keeps nothing, and whoever asks it meanwhile asks the others.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+
+use crate::resident::{self, LOOK_EVERY};
+use crate::work::{GRACE, WORKED_MIN, Work};
+
+/// How long all threads may be busy, so that not even the end of a request is heard.
+const DEAF_MAX: Duration = Duration::from_secs(30);
+
+/// The requests of a worker that have ended, while their work has not.
+#[derive(Clone, Default)]
+pub(super) struct Leftovers(Arc<Mutex<Vec<Leftover>>>);
+
+struct Leftover {
+    end: BoxFuture<'static, ()>,
+    since: Instant,
+    /// How long the process had had the processors by then.
+    busy: Duration,
+}
+
+fn busy() -> Duration {
+    resident::busy(std::process::id()).unwrap_or_default()
+}
+
+impl Leftovers {
+    /// The request of this work has ended.
+    pub(super) fn add(&self, work: Work) {
+        let end = async move { work.end().await }.boxed();
+        self.0.lock().push(Leftover { end, since: Instant::now(), busy: busy() });
+        self.is_any_overdue();
+    }
+
+    fn is_any_overdue(&self) -> bool {
+        let mut all = self.0.lock();
+        all.retain_mut(|it| (&mut it.end).now_or_never().is_none());
+        all.iter().any(|it| it.since.elapsed() > GRACE && busy() >= it.busy + WORKED_MIN)
+    }
+
+    /// Blocks until this process works for nobody.
+    pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
+        let mut asked = (runtime.spawn(async {}), Instant::now());
+        while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX {
+            std::thread::sleep(5 * LOOK_EVERY);
+            if asked.0.is_finished() {
+                asked = (runtime.spawn(async {}), Instant::now());
+            }
+        }
+    }
+}
