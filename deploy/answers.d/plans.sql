@@ -148,3 +148,5 @@ SELECT x, x NOT IN (1,2,5,6) OR false OR x NOT IN (3,4,7,8) FROM @a
 SELECT * FROM (SELECT 1 AS "10", 2 AS "10:30") t
 WITH RECURSIVE t AS (SELECT random() r), q(n, r) AS (SELECT 1, NULL::float8 UNION ALL SELECT n + 1, t.r FROM q, t WHERE n < 5) SELECT count(DISTINCT r) FROM q
 SELECT md5(string_agg(n::text, ',')) FROM (SELECT n + 1 AS n FROM generate_series(1, 100000) n WHERE n > 0) s
+? SELECT a.x / 2 FROM (SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)
+? SELECT a.x / 2 FROM (SELECT 1 m) d JOIN ((SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)) ON m = x

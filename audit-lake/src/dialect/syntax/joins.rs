@@ -76,6 +76,9 @@ fn names(table: &TableFactor) -> Vec<String> {
     }
 }
 
+/// The table of a kept column without a name: the statement asks for the left one by its table, and expects its own type.
+pub(in crate::dialect) const LEFT_IS_TOLD: &str = "left";
+
 /// A column by its table.
 type Told = (String, String);
 
@@ -152,8 +155,13 @@ pub(super) fn select(
         if in_place.is_some() && has_all {
             return Err(unsupported("`*` beside `t.*` in an outer join with USING; write ON"));
         }
+        let is_left_told =
+            !is_merged && left.iter().any(|table| is_whole(&table) || is_among(table, columns));
+        let marks = in_place
+            .into_iter()
+            .chain(is_left_told.then(|| (LEFT_IS_TOLD.to_owned(), String::new())));
         if !is_apart || kind == JoinType::Inner && columns.is_empty() && has_all {
-            return Ok(Some(in_place.into_iter().collect()));
+            return Ok(Some(marks.collect()));
         }
         let each =
             tables().flat_map(|table| columns.iter().map(|column| (table.clone(), column.clone())));
@@ -164,7 +172,7 @@ pub(super) fn select(
             && each.iter().all(|it| is_plain(select, order, it));
         if can_keep && (is_asked || has_all || merges > 1) {
             all_kept.extend(each.iter().cloned());
-            return Ok(Some(each.into_iter().chain(in_place).collect()));
+            return Ok(Some(each.into_iter().chain(marks).collect()));
         }
         match is_asked {
             true => Err(unsupported(

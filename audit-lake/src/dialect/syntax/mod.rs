@@ -20,7 +20,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use writ_model::sqlstate::REFUSED;
 
-pub(super) use joins::merging;
+pub(super) use joins::{LEFT_IS_TOLD, merging};
 pub(super) use relations::{derived, of_body};
 
 use sizes::Sizes;

@@ -112,6 +112,10 @@ impl Typing {
                 .filter(|name| right.schema().has_column_with_unqualified_name(name))
                 .collect();
         }
+        let is_left_told = kept
+            .extract_if(.., |name| name.strip_prefix(MARK) == Some(syntax::LEFT_IS_TOLD))
+            .count()
+            > 0;
         let both = left.schema().join(right.schema())?;
         let (place, mut keys, mut items) = (self.at(&both), Vec::new(), Vec::new());
         for name in &names {
@@ -125,6 +129,12 @@ impl Typing {
                 JoinType::Full => place.call("coalesce", pair)?,
                 _ => place.unify(pair)?.remove(usize::from(kind == JoinType::Right)),
             };
+            let (was, is) = (place.kind(&Expr::Column(own.clone()))?, place.kind(&merged)?);
+            if is_left_told && !was.is_like(&is) && !is.is_integer() {
+                return Err(unsupported(format!(
+                    "USING between {was} and {is} where the column is also asked for by its table; write ON"
+                )));
+            }
             let is_own = merged.try_as_col() == Some(&own);
             items.push(if is_own { merged } else { merged.alias_qualified(own.relation, name) });
         }
