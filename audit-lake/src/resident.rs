@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// What they may have together, without their program, in bytes. With ingest beside them that is less than a gigabyte.
 pub(crate) const RESIDENT_BYTES_MAX: u64 = 600 * 1024 * 1024;
+/// With so many bytes a process of sessions begins anew, and so does a worker.
+pub(crate) const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
 /// A statement is not ended where its runner has grown by fewer bytes while it ran: a short question beside a large one gets its answer.
 pub(crate) const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);

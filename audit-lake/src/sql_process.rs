@@ -41,8 +41,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// How often the thread that does nothing else looks at the process.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// With so many bytes the process of sessions begins anew.
-const CEILING_BYTES: u64 = 2 * resident::RESIDENT_BYTES_MAX;
 
 /// How long all of its threads may be busy with reading statements; then it begins anew, so that others can ask again.
 const STUCK_MAX: Duration = Duration::from_secs(30);
@@ -173,7 +171,8 @@ impl Pulse {
 
     /// Ends this process where it has grown too large, or has no thread left for other sessions.
     fn end_if_unwell(&self) {
-        if resident::of(std::process::id()).is_some_and(|bytes| bytes > CEILING_BYTES) {
+        if resident::of(std::process::id()).is_some_and(|bytes| bytes > resident::PROCESS_BYTES_MAX)
+        {
             tracing::error!("auditors' sessions take more memory than they may");
             std::process::exit(1)
         }

@@ -82,7 +82,9 @@ impl Asked {
         let length = |bound: &Bound| {
             if let Bound::Text(value) | Bound::Binary(value) = bound { value.len() } else { 0 }
         };
-        self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
+        self.text().len()
+            + size_of_val(&self.binds[..])
+            + self.binds.iter().map(length).sum::<usize>()
     }
 
     /// The text as records have it.
@@ -196,7 +198,7 @@ pub(super) fn following(query: &Query) -> Option<Following> {
     let mut query = Some(query).filter(|query| is_in_order(query))?.clone();
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
     let number = select.selection.as_mut().and_then(place_of)?;
-    let place = std::mem::replace(number, "0".to_owned()).parse().unwrap_or(0);
+    let place = std::mem::replace(number, "0".to_owned()).parse().ok()?;
     // As SQL, two texts with quotes in them may be printed alike.
     Some(Following(Sha256::digest(format!("{query:?}")).into(), place))
 }
@@ -285,6 +287,11 @@ mod tests {
         assert!(is_new(&tail(70), "", 0));
         assert!(!is_new(&tail(80), "", 1) && !is_new(&tail(900), "", 2));
         assert!(is_new(&tail(69), "", 3), "there are others before that");
+        for far in ["1e18", "999999.0", "99999999999999999999"] {
+            let ask =
+                |place: &str| format!("SELECT '{far}' FROM records WHERE lake_index > {place}");
+            assert!(is_new(&ask(far), "", 3) && is_new(&ask("0"), "", 3), "{far} is no place");
+        }
         // Other numbers may be names.
         for text in [
             "SELECT * FROM access WHERE actor_user = chr(110)",

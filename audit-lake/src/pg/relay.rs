@@ -18,6 +18,20 @@ pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// How long a session may take to begin.
 const BEGIN_MAX: Duration = Duration::from_secs(15);
 
+/// How often a client is knocked at that is not read from. Where it has closed behind bytes that nobody takes, only a write shows that.
+const KNOCK_EVERY: Duration = Duration::from_millis(200);
+/// A `ParameterStatus`, which may come between any two messages, of what never changes.
+const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
+
+/// What the way to a session tells the way back.
+#[derive(Debug, Default)]
+struct Asking {
+    /// The client has said its last.
+    goodbye: AtomicBool,
+    /// Its session has not taken all that it said.
+    is_held_up: AtomicBool,
+}
+
 /// Who watches over what passes.
 pub(super) trait Watch {
     /// Whether the client may still ask.
@@ -35,14 +49,14 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     watch: &impl Watch,
 ) -> io::Result<Option<Refusal>> {
     let (mut from_client, mut to_client) = split(client);
-    let (mut answers, goodbye) = (Answers::default(), AtomicBool::new(false));
+    let (mut answers, asking) = (Answers::default(), Asking::default());
     let refusal = match begin(&mut session, startup).await {
         Err(refusal) => Some(refusal),
         Ok(()) => {
             let (mut from_session, mut to_session) = session.into_split();
             tokio::select! {
-                refusal = ask(&mut from_client, &mut to_session, watch, &goodbye) => refusal?,
-                refusal = answers.pass(&mut from_session, &mut to_client, watch, &goodbye) => refusal?,
+                refusal = ask(&mut from_client, &mut to_session, watch, &asking) => refusal?,
+                refusal = answers.pass(&mut from_session, &mut to_client, watch, &asking) => refusal?,
             }
         }
     };
@@ -67,12 +81,12 @@ async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), Refusal> 
     }
 }
 
-/// Passes on what the client says, and notes in `goodbye` when that is its last; `None`: it has gone.
+/// Passes on what the client says; `None`: it has gone.
 async fn ask<C: AsyncRead>(
     from_client: &mut ReadHalf<C>,
     to_session: &mut (impl AsyncWrite + Unpin),
     watch: &impl Watch,
-    goodbye: &AtomicBool,
+    asking: &Asking,
 ) -> io::Result<Option<Refusal>> {
     let (mut frames, mut chunk) = (Frames::default(), vec![0; CHUNK_BYTES]);
     loop {
@@ -92,8 +106,10 @@ async fn ask<C: AsyncRead>(
             );
             return Ok(Some(Refusal::new(TOO_LARGE, text)));
         }
-        goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
+        asking.goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
+        asking.is_held_up.store(true, Ordering::Relaxed);
         to_session.write_all(bytes).await?;
+        asking.is_held_up.store(false, Ordering::Relaxed);
     }
 }
 
@@ -106,20 +122,28 @@ struct Answers {
 }
 
 impl Answers {
-    /// Passes on what the session says. It ends only after its client's `goodbye` or its own error: else its process died.
+    /// Passes on what the session says. It ends only after its client's goodbye or its own error: else its process died.
     async fn pass<C: AsyncWrite>(
         &mut self,
         from_session: &mut (impl AsyncRead + Unpin),
         to_client: &mut WriteHalf<C>,
         watch: &impl Watch,
-        goodbye: &AtomicBool,
+        asking: &Asking,
     ) -> io::Result<Option<Refusal>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
+            let Ok(read) = tokio::time::timeout(KNOCK_EVERY, from_session.read(&mut chunk)).await
+            else {
+                if asking.is_held_up.load(Ordering::Relaxed) && self.frames.is_between() {
+                    self.say(to_client, KNOCK).await?;
+                }
+                continue;
+            };
             // A process that dies may leave a reset behind.
-            let read = from_session.read(&mut chunk).await.unwrap_or(0);
+            let read = read.unwrap_or(0);
             if read == 0 {
-                let in_order = goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
+                let in_order =
+                    asking.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
                 let text = "the lake's SQL ended while it worked for you, perhaps because this statement asks for too \
                             much; connect again, and ask for less at once";
                 return Ok((!in_order).then(|| Refusal::new(CONNECTION_FAILURE, text)));
@@ -135,15 +159,22 @@ impl Answers {
                             return Ok(Some(refusal));
                         }
                     }
-                    Said::Answer(answer) => {
-                        self.under_way = true;
-                        to_client.write_all(&answer).await?;
-                        to_client.flush().await?;
-                        self.under_way = false;
-                    }
+                    Said::Answer(answer) => self.say(to_client, &answer).await?,
                 }
             }
         }
+    }
+
+    async fn say<C: AsyncWrite>(
+        &mut self,
+        to_client: &mut WriteHalf<C>,
+        bytes: &[u8],
+    ) -> io::Result<()> {
+        self.under_way = true;
+        to_client.write_all(bytes).await?;
+        to_client.flush().await?;
+        self.under_way = false;
+        Ok(())
     }
 
     /// Says the last words, where they are not lost in the middle of a message.

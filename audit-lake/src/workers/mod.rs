@@ -34,6 +34,9 @@ pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// How long one that did not is left alone.
 const LOST_FOR: Duration = Duration::from_secs(30);
+/// What may be on its way from a worker for one part of a question, and for all together: the most that HTTP/2 has.
+const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// Plans are understood by the version that made them.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -121,7 +124,9 @@ impl Roster {
         let endpoint = Endpoint::from_shared(url.to_string())?
             .connect_timeout(ANSWERS_WITHIN)
             .tcp_nodelay(true)
-            .http2_adaptive_window(true)
+            // All questions have one connection: those whose rows nobody takes must not use up its window.
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             // A machine that is gone closes no connection.
             .http2_keep_alive_interval(ANSWERS_WITHIN)
             .keep_alive_timeout(2 * ANSWERS_WITHIN);

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
-use crate::resident::{self, LOOK_EVERY};
+use crate::resident::{self, LOOK_EVERY, PROCESS_BYTES_MAX};
 use crate::work::{GRACE, WORKED_MIN, Work};
 
 /// How long all threads may be busy, so that not even the end of a request is heard.
@@ -43,10 +43,12 @@ impl Leftovers {
         all.iter().any(|it| it.since.elapsed() > GRACE && busy() >= it.busy + WORKED_MIN)
     }
 
-    /// Blocks until this process works for nobody.
+    /// Blocks until this process works for nobody, or has grown too large.
     pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
         let mut asked = (runtime.spawn(async {}), Instant::now());
-        while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX {
+        let is_too_large =
+            || resident::of(std::process::id()).is_some_and(|bytes| bytes > PROCESS_BYTES_MAX);
+        while !self.is_any_overdue() && asked.1.elapsed() < DEAF_MAX && !is_too_large() {
             std::thread::sleep(5 * LOOK_EVERY);
             if asked.0.is_finished() {
                 asked = (runtime.spawn(async {}), Instant::now());

@@ -64,7 +64,7 @@ impl Running {
         self.address
     }
 
-    /// Calls `begin_anew`, on a thread of its own, when the work of a question goes on after its end. Nothing but the end of the process ends
+    /// Calls `begin_anew`, on a thread of its own, when the work of a question goes on after its end, or takes too much memory. Nothing but the end of the process ends
     /// that, so this is for a process that does nothing else.
     pub fn when_stuck(&self, begin_anew: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
         let (leftovers, runtime) = (self.leftovers.clone(), tokio::runtime::Handle::current());

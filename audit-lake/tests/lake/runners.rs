@@ -5,6 +5,7 @@ use std::path::Path;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
+use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};
 
 use crate::endless::{IN_TIME, JOIN, at_work, children, code, erin, filled, idle, leave_during};
@@ -159,7 +160,6 @@ async fn a_client_is_seen_to_go_behind_what_it_has_sent() {
         .password(service.authority.token("user:erin", 60))
         .ssl_mode(SslMode::Disable);
     let tls = service.tls().await;
-    tls.get_ref().0.set_zero_linger().expect("it ends as that of a killed process does");
     let (client, connection) = config.connect_raw(tls, NoTls).await.expect("connected");
     let (long, pid) = (format!("SELECT '{}'", "x".repeat(1_000_000)), sessions(&service));
     tokio::select! {
@@ -182,9 +182,15 @@ fn resident(pid: i32) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_fills_the_process_of_sessions() {
     let service = with_process().await;
-    let (one, two) = (erin(&service).await, erin(&service).await);
+    let (one, mut two) = (erin(&service).await, erin(&service).await);
     let many = one.simple_query(&"SHOW ALL;".repeat(66_000)).await;
     assert_eq!(code(&many.expect_err("too many")), Some("54000"));
+    let sets = format!("SELECT {}", vec!["set_config('a.b', $1, false)"; 11].join(", "));
+    let large = one.query(&sets, &[&"x".repeat(900_000)]).await.expect_err("each is long");
+    assert!(
+        large.as_db_error().is_some_and(|it| it.message().contains("sets or names too much")),
+        "{large:?}"
+    );
     let savepoint = format!("SAVEPOINT {}", "x".repeat(1_000_000));
     one.batch_execute("BEGIN").await.expect("begun");
     let mut kept = 0;
@@ -198,6 +204,20 @@ async fn nobody_fills_the_process_of_sessions() {
     assert!(resident(sessions(&service)) < 200);
     one.batch_execute("ROLLBACK").await.expect("that needs no room");
     two.simple_query(&long).await.expect("the control");
+
+    // Portals of what is no query, which have nothing in a runner.
+    let (transaction, nulls) = (two.transaction().await.expect("begun"), vec![None::<i32>; 1_000]);
+    let empty =
+        transaction.prepare_typed("", &vec![Type::INT4; nulls.len()]).await.expect("prepared");
+    let mut portals = Vec::new();
+    let refused = loop {
+        match transaction.bind_raw(&empty, &nulls).await {
+            Ok(portal) => portals.push(portal),
+            Err(error) => break error,
+        }
+    };
+    assert!(code(&refused) == Some("54000") && portals.len() > 50, "{refused:?}");
+    assert!(resident(sessions(&service)) < 200);
 }
 
 /// Leaves cursors open that keep memory which the engine does not count, until there are so many MiB in the runners of a process.

@@ -14,6 +14,7 @@ use writ_audit_lake::workers::{self, Team};
 use writ_proto::node::NodeConfig;
 use writ_proto::v1;
 
+use crate::endless::{IN_TIME, erin};
 use crate::files::{Files, append, clock, files_of, parquet_files};
 use crate::node::{Authority, Certified};
 use crate::retention::{Clocks, open, until};
@@ -228,6 +229,25 @@ async fn the_work_of_a_lost_worker_is_done_by_the_others() {
         &cluster.spread.dir.path().join("tables/derived"),
     );
     assert_eq!(cluster.answers_alike("user:erin", BY_PERSON).await, all, "the lake alone");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_nobody_takes_hold_up_no_other_question() {
+    let cluster = Cluster::start(2, SqlHost::InProcess).await;
+    cluster.mount();
+    cluster.blind();
+    let client = erin(&cluster.spread).await;
+    let long = "SELECT repeat(a.statement_id, 100), b.seq FROM statements a JOIN statements b USING (source)";
+    client
+        .batch_execute(&format!("BEGIN; DECLARE c CURSOR FOR {long}; FETCH c"))
+        .await
+        .expect("begun");
+    // The workers send on meanwhile, until there is no room.
+    for _ in 0..10 {
+        let answered = tokio::time::timeout(IN_TIME, cluster.answers_alike("user:root", BY_PERSON));
+        assert!(!answered.await.expect("it has a way of its own").is_empty());
+    }
+    client.batch_execute("MOVE 20000 c").await.expect("and that one goes on");
 }
 
 #[tokio::test(flavor = "multi_thread")]

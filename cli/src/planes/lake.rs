@@ -101,7 +101,9 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
 
 /// Puts this program in the place of this process, as it was started.
 fn begin_anew() {
-    tracing::warn!("a statement went on after its end; the worker begins anew");
+    tracing::warn!(
+        "a statement went on after its end, or took too much memory; the worker begins anew"
+    );
     let mut arguments = std::env::args_os();
     let mut program = std::process::Command::new("/proc/self/exe");
     let error = program.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();

@@ -13,7 +13,7 @@ use writ_model::sqlstate::SqlState;
 use super::client::Client;
 use super::link::{LONG_BYTES, Link};
 use super::reading::{self, Read};
-use super::rows::{COLUMN_BYTES, Column};
+use super::rows::Column;
 use super::runner::Runner;
 use super::talk::{self, Fetch, OURS, Outline, Question, Reply, Request, Sees};
 use super::turns::{Kept, Turns};
@@ -161,7 +161,7 @@ impl Call {
         Ok(Self { held, asker: asker.clone(), is_busy: false })
     }
 
-    /// Says a request, and returns its reply. What comes before that is for `to`: a client, with whether it has got anything.
+    /// Says a request in the person's turn, and returns its reply. What comes before that is for `to`: a client, with whether it has got anything.
     async fn ask(
         &mut self,
         request: &(impl serde::Serialize + Sync),
@@ -169,6 +169,7 @@ impl Call {
     ) -> Result<Reply, Break> {
         let (link, lease) = self.held.as_mut().ok_or(Break::Lost)?;
         let lease = lease.as_ref();
+        let _turn = self.asker.turns.turn().await;
         self.is_busy = true;
         talk::say(link, request);
         let reply = async {
@@ -285,9 +286,7 @@ impl Answer {
         if let Some(moment) = &outline.moment {
             question.sees = Sees::Pinned(Some(moment.clone()));
         }
-        let _kept = asker
-            .turns
-            .keep(OPEN_BYTES + question.bytes() + COLUMN_BYTES * outline.columns.len())?;
+        let _kept = asker.turns.keep(OPEN_BYTES + question.bytes() + outline.bytes())?;
         let (columns, asker) = (outline.columns.clone(), asker.clone());
         Ok((Self { columns, question, asker, call: Some(call), has_begun: false, _kept }, outline))
     }

@@ -12,6 +12,7 @@ use writ_model::sqlstate::{SqlState, UNKNOWN_PORTAL, UNKNOWN_STATEMENT};
 
 use super::answer::Answer;
 use super::commands::{Command, Purpose};
+use super::link::LONG_BYTES;
 use super::reading::Read;
 use super::rows::{COLUMN_BYTES, Column, Formats};
 use super::talk::{Fetch, Given, Outline, Question, Sees, Shape};
@@ -68,6 +69,8 @@ pub(super) struct Portal {
     rows: Option<Answer>,
     changes: Vec<Change>,
     life: Life,
+    /// Once it stays beyond its message.
+    kept: Option<Kept>,
 }
 
 /// How long a portal stays.
@@ -176,6 +179,7 @@ impl Session {
             rows: None,
             changes: Vec::new(),
             life: Life::Bound,
+            kept: None,
         };
         let sees = match self.settings.is_repeatable() {
             true => Sees::Pinned(self.transaction().snapshot.clone()),
@@ -209,7 +213,13 @@ impl Session {
         Ok(portal)
     }
 
-    pub(super) fn keep(&mut self, name: String, portal: Portal) -> Result<()> {
+    /// Counts a prepared statement or a portal. There is one of each without a name, and a short one is free: drivers say `CLOSE ALL` by them.
+    pub(super) fn count(&self, name: &str, bytes: usize) -> Result<Kept> {
+        let free = if name.is_empty() { LONG_BYTES } else { 0 };
+        self.asker.turns.keep((name.len() + bytes).saturating_sub(free))
+    }
+
+    pub(super) fn keep(&mut self, name: String, mut portal: Portal) -> Result<()> {
         if self.portals.contains_key(&name) {
             return Err(fault(
                 SqlState("42P03"),
@@ -223,6 +233,12 @@ impl Session {
                 .map(|(name, portal)| name.len() + portal.asked.bytes())
                 .chain([name.len()]),
         )?;
+        // Its statement stays with it, also where another has taken that name.
+        let bytes = size_of::<Portal>()
+            + portal.statement.bytes()
+            + portal.asked.bytes()
+            + size_of_val(&portal.formats.0[..]);
+        portal.kept = Some(self.count(&name, bytes)?);
         self.portals.insert(name, portal);
         Ok(())
     }
@@ -345,6 +361,7 @@ impl Session {
                 rows,
                 changes,
                 life,
+                kept: None,
             },
         )
     }

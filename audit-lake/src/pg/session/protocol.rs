@@ -118,16 +118,14 @@ impl Session {
         Ok(())
     }
 
-    /// Does some work in the person's turn, unless it has to end first.
+    /// Does some work, unless it has to end first.
     async fn bounded<T>(
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
     ) -> Result<T> {
         let (given, gone) = (self.settings.timeout(), self.asker.gone.clone());
-        let (end, turns) =
-            (end_of_statement(&self.cancel, given, gone).await, Arc::clone(&self.asker.turns));
+        let end = end_of_statement(&self.cancel, given, gone).await;
         let run = async {
-            let _turn = turns.turn().await;
             let done = work(self).await?;
             self.client.link().drain().await?;
             Ok(done)
@@ -244,10 +242,7 @@ impl Session {
         statement.parameters = parse.type_oids.iter().map(kind).collect::<Result<_>>()?;
         statement.oids = parse.type_oids;
         self.prepare(&mut statement).await?;
-        // There is one without a name, by which drivers also say `CLOSE ALL`.
-        let free = if name.is_empty() { LONG_BYTES } else { 0 };
-        statement.kept =
-            Some(self.asker.turns.keep((name.len() + statement.bytes()).saturating_sub(free))?);
+        statement.kept = Some(self.count(&name, statement.bytes())?);
         self.statements.insert(name, Arc::new(statement));
         self.client.say(&Said::ParseComplete(ParseComplete::new()));
         Ok(())

@@ -105,7 +105,7 @@ impl Runner {
         };
         let mut reply = survive(first).await.unwrap_or_else(|error| Reply::of(&error));
         loop {
-            talk::say(caller.link(), &reply);
+            reply.say(caller.link());
             if tokio::time::timeout(AHEAD_MAX, caller.link.length()).await.is_err() {
                 work.pause();
             }

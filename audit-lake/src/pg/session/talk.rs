@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use writ_model::sqlstate::SqlState;
+use writ_model::sqlstate::{SqlState, TOO_LARGE};
 
 use super::copy_out::Style;
 use super::link::Link;
 use super::reading::Read;
-use super::rows::{Column, Formats};
+use super::rows::{COLUMN_BYTES, Column, Formats};
 use crate::dialect::fault::{Fault, fault};
 use crate::dialect::values::{Kind, Zone};
 use crate::dialect::{Change, Scene};
@@ -24,6 +24,10 @@ use crate::pg::auditor::Auditor;
 
 /// The type of these messages, which none of PostgreSQL's has.
 pub(super) const OURS: u8 = b'!';
+
+/// The longest [`Reply`], and the longest text of an error, in bytes: they come into the process that all sessions have.
+const REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
+const ERROR_BYTES_MAX: usize = 16 * 1024;
 
 /// The lake at one moment, as runners write it.
 pub(super) type Moment = Box<RawValue>;
@@ -111,8 +115,23 @@ pub(super) enum Reply {
 
 impl Reply {
     pub(super) fn of(error: &DataFusionError) -> Self {
-        let Fault { state, text } = Fault::of(error);
+        let Fault { state, mut text } = Fault::of(error);
+        text.truncate(text.floor_char_boundary(ERROR_BYTES_MAX));
         Self::Failed(state.0.to_owned(), text)
+    }
+
+    /// Says it, or that it is too long.
+    pub(super) fn say(&self, link: &mut Link) {
+        match serde_json::to_vec(self).ok().filter(|said| said.len() <= REPLY_BYTES_MAX) {
+            Some(said) => link.say_bytes(OURS, &said),
+            None => say(
+                link,
+                &Self::of(&fault(
+                    TOO_LARGE,
+                    "the statement sets or names too much; ask in smaller parts",
+                )),
+            ),
+        }
     }
 }
 
@@ -146,5 +165,15 @@ impl Question {
         let moment =
             if let Sees::Pinned(Some(moment)) = &self.sees { moment.get().len() } else { 0 };
         2 * (self.text.len() + values.chain(settings).sum::<usize>()) + moment
+    }
+}
+
+impl Outline {
+    /// About how many bytes a session keeps of it.
+    pub(super) fn bytes(&self) -> usize {
+        let change = |it: &Change| {
+            size_of_val(it) + it.name.len() + it.value.as_ref().map_or(0, String::len)
+        };
+        COLUMN_BYTES * self.columns.len() + self.changes.iter().map(change).sum::<usize>()
     }
 }
