@@ -104,13 +104,7 @@ impl Typing {
         let (mut kept, mut names): (Vec<_>, Vec<_>) =
             names.into_iter().partition(|name| name.contains(MARK));
         if names.is_empty() {
-            names = left
-                .schema()
-                .columns()
-                .into_iter()
-                .map(|column| column.name)
-                .filter(|name| right.schema().has_column_with_unqualified_name(name))
-                .collect();
+            names = in_both(&left, &right);
         }
         let is_left_told = kept
             .extract_if(.., |name| name.strip_prefix(MARK) == Some(syntax::LEFT_IS_TOLD))
@@ -129,11 +123,8 @@ impl Typing {
                 JoinType::Full => place.call("coalesce", pair)?,
                 _ => place.unify(pair)?.remove(usize::from(kind == JoinType::Right)),
             };
-            let (was, is) = (place.kind(&Expr::Column(own.clone()))?, place.kind(&merged)?);
-            if is_left_told && !was.is_like(&is) && !is.is_integer() {
-                return Err(unsupported(format!(
-                    "USING between {was} and {is} where the column is also asked for by its table; write ON"
-                )));
+            if is_left_told {
+                keeps_its_type(&place.kind(&Expr::Column(own.clone()))?, &place.kind(&merged)?)?;
             }
             let is_own = merged.try_as_col() == Some(&own);
             items.push(if is_own { merged } else { merged.alias_qualified(own.relation, name) });
@@ -301,4 +292,20 @@ fn combined(
     LogicalPlanBuilder::from(keep(side(left, "left")?, side(right, "right")?, is_all)?)
         .project(columns)?
         .build()
+}
+
+/// The names of the columns that `NATURAL` merges.
+fn in_both(left: &LogicalPlan, right: &LogicalPlan) -> Vec<String> {
+    let names = left.schema().columns().into_iter().map(|column| column.name);
+    names.filter(|name| right.schema().has_column_with_unqualified_name(name)).collect()
+}
+
+/// The left column and the merged one are one here, so they have to compute alike.
+fn keeps_its_type(was: &Kind, is: &Kind) -> Result<()> {
+    if was.is_like(is) || is.is_integer() {
+        return Ok(());
+    }
+    Err(unsupported(format!(
+        "USING between {was} and {is} where the column is also asked for by its table; write ON"
+    )))
 }
