@@ -950,10 +950,10 @@ smoke_lake.add(step, sys.modules[__name__])
 smoke_late.add(step, sys.modules[__name__])
 smoke_takeover.add(step, sys.modules[__name__])
 smoke_traces.add(step, sys.modules[__name__])
+smoke_lake.add_last(step, sys.modules[__name__])
 smoke_operations.add_last(step, sys.modules[__name__])
 smoke_cluster.add_last(step, sys.modules[__name__])
 smoke_regions.add_last(step, sys.modules[__name__])
-smoke_lake.add_last(step, sys.modules[__name__])
 collector = None
 
 
