@@ -162,7 +162,7 @@ impl SqlEngine {
         let config = reading::config()
             // `SELECT * FROM (… ORDER BY n) t LIMIT 10` has the first ten in PostgreSQL, and tools count on it.
             .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
-            // And what comes in one stream, as a series does, stays in its order. Scans have as many streams as there are cores.
+            // And what comes in one stream, as a series does, stays in its order. Scans of several files have a stream for each core.
             .with_round_robin_repartition(false)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)

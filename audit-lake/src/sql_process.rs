@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::sync::watch;
 use writ_audit::PublicKey;
 
@@ -81,9 +81,6 @@ pub async fn serve(tables: &Path) -> Result<(), LakeError> {
 
 async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -> io::Result<()> {
     call_this_process("writ-sessions");
-    // Each open cursor takes a connection, here and in its runner.
-    let most = getrlimit(Resource::Nofile).maximum;
-    let _refused = setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most });
     let (pulse, (tell, roster)) = (Pulse::default(), watch::channel(Roster::default()));
     let looked_at = pulse.clone();
     watch(move |roster| drop(tell.send_replace(roster)), move || looked_at.end_if_unwell())?;

@@ -43,6 +43,11 @@ pub(crate) fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError
     DataFusionError::External(Box::new(Fault { state, text: text.into() }))
 }
 
+/// An error of a library, as one of the engine.
+pub(crate) fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
 /// What PostgreSQL has, and the lake cannot answer in the same way.
 pub(crate) fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
     fault(NOT_SUPPORTED, format!("the lake does not support {what}"))

@@ -82,9 +82,7 @@ impl Asked {
         let length = |bound: &Bound| {
             if let Bound::Text(value) | Bound::Binary(value) = bound { value.len() } else { 0 }
         };
-        self.text().len()
-            + size_of_val(&self.binds[..])
-            + self.binds.iter().map(length).sum::<usize>()
+        self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
     }
 
     /// The text as records have it.

@@ -25,7 +25,7 @@ const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
 
 /// What the way to a session tells the way back.
 #[derive(Debug, Default)]
-struct Asking {
+struct Signs {
     /// The client has said its last.
     goodbye: AtomicBool,
     /// Its session has not taken all that it said.
@@ -49,14 +49,14 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     watch: &impl Watch,
 ) -> io::Result<Option<Refusal>> {
     let (mut from_client, mut to_client) = split(client);
-    let (mut answers, asking) = (Answers::default(), Asking::default());
+    let (mut answers, signs) = (Answers::default(), Signs::default());
     let refusal = match begin(&mut session, startup).await {
         Err(refusal) => Some(refusal),
         Ok(()) => {
             let (mut from_session, mut to_session) = session.into_split();
             tokio::select! {
-                refusal = ask(&mut from_client, &mut to_session, watch, &asking) => refusal?,
-                refusal = answers.pass(&mut from_session, &mut to_client, watch, &asking) => refusal?,
+                refusal = ask(&mut from_client, &mut to_session, watch, &signs) => refusal?,
+                refusal = answers.pass(&mut from_session, &mut to_client, watch, &signs) => refusal?,
             }
         }
     };
@@ -86,7 +86,7 @@ async fn ask<C: AsyncRead>(
     from_client: &mut ReadHalf<C>,
     to_session: &mut (impl AsyncWrite + Unpin),
     watch: &impl Watch,
-    asking: &Asking,
+    signs: &Signs,
 ) -> io::Result<Option<Refusal>> {
     let (mut frames, mut chunk) = (Frames::default(), vec![0; CHUNK_BYTES]);
     loop {
@@ -106,10 +106,10 @@ async fn ask<C: AsyncRead>(
             );
             return Ok(Some(Refusal::new(TOO_LARGE, text)));
         }
-        asking.goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
-        asking.is_held_up.store(true, Ordering::Relaxed);
+        signs.goodbye.store(frames.kind() == TERMINATE, Ordering::Relaxed);
+        signs.is_held_up.store(true, Ordering::Relaxed);
         to_session.write_all(bytes).await?;
-        asking.is_held_up.store(false, Ordering::Relaxed);
+        signs.is_held_up.store(false, Ordering::Relaxed);
     }
 }
 
@@ -128,13 +128,13 @@ impl Answers {
         from_session: &mut (impl AsyncRead + Unpin),
         to_client: &mut WriteHalf<C>,
         watch: &impl Watch,
-        asking: &Asking,
+        signs: &Signs,
     ) -> io::Result<Option<Refusal>> {
         let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             let Ok(read) = tokio::time::timeout(KNOCK_EVERY, from_session.read(&mut chunk)).await
             else {
-                if asking.is_held_up.load(Ordering::Relaxed) && self.frames.is_between() {
+                if signs.is_held_up.load(Ordering::Relaxed) && self.frames.is_between() {
                     self.say(to_client, KNOCK).await?;
                 }
                 continue;
@@ -142,8 +142,7 @@ impl Answers {
             // A process that dies may leave a reset behind.
             let read = read.unwrap_or(0);
             if read == 0 {
-                let in_order =
-                    asking.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
+                let in_order = signs.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
                 let text = "the lake's SQL ended while it worked for you, perhaps because this statement asks for too \
                             much; connect again, and ask for less at once";
                 return Ok((!in_order).then(|| Refusal::new(CONNECTION_FAILURE, text)));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use datafusion::common::{internal_datafusion_err, not_impl_err};
-use datafusion::error::{DataFusionError, Result};
+use datafusion::error::Result;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::execution::{FunctionRegistry, TaskContext};
 use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
@@ -17,6 +17,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 use crate::around::{Around, Way};
 use crate::bounded::Bounds;
+use crate::dialect::fault::external;
 use crate::paced::Paced;
 use crate::windows::{Gathered, Turns};
 
@@ -64,10 +65,6 @@ impl Settings {
         }
         Ok(state)
     }
-}
-
-fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
-    DataFusionError::External(Box::new(error))
 }
 
 /// Writes and reads the steps of plans that the library does not know. They have nothing but their name and their input.

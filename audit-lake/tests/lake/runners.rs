@@ -184,7 +184,12 @@ async fn nobody_fills_the_process_of_sessions() {
     let service = with_process().await;
     let (one, mut two) = (erin(&service).await, erin(&service).await);
     let many = one.simple_query(&"SHOW ALL;".repeat(66_000)).await;
-    assert_eq!(code(&many.expect_err("too many")), Some("54000"));
+    let many = many.expect_err("too many");
+    assert_eq!(code(&many), Some("54000"));
+    assert!(
+        many.as_db_error().is_some_and(|it| it.message().contains("4096 statements")),
+        "{many:?}"
+    );
     let sets = format!("SELECT {}", vec!["set_config('a.b', $1, false)"; 11].join(", "));
     let large = one.query(&sets, &[&"x".repeat(900_000)]).await.expect_err("each is long");
     assert!(

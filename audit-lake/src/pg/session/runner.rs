@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use datafusion::error::{DataFusionError, Result};
+use datafusion::error::Result;
 use datafusion::execution::session_state::SessionState;
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
@@ -21,7 +21,7 @@ use super::running::survive;
 use super::talk::{self, Fetch, Given, Moment, Outline, Question, Reply, Request, Sees, Shape};
 use super::{copy_out, reading};
 use crate::asking::Asking;
-use crate::dialect::fault::{INTERNAL, fault};
+use crate::dialect::fault::{INTERNAL, external, fault};
 use crate::dialect::values::{Value, binary, text};
 use crate::dialect::{self, Parameter, Planned, Scene, Stop};
 use crate::listen::Twin;
@@ -180,10 +180,6 @@ fn moment_of(snapshot: &Snapshot) -> Result<Moment> {
 fn snapshot_of(moment: &Moment) -> Result<Arc<Snapshot>> {
     let (files, derived) = serde_json::from_str(moment.get()).map_err(external)?;
     Ok(Arc::new(Snapshot { files: Arc::new(files), derived }))
-}
-
-fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
-    DataFusionError::External(Box::new(error))
 }
 
 fn read(Given { kind, bytes, is_binary }: Given, scene: &Scene) -> Result<Parameter> {
