@@ -230,8 +230,12 @@ def a_siem_gets_each_statement():
     until("both have all", lambda: due == ids(Collector.events) == ids(in_syslog()))
     schemas = ocsf_json_schema.OcsfJsonSchemaEmbedded(ocsf_json_schema.get_ocsf_schema(version="1.3.0"))
     schema = jsonschema.Draft202012Validator(schemas.get_class_schema(class_name="datastore_activity", profiles=["security_control"]))
-    for event in Collector.events + in_syslog():
+    in_sql = [json.loads(event) for event, in ask("WRIT_LAKE_URL", "SELECT event FROM ocsf_datastore_activity")]
+    for event in Collector.events + in_syslog() + in_sql:
         schema.validate(event)
+    # What was sent may have been without its outcome.
+    begun = lambda events: {json.dumps([event[name] for name in ("time", "actor", "src_endpoint", "query_info", "metadata")]) for event in events}
+    assert begun(in_sql) == begun(Collector.events)
     assert not schema.is_valid({**Collector.events[0], "actor": "user:dana"}), "the control"
     refused, = {json.dumps([event["actor"]["invoked_by"], event["activity_id"]]) for event in in_syslog() if event["action_id"] == 2}
     assert refused == '["user:dana", 7]' and abs(in_syslog()[-1]["time"] / 1000 - time.time()) < 3600, refused

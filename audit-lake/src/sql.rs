@@ -184,6 +184,9 @@ impl SqlEngine {
                 "statements" => self.with_derived(Table::Statements, definition).await?,
                 "access" => self.with_derived(Table::Access, definition).await?,
                 "sessions" => self.with_derived(Table::Sessions, definition).await?,
+                "ocsf_datastore_activity" => {
+                    context.sql(definition).await?.with_column("event", functions::ocsf_event())?
+                }
                 _ => context.sql(definition).await?,
             };
             let is_of_others = definition.contains("FROM statements");

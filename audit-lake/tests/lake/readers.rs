@@ -78,6 +78,8 @@ async fn what_people_were_not_told_is_for_auditors_alone() {
         "SELECT count(statement_text), count(bind_values) FROM statements WHERE statement_id = 'agents'",
         "SELECT count(statement_text), count(*) FILTER (WHERE statement_text > '') FROM decisions WHERE statement_id = 'agents'",
         "SELECT count(query_info_query_string), count(*) FILTER (WHERE query_info_query_string > '') FROM ocsf_datastore_activity WHERE query_info_uid = 'agents'",
+        "SELECT count(nullif(event::json #>> '{query_info,query_string}', '')), count(nullif(event::json #>> '{query_info,bytes}', '0')) \
+         FROM ocsf_datastore_activity WHERE query_info_uid = 'agents'",
     ] {
         assert_eq!(service.answer("user:dana", texts).await.expect("her agent's"), ["1|1"]);
         assert_eq!(service.answer("user:olga", texts).await.expect("of her database"), ["0|0"]);

@@ -10,6 +10,7 @@ pub mod facts;
 pub mod intent;
 pub mod keys;
 pub mod merkle;
+pub mod ocsf;
 pub mod questions;
 pub mod record;
 pub mod retirement;

@@ -1,13 +1,13 @@
 //! `writ audit stream`: hands each statement to a SIEM, at least once. It asks the lake as any reader does and keeps its place itself, so a
 //! receiver that is slow or away holds up nobody, and gets the rest when it is back.
 
-mod ocsf;
 mod receiver;
 
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use serde_json::Value;
+use writ_audit::ocsf::{self, BYTES, TEXT, TEXT_CHARS_MAX, TIME};
 
 use super::audit::{self, BEFORE_ALL, Cursor, Pauses};
 use crate::args::Stream;
@@ -78,6 +78,16 @@ pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> 
     }
 }
 
+/// The rows that events are made of. Not the view's `event`: the lake would make one for each row that is still to come, to give the first.
+fn rows() -> String {
+    let cut = ocsf::cut_columns().map(|name| format!("left({name}, {TEXT_CHARS_MAX}) AS {name}"));
+    format!(
+        "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS {TIME}, \
+         octet_length({TEXT}) AS {BYTES}, {} FROM ocsf_datastore_activity) events",
+        ocsf::whole_columns().map(str::to_owned).chain(cut).collect::<Vec<_>>().join(", ")
+    )
+}
+
 /// Sends what comes after `place`, which moves once the receiver has it.
 async fn follow(
     settings: &Settings,
@@ -86,9 +96,10 @@ async fn follow(
     place: &mut i64,
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
-    let (mut cursor, mut has_sent) = (Cursor::new(ocsf::rows(), *place), false);
+    let (mut cursor, mut has_sent) = (Cursor::new(rows(), *place), false);
     loop {
-        let events: Vec<_> = cursor.next(&client).await?.iter().map(ocsf::event).collect();
+        let event = |row: &Value| ocsf::event(|column| row[column].as_str());
+        let events: Vec<_> = cursor.next(&client).await?.iter().map(event).collect();
         let mut rest = events.as_slice();
         while let (some @ [.., last], later) = rest.split_at(at_once(rest)) {
             receiver.send(some).await.map_err(|why| Failure::no(format!("{receiver}: {why}")))?;

@@ -1,12 +1,12 @@
 //! A statement as an event of OCSF 1.3: class 6005, Datastore Activity, with the profile `security_control` (schema.ocsf.io). What its numbers mean
-//! is settled by the lake's view `ocsf_datastore_activity`, whose columns get their places here.
+//! is settled by the lake's view `ocsf_datastore_activity`, whose columns get their places here: for its column `event`, and for streams.
 
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
 /// So much of a statement's text is sent, in characters: receivers drop what is too long for them, and the lake has all of it.
-const TEXT_CHARS_MAX: usize = 4_096;
+pub const TEXT_CHARS_MAX: usize = 4_096;
 
 /// Columns that are numbers, and where they stand.
 const NUMBERS: [(&str, &str); 12] = [
@@ -40,21 +40,29 @@ const TEXTS: [(&str, &str); 11] = [
 
 /// The same for texts that may be of any length.
 const LONG: [(&str, &str); 4] = [
-    ("query_info_query_string", "query_info.query_string"),
+    (TEXT, "query_info.query_string"),
     ("unmapped_kinds", "unmapped.kinds"),
     ("unmapped_read", "unmapped.relations_read"),
     ("unmapped_written", "unmapped.relations_written"),
 ];
 
-/// The rows that events are made of, for a [`Cursor`](crate::commands::audit::Cursor).
-pub(super) fn rows() -> String {
-    let whole = NUMBERS.iter().chain(&TEXTS).map(|(column, _)| (*column).to_owned());
-    let cut = LONG.map(|(column, _)| format!("left({column}, {TEXT_CHARS_MAX}) AS {column}"));
-    format!(
-        "SELECT * FROM (SELECT metadata_sequence AS lake_index, floor(extract(epoch FROM time) * 1000) AS time, src_endpoint, \
-         octet_length(query_info_query_string) AS bytes, {} FROM ocsf_datastore_activity) events",
-        whole.chain(cut).collect::<Vec<_>>().join(", ")
-    )
+/// What a row is asked for beside the view's columns: when it was, in milliseconds since 1970.
+pub const TIME: &str = "time";
+/// The same: how long all of [`TEXT`] is, in bytes.
+pub const BYTES: &str = "bytes";
+/// The column with the statement.
+pub const TEXT: &str = "query_info_query_string";
+/// The client's address and port.
+const ADDRESS: &str = "src_endpoint";
+
+/// The view's columns that an event has whole.
+pub fn whole_columns() -> impl Iterator<Item = &'static str> {
+    NUMBERS.into_iter().chain(TEXTS).map(|(column, _)| column).chain([ADDRESS])
+}
+
+/// Those of which it has the first [`TEXT_CHARS_MAX`] characters.
+pub fn cut_columns() -> impl Iterator<Item = &'static str> {
+    LONG.into_iter().map(|(column, _)| column)
 }
 
 fn put(event: &mut Value, path: &str, value: impl Into<Value>) {
@@ -62,19 +70,19 @@ fn put(event: &mut Value, path: &str, value: impl Into<Value>) {
     *path.split('.').fold(event, |at, name| &mut at[name]) = value.into();
 }
 
-/// The event of one of them. `metadata.uid` is the same whenever it is sent again.
-pub(super) fn event(row: &Value) -> Value {
-    let text = |column: &str| row[column].as_str().filter(|text| !text.is_empty());
+/// The event of a row, which gives all of these columns as texts, cut already. `metadata.uid` is the same whenever it is made again.
+pub fn event<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
+    let text = |column: &str| row(column).filter(|text| !text.is_empty());
     let number = |column: &str| text(column)?.parse::<i64>().ok();
     let mut event = json!({
-        "time": number("time"),
+        "time": number(TIME),
         "metadata": {
             "version": "1.3.0",
             "profiles": ["security_control"],
             "product": { "name": "Writ", "vendor_name": "Writ", "version": env!("CARGO_PKG_VERSION") },
             "uid": text("query_info_uid"),
         },
-        "query_info": { "query_string": "", "bytes": number("bytes").unwrap_or_default() },
+        "query_info": { "query_string": "", "bytes": number(BYTES).unwrap_or_default() },
     });
     for (column, path) in NUMBERS {
         number(column).into_iter().for_each(|number| put(&mut event, path, number));
@@ -82,7 +90,7 @@ pub(super) fn event(row: &Value) -> Value {
     for (column, path) in TEXTS.into_iter().chain(LONG) {
         text(column).into_iter().for_each(|text| put(&mut event, path, text));
     }
-    let address = text("src_endpoint").unwrap_or("unknown");
+    let address = text(ADDRESS).unwrap_or("unknown");
     event["src_endpoint"] = match address.parse::<SocketAddr>() {
         Ok(address) => json!({ "ip": address.ip(), "port": address.port() }),
         Err(_) => json!({ "name": address }),
