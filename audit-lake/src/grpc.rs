@@ -2,6 +2,7 @@
 //! or as one of its streams.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
@@ -33,6 +34,9 @@ use crate::read_back;
 const BATCHES_IN_FLIGHT_MAX: usize = 32;
 /// Accepted connections on their way to the server.
 const ACCEPTED_MAX: usize = 64;
+/// How long after a stop a client may take to hear the rest and to leave. One that is frozen or cut off never does; what it did not hear
+/// acknowledged, it finds at its next `resume`.
+const GOODBYE_MAX: Duration = Duration::from_secs(5);
 
 struct Service {
     ingest: Ingest,
@@ -266,14 +270,18 @@ async fn accept(
             next = listen::accept(&listener) => next,
         };
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
-        let accepted = accepted.clone();
+        let (accepted, stop) = (accepted.clone(), stop.clone());
+        let goodbye = async move {
+            stop.cancelled().await;
+            tokio::time::sleep(GOODBYE_MAX).await;
+        };
         let handshake = handshakes.begin(acceptor.accept(socket));
         // Ends by itself within the handshake's limit.
         tokio::spawn(async move {
             match handshake.await {
                 Some(Ok(stream)) => {
                     // A server that stopped needs no more connections.
-                    let _stopped = accepted.send(Ok(Prefaced::new(stream))).await;
+                    let _stopped = accepted.send(Ok(Prefaced::new(stream).until(goodbye))).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),
                 None => tracing::info!(%peer, "no TLS handshake in time"),

@@ -307,6 +307,34 @@ async fn a_stop_acknowledges_what_was_taken_in_and_ends_open_streams() {
     assert_eq!(report.sealed, 4);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_edge_that_is_cut_off_does_not_hold_up_a_stop() {
+    let service = Service::start().await;
+    let way = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (by, lake) = (way.local_addr().expect("bound"), service.running.ingest_address());
+    let (cut, is_cut) = tokio::sync::oneshot::channel::<()>();
+    let network = tokio::spawn(async move {
+        let (mut edge, _) = way.accept().await.expect("the edge");
+        let mut lake = tokio::net::TcpStream::connect(lake).await.expect("the lake");
+        tokio::select! {
+            _ = tokio::io::copy_bidirectional(&mut edge, &mut lake) => panic!("closed"),
+            _ = is_cut => (edge, lake),
+        }
+    });
+    let certified = service.authority.certify(&["writ://edge/edge-1"]);
+    let mut client = IngestServiceClient::new(channel_to(&service.authority, by, Some(certified)));
+    let (acks, _) =
+        ship(&mut client, vec![batch("edge-1", &Source::new("edge-1").statements(1))]).await;
+    assert_eq!(acks, [2]);
+    drop(cut);
+    let _open_and_silent = network.await.expect("cut");
+    let (tables, key) = (service.dir.path().join("tables"), service.running.public_key());
+    let stopped = tokio::time::timeout(Duration::from_secs(60), service.running.shutdown()).await;
+    stopped.expect("in time").expect("in order");
+    let report = verify(&tables, &[key]).expect("verified");
+    assert!(report.is_intact() && report.sealed == report.records, "{report}");
+}
+
 #[tokio::test]
 async fn nobody_ships_as_somebody_else() {
     let service = Service::start().await;
