@@ -21,8 +21,8 @@ use crate::bucket::Bucket;
 use crate::error::{LakeError, StoreError};
 use crate::ingest::Cadence;
 use crate::lake::{LakeStatus, Shared};
-use crate::pg::PgPorts;
 use crate::pg::recorder::{Ends, Recorder};
+use crate::pg::{PgPorts, Usage};
 use crate::retention::Retention;
 use crate::sql::SqlEngine;
 use crate::sql_host::{Connector, SqlHost, Supervisors};
@@ -89,6 +89,7 @@ pub struct Running {
     metrics_address: Option<SocketAddr>,
     lake: Option<Lake>,
     ends: Arc<Ends>,
+    usage: Arc<Usage>,
     public_key: PublicKey,
     followed: Followed,
     stop: CancellationToken,
@@ -144,6 +145,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         public_key: lake.public_key(),
         lake: Some(lake),
         ends,
+        usage: Arc::default(),
         followed,
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
@@ -241,8 +243,8 @@ impl Running {
         }
         let authenticator = Arc::new(TokenAuthenticator::of(&self.followed));
         let connector = Arc::new(connector);
-        let tls = sql_tls_seen;
-        let ports = PgPorts { connector, authenticator, recorder, clock, tls, end_sessions };
+        let (tls, usage) = (sql_tls_seen, Arc::clone(&self.usage));
+        let ports = PgPorts { connector, authenticator, recorder, clock, tls, end_sessions, usage };
         self.tasks.spawn(pg::serve(sql_listener, ports, self.stop.clone()));
         self.tasks.close();
     }
@@ -252,7 +254,7 @@ impl Running {
         let not_ready = move || {
             (config.borrow().epoch.0 == 0).then_some("no configuration yet: nobody can log in")
         };
-        let router = metrics::router(lake, not_ready);
+        let router = metrics::router(lake, Arc::clone(&self.usage), not_ready);
         let (stop, stopped) = watch::channel(false);
         self.spawn(async move {
             metrics_port::serve(listener, router, stopped).await;

@@ -8,6 +8,7 @@ use axum::http::{StatusCode, header};
 use axum::routing::get;
 
 use crate::lake::{LakeStatus, Shared};
+use crate::pg::Usage;
 
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -15,11 +16,12 @@ const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset
 /// The port's routes. `not_ready` says why nobody can read yet, if so.
 pub(crate) fn router(
     lake: Arc<Shared>,
+    sql: Arc<Usage>,
     not_ready: impl Fn() -> Option<&'static str> + Clone + Send + Sync + 'static,
 ) -> Router {
     let counted = Arc::clone(&lake);
     let metrics = move || {
-        let text = render(&counted.status());
+        let text = render(&counted.status(), &sql);
         async move { ([(header::CONTENT_TYPE, CONTENT_TYPE)], text) }
     };
     let ready = move || {
@@ -38,7 +40,7 @@ pub(crate) fn router(
 
 const FAILING: &str = "records cannot be committed; the lake's log says why";
 
-fn render(status: &LakeStatus) -> String {
+fn render(status: &LakeStatus, sql: &Usage) -> String {
     let LakeStatus {
         records,
         files,
@@ -59,11 +61,14 @@ fn render(status: &LakeStatus) -> String {
         ("unsealed_records", "Records behind no signed checkpoint yet", *unsealed_records),
         ("underived_records", "Records that are in no derived table yet", *underived_records),
         ("checkpoint", "The last signed checkpoint", *checkpoint),
+        ("sql_sessions", "Sessions of readers that are open", sql.sessions()),
     ];
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
         ("duplicates", "Records that were shipped again and dropped", *duplicates),
         ("written_records", "Records written into files, by merges too", *written_records),
+        ("sql_questions", "Questions that were recorded", sql.questions()),
+        ("sql_refused", "Connections of readers that were refused", sql.refused()),
     ];
     let mut text = String::new();
     let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {
@@ -97,7 +102,7 @@ mod tests {
             written_records: 7,
             sources: vec![("edge-1".to_owned(), 7)],
         };
-        let text = render(&status);
+        let text = render(&status, &Usage::default());
         for line in [
             "# TYPE writ_lake_records gauge",
             "writ_lake_records 7",

@@ -487,6 +487,21 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
+    async fn what_spills_has_the_room_that_others_leave() {
+        let sorted =
+            "SELECT md5(CAST(value AS TEXT)) AS t FROM generate_series(1, 400000) ORDER BY t";
+        for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {
+            let memory = Shares::new(16 * 1024 * 1024);
+            let engine = SqlEngine::sharing(Arc::new(Empty), memory).expect("an engine");
+            engine.spilled_beside(SPILL_BYTES_MAX - left);
+            let session = engine.session().await.expect("a session");
+            let answer = session.sql(sorted).await.expect("planned").collect().await;
+            let fault = answer.err().map(|error| dialect::fault::Fault::of(&error));
+            assert_eq!(fault.as_ref().map(|it| it.state.0), state, "{fault:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn the_catalog_of_a_person_goes_with_their_sessions() {
         let engine = empty();
         let session = engine.session_of(engine.share("dana"), &Scope::none()).await.expect("hers");

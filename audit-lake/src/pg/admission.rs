@@ -86,6 +86,11 @@ impl Admission {
         Login { admission: Arc::clone(self), number, given_up }
     }
 
+    /// How many places are taken.
+    pub(super) fn sessions(&self) -> usize {
+        self.sessions.lock().values().sum()
+    }
+
     /// A place for a session that `person` is responsible for.
     pub(super) fn session(
         self: &Arc<Self>,

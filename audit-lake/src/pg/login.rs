@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -66,7 +67,7 @@ pub(super) async fn log_in(mut socket: TcpStream, ports: &PgPorts) -> io::Result
             _ => {
                 let text =
                     "the lake takes tokens only over TLS; connect with sslmode=require or stricter";
-                return Err(refuse(&mut socket, &Refusal::new(AUTHENTICATION, text)).await);
+                return Err(refuse(&mut socket, &Refusal::new(AUTHENTICATION, text), ports).await);
             }
         }
     }
@@ -79,7 +80,7 @@ async fn over_tls(mut client: TlsStream<TcpStream>, ports: &PgPorts) -> io::Resu
     }
     let startup = match Startup::read(&packet) {
         Ok(startup) => startup,
-        Err(refusal) => return Err(refuse(&mut client, &refusal).await),
+        Err(refusal) => return Err(refuse(&mut client, &refusal, ports).await),
     };
     if let Some(negotiation) = startup.negotiation(&packet) {
         client.write_all(&negotiation).await?;
@@ -89,7 +90,7 @@ async fn over_tls(mut client: TlsStream<TcpStream>, ports: &PgPorts) -> io::Resu
     client.flush().await?;
     let password = match password(&mut client).await? {
         Ok(password) => password,
-        Err(refusal) => return Err(refuse(&mut client, &refusal).await),
+        Err(refusal) => return Err(refuse(&mut client, &refusal, ports).await),
     };
     let user = startup.parameter("user").unwrap_or("");
     match ports.authenticator.authenticate(user, &password, (ports.clock)()) {
@@ -103,13 +104,18 @@ async fn over_tls(mut client: TlsStream<TcpStream>, ports: &PgPorts) -> io::Resu
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            Err(refuse(&mut client, &Refusal::new(state, error.to_string())).await)
+            Err(refuse(&mut client, &Refusal::new(state, error.to_string()), ports).await)
         }
     }
 }
 
 /// Tells the client why it ends here; the error is for the log.
-pub(super) async fn refuse(client: &mut (impl AsyncWrite + Unpin), refusal: &Refusal) -> io::Error {
+pub(super) async fn refuse(
+    client: &mut (impl AsyncWrite + Unpin),
+    refusal: &Refusal,
+    ports: &PgPorts,
+) -> io::Error {
+    ports.usage.refused.fetch_add(1, Ordering::Relaxed);
     // It may have gone already; then there is nobody to tell.
     let _told = client.write_all(&refusal.message()).await;
     let _closed = client.shutdown().await;

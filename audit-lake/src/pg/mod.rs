@@ -13,6 +13,7 @@ mod wire;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -98,21 +99,47 @@ pub(crate) struct PgPorts {
     pub(crate) tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Whose sessions end now.
     pub(crate) end_sessions: broadcast::Sender<PrincipalId>,
+    /// Who is there, and what is counted.
+    pub(crate) usage: Arc<Usage>,
+}
+
+/// How the port is used, for metrics.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    admission: Arc<Admission>,
+    questions: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl Usage {
+    /// Sessions that are open.
+    pub(crate) fn sessions(&self) -> u64 {
+        self.admission.sessions() as u64
+    }
+
+    /// Questions that were recorded since the start.
+    pub(crate) fn questions(&self) -> u64 {
+        self.questions.load(Ordering::Relaxed)
+    }
+
+    /// Connections that were told why they get no session.
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
 }
 
 /// Serves auditors until `stop`; then waits for no one.
 pub(crate) async fn serve(listener: TcpListener, ports: PgPorts, stop: CancellationToken) {
     let tasks = TaskTracker::new();
-    let admission = Arc::new(Admission::default());
     loop {
         let (socket, peer) = tokio::select! {
             () = stop.cancelled() => break,
             accepted = listen::accept(&listener) => accepted,
         };
-        let (ports, admission, stop) = (ports.clone(), Arc::clone(&admission), stop.clone());
-        let login = admission.login();
+        let (ports, stop) = (ports.clone(), stop.clone());
+        let login = ports.usage.admission.login();
         tasks.spawn(async move {
-            let connection = connection(socket, peer, &ports, &admission, login);
+            let connection = connection(socket, peer, &ports, login);
             if let Some(Err(error)) = stop.run_until_cancelled(connection).await {
                 tracing::info!(%peer, %error, "connection ended");
             }
@@ -127,7 +154,6 @@ async fn connection(
     socket: TcpStream,
     peer: SocketAddr,
     ports: &PgPorts,
-    admission: &Arc<Admission>,
     login: Login,
 ) -> io::Result<()> {
     let opened = tokio::select! {
@@ -146,7 +172,7 @@ async fn connection(
         }
         Opened::Session(logged_in) => {
             drop(login);
-            session(*logged_in, peer, ports, admission).await
+            session(*logged_in, peer, ports).await
         }
     }
 }
@@ -167,18 +193,14 @@ async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
     heard.into_iter().try_for_each(|heard| heard.map(drop))
 }
 
-async fn session(
-    logged_in: LoggedIn,
-    peer: SocketAddr,
-    ports: &PgPorts,
-    admission: &Arc<Admission>,
-) -> io::Result<()> {
+async fn session(logged_in: LoggedIn, peer: SocketAddr, ports: &PgPorts) -> io::Result<()> {
     let LoggedIn { mut client, identity, startup, application } = logged_in;
     let principal = identity.token.principal();
     let responsible = identity.involved().last().unwrap_or(principal);
+    let admission = &ports.usage.admission;
     let _place = match admission.session(responsible, identity.scope.is_of_an_auditor()) {
         Ok(place) => place,
-        Err(refusal) => return Err(login::refuse(&mut client, &refusal).await),
+        Err(refusal) => return Err(login::refuse(&mut client, &refusal, ports).await),
     };
     tracing::info!(%principal, %peer, "auditor connected");
     let watcher = Watcher { ports, identity: &identity, peer, application };

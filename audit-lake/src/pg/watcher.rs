@@ -1,6 +1,7 @@
 //! Watches over one auditor's session: that they may still read, and that nobody hears an answer whose question is not recorded.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use writ_audit::{Question, TextValue};
 use writ_model::sqlstate::{AUTHENTICATION, LIMIT_REACHED, UNAVAILABLE};
@@ -53,6 +54,8 @@ impl Watch for Watcher<'_> {
             let text = "what you asked in the last hour takes too much room in the record; ask shorter questions, or go on in an hour";
             return Err(Refusal::new(LIMIT_REACHED, text.to_owned()));
         }
-        recorder.write(self.question(asked)).await.map_err(|error| refusal(&error.to_string()))
+        recorder.write(self.question(asked)).await.map_err(|error| refusal(&error.to_string()))?;
+        self.ports.usage.questions.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 }

@@ -511,6 +511,14 @@ async fn metrics_and_health_are_on_a_port_of_their_own() {
     assert_eq!(acks, [4]);
     let metrics = get("/metrics").await;
     assert!(metrics.contains("\nwrit_lake_records 6\n"), "{metrics}");
+    assert!(metrics.contains("\nwrit_lake_sql_sessions 0\n"), "{metrics}");
+    let erin = service.driver("erin", &service.authority.token("user:erin", 60)).await.expect("in");
+    erin.simple_query("SELECT count(*) FROM statements").await.expect("answered");
+    assert!(service.driver("erin", "no token").await.is_err());
+    let metrics = get("/metrics").await;
+    for name in ["sessions", "questions_total", "refused_total"] {
+        assert!(metrics.contains(&format!("\nwrit_lake_sql_{name} 1\n")), "{metrics}");
+    }
     for path in ["/livez", "/readyz"] {
         let answer = get(path).await;
         assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("ok\n"), "{answer}");
