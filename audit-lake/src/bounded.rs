@@ -121,7 +121,7 @@ impl Bounds {
     ) -> impl Iterator<Item = Arc<ScalarUDF>> {
         functions.chain([Arc::new(Itself::new().into())]).map(|call| {
             match self.0.get(call.name()) {
-                Some(&bytes_max) => Arc::new(Bounded { call, bytes_max }.into()),
+                Some(&bytes_max) => Arc::new(Bounded { call, bytes_max, unfolded: None }.into()),
                 None => call,
             }
         })
@@ -155,8 +155,11 @@ fn is_short(kind: &DataType) -> bool {
 }
 
 fn bounded(expr: Expr, schema: &DFSchema, bytes_max: usize) -> Transformed<Expr> {
-    let bound = |call, args| {
-        let func = Arc::new(ScalarUDF::from(Bounded { call, bytes_max }));
+    let bound = |call: Arc<ScalarUDF>, args: Vec<Expr>| {
+        let is_series = call.name() == functions::GROWING
+            && args.first().and_then(Expr::as_literal).is_some_and(functions::is_series);
+        let unfolded = is_series.then(|| Signature::variadic_any(Volatility::Volatile));
+        let func = Arc::new(ScalarUDF::from(Bounded { call, bytes_max, unfolded }));
         Transformed::yes(Expr::ScalarFunction(ScalarFunction { func, args }))
     };
     let is_long = may_be_long(&expr, schema);
@@ -222,6 +225,8 @@ impl ScalarUDFImpl for Itself {
 struct Bounded {
     call: Arc<ScalarUDF>,
     bytes_max: usize,
+    /// Keeps the list of a series from becoming a constant, which could be there for any rows: mostly it is made for one.
+    unfolded: Option<Signature>,
 }
 
 impl Bounded {
@@ -250,7 +255,7 @@ impl ScalarUDFImpl for Bounded {
     }
 
     fn signature(&self) -> &Signature {
-        self.call.signature()
+        self.unfolded.as_ref().unwrap_or(self.call.signature())
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
@@ -266,8 +271,15 @@ impl ScalarUDFImpl for Bounded {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        // Files without long values are read in larger parts than the others.
-        let rows = args.config_options.execution.batch_size.get().max(args.number_rows);
+        let rows = match (self.call.name(), args.args.first()) {
+            (functions::GROWING, Some(ColumnarValue::Scalar(said)))
+                if functions::is_series(said) =>
+            {
+                args.number_rows
+            }
+            // Files without long values are read in larger parts than the others.
+            _ => args.config_options.execution.batch_size.get().max(args.number_rows),
+        };
         let result = match self.call.name() {
             // These count while they make it.
             functions::GROWING => functions::invoke(&args, self.bytes_max)?,
@@ -335,6 +347,19 @@ mod tests {
         for name in ["repeat", "lpad", "rpad", "format", "generate_series"] {
             assert!(refused.contains(&name), "{name}: {refused:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_series_counts_once_for_each_row_that_it_is_made_for() {
+        let engine = empty();
+        let series = |rows| {
+            format!(
+                "SELECT count(*) FROM (SELECT generate_series(1, 100 * 1000) FROM generate_series(1, {rows})) s"
+            )
+        };
+        engine.query(&series(3)).await.expect("three lists");
+        let error = engine.query(&series(2_000)).await.expect_err("two thousand");
+        assert!(error.to_string().contains("worked on at once"), "{error}");
     }
 
     #[tokio::test]

@@ -96,6 +96,11 @@ impl ScalarUDFImpl for Calls {
     }
 }
 
+/// Whether the first argument of a call says `generate_series`.
+pub(crate) fn is_series(said: &ScalarValue) -> bool {
+    said.try_as_str().flatten().is_some_and(|said| said.starts_with("generate_series("))
+}
+
 /// Answers for all rows, in so many bytes at most.
 pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarValue> {
     let unknown = || internal_datafusion_err!("a function of another version is called");

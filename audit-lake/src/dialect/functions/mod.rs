@@ -17,7 +17,7 @@ use std::sync::LazyLock;
 use datafusion::error::Result;
 
 pub(super) use call::Call;
-pub(crate) use call::{Calls, GROWING, PLAIN, invoke};
+pub(crate) use call::{Calls, GROWING, PLAIN, invoke, is_series};
 pub(super) use call::{Described, udf};
 pub(crate) use texts::in_quotes;
 
