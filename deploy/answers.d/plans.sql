@@ -150,3 +150,25 @@ WITH RECURSIVE t AS (SELECT random() r), q(n, r) AS (SELECT 1, NULL::float8 UNIO
 SELECT md5(string_agg(n::text, ',')) FROM (SELECT n + 1 AS n FROM generate_series(1, 100000) n WHERE n > 0) s
 ? SELECT a.x / 2 FROM (SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)
 ? SELECT a.x / 2 FROM (SELECT 1 m) d JOIN ((SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)) ON m = x
+-- The merged column beside all of the right table.
+SELECT b.* FROM @a JOIN @b USING (x) WHERE x = 1
+SELECT b.*, x + 1 FROM @a LEFT JOIN @b USING (x)
+SELECT c.*, a.x, y FROM @a LEFT JOIN @b USING (x) JOIN @c USING (x) WHERE x < 5
+SELECT b.*, w FROM @a JOIN @b USING (x) LEFT JOIN @c USING (x) WHERE x > 0
+SELECT b.*, a.x, b.x, x FROM @a JOIN @b USING (x) WHERE a.x = 3 ORDER BY x, z
+SELECT c.*, z FROM @a FULL JOIN @b USING (x) JOIN @c USING (x) WHERE x = 4
+? SELECT b.*, x / 2 FROM (SELECT 1.0 x) a JOIN (SELECT 1 x) b USING (x)
+? SELECT b.*, x / 2 FROM (SELECT 1 x) a LEFT JOIN (SELECT 1.0 x) b USING (x)
+? SELECT a.*, b.* FROM @a LEFT JOIN @b USING (x) WHERE CASE WHEN x > 1 THEN x END < 4
+SELECT s.* FROM access a JOIN statements s USING (statement_id) WHERE statement_id > ''
+SELECT b.* FROM @a JOIN @b ON a.x = b.x WHERE x = 1
+SELECT b.* FROM @a JOIN @b USING (x), @c WHERE x = 1
+? SELECT b.* FROM @a RIGHT JOIN @b USING (x) WHERE x = 4
+? SELECT b.* FROM @a FULL JOIN @b USING (x) WHERE x = 4
+? SELECT b.*, c.* FROM @a LEFT JOIN @b USING (x) RIGHT JOIN @c USING (x) WHERE x = 5
+-- Long series whose ends are computed.
+SELECT count(*) FROM generate_series(now() - interval '30 days', now(), interval '1 minute')
+SELECT sum(n) FROM generate_series(0, 24 * 60 * 30) n
+SELECT sum(n) FROM generate_series(1, (SELECT 20000)) n
+SELECT count(*), count(s.seq) FROM generate_series(current_date - 60, current_date + 1, '1 minute') t LEFT JOIN statements s ON date_trunc('minute', s.time) = t
+SELECT count(*) FROM @a, generate_series(1, 100 * 1000) n WHERE n % 2 = x

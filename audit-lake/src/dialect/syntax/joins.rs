@@ -67,13 +67,14 @@ fn names(table: &TableFactor) -> Vec<String> {
         TableFactor::Table { name, .. } => {
             name.0.last().and_then(|last| last.as_ident()).map(folded).into_iter().collect()
         }
-        TableFactor::NestedJoin { table_with_joins: all, .. } => [&all.relation]
-            .into_iter()
-            .chain(all.joins.iter().map(|join| &join.relation))
-            .flat_map(names)
-            .collect(),
+        TableFactor::NestedJoin { table_with_joins: all, .. } => all_names(all),
         _ => Vec::new(),
     }
+}
+
+fn all_names(all: &TableWithJoins) -> Vec<String> {
+    let later = all.joins.iter().map(|join| &join.relation);
+    [&all.relation].into_iter().chain(later).flat_map(names).collect()
 }
 
 /// The table of a kept column without a name: the statement asks for the left one by its table, and expects its own type.
@@ -141,6 +142,7 @@ pub(super) fn select(
     };
     let (said, mut all_kept) = (OnceCell::new(), Vec::new());
     let mut from = select.from.clone();
+    from.iter_mut().filter(|_| !has_all).for_each(|from| turn(from, |table| is_whole(&table)));
     let mut decide = |kind, [left, right]: [Vec<String>; 2], columns: &[String]| {
         let is_merged = matches!(kind, JoinType::Right | JoinType::Full);
         let tables = || right.iter().chain(left.iter().filter(|_| is_merged));
@@ -187,6 +189,33 @@ pub(super) fn select(
         read_kept(select, order, &all_kept.into_iter().collect());
     }
     Ok(())
+}
+
+/// Puts the table of an inner join with `USING` to the left, if it alone is asked for whole: the one column can then be its own. Where the join stays
+/// the engine's, `WHERE` does not know that column.
+fn turn(from: &mut TableWithJoins, is_whole: impl Fn(&String) -> bool) {
+    for mut join in std::mem::take(&mut from.joins) {
+        let stands_alone = matches!(
+            join.relation,
+            TableFactor::Table { args: None, .. } | TableFactor::Derived { lateral: false, .. }
+        );
+        let is_inner =
+            matches!(merging(&join), Some((JoinType::Inner, names)) if !names.is_empty());
+        if stands_alone
+            && is_inner
+            && !join.global
+            && names(&join.relation).iter().any(&is_whole)
+            && !all_names(from).iter().any(&is_whole)
+        {
+            std::mem::swap(&mut from.relation, &mut join.relation);
+            if !from.joins.is_empty() {
+                let joins = std::mem::take(&mut from.joins);
+                let table_with_joins = Box::new(TableWithJoins { relation: join.relation, joins });
+                join.relation = TableFactor::NestedJoin { table_with_joins, alias: None };
+            }
+        }
+        from.joins.push(join);
+    }
 }
 
 fn mentioned(select: &Select, order: &Option<OrderBy>) -> HashSet<Told> {
@@ -241,12 +270,7 @@ fn nest(from: &mut TableWithJoins, decide: Decide<'_>) -> Result<()> {
             from.joins.push(join);
             continue;
         };
-        let left = [&from.relation]
-            .into_iter()
-            .chain(from.joins.iter().map(|join| &join.relation))
-            .flat_map(names)
-            .collect();
-        let keeps = decide(kind, [left, names(&join.relation)], &columns)?;
+        let keeps = decide(kind, [all_names(from), names(&join.relation)], &columns)?;
         join.global = keeps.is_some();
         if let JoinOperator::Join(JoinConstraint::Using(said))
         | JoinOperator::Inner(JoinConstraint::Using(said))

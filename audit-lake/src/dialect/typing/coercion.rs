@@ -1,6 +1,7 @@
 //! Which type an expression has, and how it gets another.
 
-use datafusion::common::ScalarValue;
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, ScalarValue};
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
@@ -81,9 +82,32 @@ impl Place<'_> {
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => Kind::Bool,
             _ => match own_call(expr).and_then(|(said, _)| Described::gives(said)) {
                 Some(kind) => kind,
-                None => Kind::of(&expr.get_type(self.schema)?),
+                None => Kind::of(
+                    &expr
+                        .get_type(self.schema)
+                        .or_else(|_| self.told(expr)?.get_type(self.schema))?,
+                ),
             },
         })
+    }
+
+    /// For its type alone: with a table for each name that several have with one type. Whether `USING` has merged them, or the name is
+    /// ambiguous, the engine says later.
+    fn told(self, expr: &Expr) -> Result<Expr> {
+        let tell = |part: Expr| {
+            let Expr::Column(Column { relation: None, name, .. }) = &part else {
+                return Ok(Transformed::no(part));
+            };
+            Ok(match &self.schema.qualified_fields_with_unqualified_name(name)[..] {
+                [first, others @ ..]
+                    if others.iter().all(|it| it.1.data_type() == first.1.data_type()) =>
+                {
+                    Transformed::yes(Expr::from(*first))
+                }
+                _ => Transformed::no(part),
+            })
+        };
+        Ok(expr.clone().transform_up(tell)?.data)
     }
 
     /// `None`: it is none.
