@@ -126,12 +126,6 @@ pub(super) fn select(
 ) -> Result<()> {
     let merges = select.from.iter().flat_map(|from| &from.joins).filter_map(merging).count();
     let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-    let all_of = |item: &SelectItem| match item {
-        SelectItem::QualifiedWildcard(table, _) => {
-            Some(table.to_string().to_lowercase().replace('"', ""))
-        }
-        _ => None,
-    };
     let all_of: Vec<String> = select.projection.iter().filter_map(all_of).collect();
     let is_whole =
         |table: &&String| all_of.contains(&format!("{table}.*")) || mentions.has("", table);
@@ -189,6 +183,12 @@ pub(super) fn select(
         read_kept(select, order, &all_kept.into_iter().collect());
     }
     Ok(())
+}
+
+/// `t.*`, where an item is that.
+fn all_of(item: &SelectItem) -> Option<String> {
+    let SelectItem::QualifiedWildcard(table, _) = item else { return None };
+    Some(table.to_string().to_lowercase().replace('"', ""))
 }
 
 /// Puts the table of an inner join with `USING` to the left, if it alone is asked for whole: the one column can then be its own. Where the join stays
