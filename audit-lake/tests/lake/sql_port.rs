@@ -32,6 +32,8 @@ fn the_process_for_sql() {
     if !tables.join("records").is_dir() {
         return;
     }
+    // A test that fails shows why a worker or a runner was given up.
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let runtime = sql_process::prepare(&mut tokio::runtime::Builder::new_multi_thread())
         .enable_all()
         .build()
