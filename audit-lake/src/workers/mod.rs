@@ -5,6 +5,7 @@ mod ending;
 mod plans;
 mod rest;
 mod spread;
+mod streams;
 mod worker;
 
 use std::collections::{BTreeMap, HashMap};
@@ -172,7 +173,8 @@ impl Workers {
             None => ways.roster.channel(url).map_err(DataFusionError::External)?,
         };
         ways.channels.insert(url.clone(), channel.clone());
-        Ok(create_worker_client(BoxCloneSyncChannel::new(channel)))
+        let client = create_worker_client(BoxCloneSyncChannel::new(channel));
+        Ok(Box::new(streams::StreamPerPartition(client)))
     }
 
     /// Why a worker cannot be given work; `None`: it can.
@@ -214,6 +216,10 @@ struct Channels(Arc<Workers>);
 #[async_trait]
 impl ChannelResolver for Channels {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
+        // A channel connects only while a request waits for it. This one outlasts a question that ends early, which would leave half a
+        // handshake for the next question to fail on.
+        let (workers, to) = (Arc::clone(&self.0), url.clone());
+        tokio::spawn(async move { workers.fault(&to).await });
         self.0.client(url)
     }
 }

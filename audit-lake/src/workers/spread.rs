@@ -41,8 +41,8 @@ use crate::scan::ForWorkers;
 
 /// How often the workers are asked.
 const ATTEMPTS_MAX: usize = 2;
-/// What has come from one worker and was not taken yet, in bytes.
-const BUFFER_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// What has come for one partition of a worker and was not taken yet, in bytes. One message more always has room.
+const BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 type Rows = BoxStream<'static, Result<RecordBatch>>;
 

@@ -31,6 +31,8 @@ use crate::{app, derived, functions, grpc, listen, tls};
 
 /// The directory below its data directory where queries put what does not fit into memory.
 const SPILL: &str = "sql-spill";
+/// How many streams of a connection may be given up before they are accepted; one more ends it. A question that ends early gives up all of its own.
+const RESET_STREAMS_MAX: usize = 1_024;
 
 /// Everything that a worker is told.
 #[derive(Debug, Clone)]
@@ -159,6 +161,7 @@ async fn serve(
     let (accepting, incoming) = grpc::connections(listener, tls, stop.clone());
     let serving = tonic::transport::Server::builder()
         .http2_adaptive_window(Some(true))
+        .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .add_service(InterceptedService::new(Ending(worker.into_worker_server(), leftovers), admit))
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned());
     if let (Err(error), ()) = tokio::join!(serving, accepting) {

@@ -8,6 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
+use writ_audit::DecisionKind;
 use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, Config, Ports};
 use writ_audit_lake::workers::{self, Team};
@@ -19,7 +20,7 @@ use crate::files::{Files, append, clock, files_of, parquet_files};
 use crate::node::{Authority, Certified};
 use crate::retention::{Clocks, open, until};
 use crate::service::{Service, channel_to, config};
-use crate::source::Source;
+use crate::source::{Source, intent, outcome};
 use crate::sql_port::own_process;
 
 /// A worker, behind a way that is cut when this is dropped: as if its machine were gone.
@@ -99,7 +100,11 @@ async fn records() -> Files {
 impl Cluster {
     /// So many of the workers are `enrolled`.
     async fn start(enrolled: usize, sql: SqlHost) -> Self {
-        let (mounted, mut authority) = (records().await, Authority::new());
+        Self::over(records().await, enrolled, sql).await
+    }
+
+    async fn over(mounted: Files, enrolled: usize, sql: SqlHost) -> Self {
+        let mut authority = Authority::new();
         let (dir, other) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
         [&dir, &other].iter().for_each(|to| copy(mounted.dir.path(), to.path()));
         let names = ["lake-1", "worker-1", "worker-2", "worker-3"];
@@ -248,6 +253,29 @@ async fn rows_that_nobody_takes_hold_up_no_other_question() {
         assert!(!answered.await.expect("it has a way of its own").is_empty());
     }
     client.batch_execute("MOVE 20000 c").await.expect("and that one goes on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_gets_the_rows_that_it_waits_for() {
+    let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
+    let lake = open(&files, &clocks, None).await;
+    // It does not get smaller on the way. Each file has rows of its own time, so all but one wait with more than a buffer holds.
+    let noise: String = (0..25_000).map(|_| hex::encode(rand::random::<[u8; 16]>())).collect();
+    for day in 1..=4 {
+        let ran = (0..30).map(|n| format!("s-{day}-{n}")).flat_map(|id| {
+            [intent(&id, &format!("{id}{noise}"), DecisionKind::Allow), outcome(&id, None)]
+        });
+        append(&lake, "edge-9", edge.all(ran)).await.expect("appended");
+        clocks.on(10 * day);
+        until("derived", async || lake.status().underived_records == 0).await;
+    }
+    lake.close().await.expect("closed");
+    let cluster = Cluster::over(files, 2, SqlHost::InProcess).await;
+    cluster.mount();
+    cluster.blind();
+    let sorted = "SELECT seq, statement_text FROM statements ORDER BY seq DESC";
+    let answered = tokio::time::timeout(IN_TIME, cluster.answers_alike("user:erin", sorted));
+    assert_eq!(answered.await.expect("nobody waits for ever").len(), 120);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,61 @@
+//! Each partition of a worker's answer has a stream of its own. The library would send all in one and pause that when its buffer is full; a merge
+//! that waits for one partition while another fills the buffer would wait for ever.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::array::RecordBatch;
+use datafusion::error::Result;
+use datafusion::execution::TaskContext;
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion_distributed::{
+    CoordinatorToWorkerMsg, ExecuteTaskRequest, GetWorkerInfoRequest, GetWorkerInfoResponse,
+    SetPlanRequest, WorkerChannel, WorkerToCoordinatorMsg,
+};
+use futures::stream::BoxStream;
+use tonic::codegen::http::HeaderMap;
+
+/// The way to a worker, from a lake or from another worker.
+pub(super) struct StreamPerPartition(pub(super) Box<dyn WorkerChannel>);
+
+#[async_trait]
+impl WorkerChannel for StreamPerPartition {
+    async fn coordinator_channel(
+        &mut self,
+        headers: HeaderMap,
+        plan: SetPlanRequest,
+        messages: BoxStream<'static, CoordinatorToWorkerMsg>,
+        metrics: ExecutionPlanMetricsSet,
+        context: &Arc<TaskContext>,
+    ) -> Result<BoxStream<'static, Result<WorkerToCoordinatorMsg>>> {
+        self.0.coordinator_channel(headers, plan, messages, metrics, context).await
+    }
+
+    async fn execute_task(
+        &mut self,
+        headers: HeaderMap,
+        all: ExecuteTaskRequest,
+        metrics: ExecutionPlanMetricsSet,
+        context: &Arc<TaskContext>,
+    ) -> Result<Vec<BoxStream<'static, Result<RecordBatch>>>> {
+        let mut streams = Vec::new();
+        for partition in all.target_partition_start..all.target_partition_end {
+            let one = ExecuteTaskRequest {
+                task_key: all.task_key,
+                target_partition_start: partition,
+                target_partition_end: partition + 1,
+                producer_head: all.producer_head.clone(),
+            };
+            streams
+                .extend(self.0.execute_task(headers.clone(), one, metrics.clone(), context).await?);
+        }
+        Ok(streams)
+    }
+
+    async fn get_worker_info(
+        &mut self,
+        request: GetWorkerInfoRequest,
+    ) -> Result<GetWorkerInfoResponse> {
+        self.0.get_worker_info(request).await
+    }
+}
