@@ -243,9 +243,10 @@ impl Running {
         }
         let authenticator = Arc::new(TokenAuthenticator::of(&self.followed));
         let connector = Arc::new(connector);
-        let (tls, usage) = (sql_tls_seen, Arc::clone(&self.usage));
-        let ports = PgPorts { connector, authenticator, recorder, clock, tls, end_sessions, usage };
-        self.tasks.spawn(pg::serve(sql_listener, ports, self.stop.clone()));
+        let (tls, stop, usage) = (sql_tls_seen, self.stop.clone(), Arc::clone(&self.usage));
+        let ports =
+            PgPorts { connector, authenticator, recorder, clock, tls, end_sessions, stop, usage };
+        self.tasks.spawn(pg::serve(sql_listener, ports));
         self.tasks.close();
     }
 

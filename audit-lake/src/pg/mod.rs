@@ -42,6 +42,8 @@ pub use session::STATEMENT_MAX;
 pub const LOGIN_MAX: Duration = Duration::from_secs(15);
 /// How long a request to cancel may take.
 const CANCEL_MAX: Duration = Duration::from_secs(5);
+/// How long connections outlast the lake's stop, to be told of it.
+const STOP_MAX: Duration = Duration::from_millis(500);
 
 /// Who an auditor has proven to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub(crate) struct PgPorts {
     pub(crate) tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     /// Whose sessions end now.
     pub(crate) end_sessions: broadcast::Sender<PrincipalId>,
+    /// Cancelled when the lake stops.
+    pub(crate) stop: CancellationToken,
     /// Who is there, and what is counted.
     pub(crate) usage: Arc<Usage>,
 }
@@ -128,19 +132,26 @@ impl Usage {
     }
 }
 
-/// Serves auditors until `stop`; then waits for no one.
-pub(crate) async fn serve(listener: TcpListener, ports: PgPorts, stop: CancellationToken) {
+/// Serves auditors until the lake stops, which they are told.
+pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
     let tasks = TaskTracker::new();
     loop {
         let (socket, peer) = tokio::select! {
-            () = stop.cancelled() => break,
+            () = ports.stop.cancelled() => break,
             accepted = listen::accept(&listener) => accepted,
         };
-        let (ports, stop) = (ports.clone(), stop.clone());
+        let ports = ports.clone();
         let login = ports.usage.admission.login();
         tasks.spawn(async move {
-            let connection = connection(socket, peer, &ports, login);
-            if let Some(Err(error)) = stop.run_until_cancelled(connection).await {
+            let overdue = async {
+                ports.stop.cancelled().await;
+                tokio::time::sleep(STOP_MAX).await;
+            };
+            let ended = tokio::select! {
+                ended = connection(socket, peer, &ports, login) => ended,
+                () = overdue => Ok(()),
+            };
+            if let Err(error) = ended {
                 tracing::info!(%peer, %error, "connection ended");
             }
         });
@@ -203,8 +214,8 @@ async fn session(logged_in: LoggedIn, peer: SocketAddr, ports: &PgPorts) -> io::
         Err(refusal) => return Err(login::refuse(&mut client, &refusal, ports).await),
     };
     tracing::info!(%principal, %peer, "auditor connected");
-    let watcher = Watcher { ports, identity: &identity, peer, application };
-    let ended = ports.end_sessions.subscribe();
+    let logouts = ports.end_sessions.subscribe().into();
+    let watcher = Watcher { ports, identity: &identity, peer, application, logouts };
     let mut session = ports.connector.connect(&identity.scope).await?;
     Auditor::of(&identity).write(&mut session).await?;
     // The relay does not read from a client while its session does not take what was said before.
@@ -212,26 +223,9 @@ async fn session(logged_in: LoggedIn, peer: SocketAddr, ports: &PgPorts) -> io::
     let refusal = tokio::select! {
         () = same.closed() => None,
         refusal = relay::relay(client, session, &startup, &watcher) => refusal?,
-        () = revoked(&identity, ended) => {
-            tracing::info!(%principal, %peer, "session ended by an administrator");
-            None
-        }
     };
     if let Some(refusal) = refusal {
         tracing::info!(%principal, %peer, reason = %refusal.text, "session ended");
     }
     Ok(())
-}
-
-/// Returns when the principal who has logged in, or one it acts for, is to be logged out.
-async fn revoked(identity: &Identity, mut ended: broadcast::Receiver<PrincipalId>) {
-    loop {
-        match ended.recv().await {
-            Ok(id) if identity.involved().any(|involved| *involved == id) => return,
-            Ok(_) => {}
-            // Missed some: it may have been one of them.
-            Err(broadcast::error::RecvError::Lagged(_)) => return,
-            Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
-        }
-    }
 }

@@ -1,5 +1,5 @@
 //! What passes between an auditor's client and their session, from the login to the end. The right to read is asked
-//! for again whenever one of them says something.
+//! for again whenever one of them says something, and the session ends without it also while both are silent.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +17,8 @@ const CHUNK_BYTES: usize = 16 * 1024;
 pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// How long a session may take to begin.
 const BEGIN_MAX: Duration = Duration::from_secs(15);
+/// How long a client has to take the last words: one that does not read would keep its place.
+const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
 
 /// How often a client is knocked at that is not read from. Where it has closed behind bytes that nobody takes, only a write shows that.
 const KNOCK_EVERY: Duration = Duration::from_millis(200);
@@ -37,6 +39,9 @@ pub(super) trait Watch {
     /// Whether the client may still ask.
     fn may_go_on(&self) -> Result<(), Refusal>;
 
+    /// Returns when the session has to end, whatever passes at that moment.
+    async fn ended(&self) -> Refusal;
+
     /// The session says what it was asked: its client hears no more before this returns.
     async fn asked(&self, question: &[u8]) -> Result<(), Refusal>;
 }
@@ -50,18 +55,23 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
 ) -> io::Result<Option<Refusal>> {
     let (mut from_client, mut to_client) = split(client);
     let (mut answers, signs) = (Answers::default(), Signs::default());
-    let refusal = match begin(&mut session, startup).await {
-        Err(refusal) => Some(refusal),
-        Ok(()) => {
-            let (mut from_session, mut to_session) = session.into_split();
-            tokio::select! {
-                refusal = ask(&mut from_client, &mut to_session, watch, &signs) => refusal?,
-                refusal = answers.pass(&mut from_session, &mut to_client, watch, &signs) => refusal?,
-            }
+    let passing = async {
+        if let Err(refusal) = begin(&mut session, startup).await {
+            return Ok(Some(refusal));
+        }
+        let (mut from_session, mut to_session) = session.into_split();
+        tokio::select! {
+            refusal = ask(&mut from_client, &mut to_session, watch, &signs) => refusal,
+            refusal = answers.pass(&mut from_session, &mut to_client, watch, &signs) => refusal,
         }
     };
+    let refusal = tokio::select! {
+        refusal = passing => refusal?,
+        refusal = watch.ended() => Some(refusal),
+    };
     if let Some(refusal) = &refusal {
-        answers.end(&mut to_client, refusal).await?;
+        let _unheard =
+            tokio::time::timeout(LAST_WORDS_MAX, answers.end(&mut to_client, refusal)).await;
     }
     Ok(refusal)
 }
@@ -203,6 +213,9 @@ mod tests {
     impl<F: Fn() -> Result<(), Refusal>> Watch for Right<F> {
         fn may_go_on(&self) -> Result<(), Refusal> {
             self.0()
+        }
+        async fn ended(&self) -> Refusal {
+            std::future::pending().await
         }
         async fn asked(&self, question: &[u8]) -> Result<(), Refusal> {
             let refused = Refusal::new(AUTHENTICATION, "it cannot be recorded");

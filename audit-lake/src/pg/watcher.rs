@@ -2,14 +2,20 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use tokio::sync::{Mutex, broadcast};
 use writ_audit::{Question, TextValue};
-use writ_model::sqlstate::{AUTHENTICATION, LIMIT_REACHED, UNAVAILABLE};
+use writ_model::PrincipalId;
+use writ_model::sqlstate::{ADMIN_SHUTDOWN, AUTHENTICATION, LIMIT_REACHED, UNAVAILABLE};
 
 use super::asked::Asked;
 use super::relay::Watch;
 use super::wire::Refusal;
 use super::{Identity, PgPorts};
+
+/// How often the right to read is asked for while nothing passes: it ends with time too, which nobody announces.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// The watch over one session.
 pub(super) struct Watcher<'a> {
@@ -18,9 +24,25 @@ pub(super) struct Watcher<'a> {
     pub(super) peer: SocketAddr,
     /// The name that the client gave itself.
     pub(super) application: String,
+    /// Whose sessions an administrator has ended since the login.
+    pub(super) logouts: Mutex<broadcast::Receiver<PrincipalId>>,
 }
 
 impl Watcher<'_> {
+    /// Returns when the principal who has logged in, or one it acts for, is to be logged out.
+    async fn logged_out(&self) {
+        let mut logouts = self.logouts.lock().await;
+        loop {
+            match logouts.recv().await {
+                Ok(id) if self.identity.involved().any(|involved| *involved == id) => return,
+                Ok(_) => {}
+                // Missed some: it may have been one of them.
+                Err(broadcast::error::RecvError::Lagged(_)) => return,
+                Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
+            }
+        }
+    }
+
     fn question(&self, asked: Asked) -> Question {
         let actor = self.identity.token.actor();
         Question {
@@ -39,6 +61,22 @@ impl Watch for Watcher<'_> {
         let PgPorts { authenticator, clock, .. } = self.ports;
         let still_reads = authenticator.still_reads(self.identity, clock());
         still_reads.map_err(|error| Refusal::new(AUTHENTICATION, error.to_string()))
+    }
+
+    async fn ended(&self) -> Refusal {
+        loop {
+            let why = tokio::select! {
+                () = self.ports.stop.cancelled() => Some("the lake is shutting down; connect again when it is back"),
+                () = self.logged_out() => Some("an administrator has ended your sessions"),
+                () = tokio::time::sleep(LOOK_EVERY) => None,
+            };
+            // C6: no session outlives its token.
+            if let Some(refusal) =
+                self.may_go_on().err().or(why.map(|why| Refusal::new(ADMIN_SHUTDOWN, why)))
+            {
+                return refusal;
+            }
+        }
     }
 
     async fn asked(&self, question: &[u8]) -> Result<(), Refusal> {

@@ -22,6 +22,7 @@ mod retention;
 mod runners;
 mod service;
 mod shown;
+mod silent;
 mod source;
 mod sql_port;
 mod tamper;
