@@ -152,6 +152,11 @@ impl Questions {
         self.state.lock().current = Some(asked);
     }
 
+    /// It is over, and all that had to be said of it was.
+    pub(super) fn end(&self) {
+        self.state.lock().current = None;
+    }
+
     /// It does.
     pub(super) fn reads_the_lake(&self) {
         self.asking.set();

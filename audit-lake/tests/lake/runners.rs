@@ -9,6 +9,7 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};
 
 use crate::endless::{IN_TIME, JOIN, at_work, children, code, erin, filled, idle, leave_during};
+use crate::retention::until;
 use crate::service::{Service, batch, ship};
 use crate::source::Source;
 use crate::sql_port::{process_of, with_process};
@@ -262,4 +263,45 @@ async fn memory_in_idle_cursors_has_one_limit_and_others_give_way_to_auditors() 
     assert_eq!(ended.as_ref().err().and_then(code), Some("53200"));
     auditor.batch_execute("MOVE c0").await.expect("hers go on");
     other.batch_execute("CLOSE ALL; SELECT 1").await.expect("and the session of the other");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn savepoints_count_with_the_values_that_others_hide() {
+    let service = with_process().await;
+    let set = |how: &str, value: &str| -> String {
+        (0..64).map(|n| format!("SET {how} a.b{n} = '{value}';")).collect()
+    };
+    let hidden = format!("{} BEGIN; {}", set("", &"x".repeat(1_000)), set("LOCAL", ""));
+    let (mut clients, mut full) = (Vec::new(), 0);
+    for _ in 0..8 {
+        let client = erin(&service).await;
+        client.batch_execute(&hidden).await.expect("set");
+        clients.push(client);
+    }
+    for client in &clients {
+        match client.batch_execute(&"SAVEPOINT a;".repeat(256)).await {
+            Ok(()) => full += 1,
+            Err(error) => assert_eq!(code(&error), Some("54000")),
+        }
+    }
+    assert!((1..=4).contains(&full), "{full} sessions keep 16 MB each");
+    service.answer("user:root", "SELECT 1").await.expect("another person");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_messages_count_until_they_are_answered() {
+    let service = filled().await;
+    let (long, mut asking) =
+        (format!("{JOIN} -- {}", "x".repeat(1_000_000)), tokio::task::JoinSet::new());
+    for _ in 0..8 {
+        let (client, long) = (erin(&service).await, long.clone());
+        asking.spawn(async move { client.simple_query(&long).await.map(drop) });
+    }
+    let begun = "SELECT count(*) >= 4, count(*) FROM questions WHERE actor_user = 'user:erin'";
+    let begun = async || service.answer("user:root", begun).await.expect("another person").concat();
+    until("four have begun", async || begun().await.starts_with('t')).await;
+    // With all eight under way she would have no turn left.
+    let short = timeout(IN_TIME, service.answer("user:erin", "SELECT 1")).await;
+    short.expect("a short one does not wait").expect("an answer");
+    assert!(begun().await.ends_with('4'));
 }

@@ -176,7 +176,7 @@ impl Call {
             loop {
                 let long = match link.length().await {
                     Ok(bytes) if bytes > LONG_BYTES && to.is_some() => {
-                        self.asker.turns.send(bytes).await
+                        self.asker.turns.sent.room(bytes).await
                     }
                     _ => None,
                 };

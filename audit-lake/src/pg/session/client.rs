@@ -5,19 +5,26 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use pgwire::messages::data::{FieldDescription, RowDescription};
 use pgwire::messages::response::{CommandComplete, ErrorResponse};
+use pgwire::messages::startup::Startup;
 use pgwire::messages::{
-    DecodeContext, PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion,
+    DecodeContext, Message, PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion,
 };
 use writ_model::sqlstate::PROTOCOL_VIOLATION;
 
-use super::link::Link;
+use super::link::{LONG_BYTES, Link};
 use super::rows::{Column, Formats};
+use super::turns::{InTransit, Turns};
 use crate::dialect::fault::Fault;
 use crate::pg::asked::Questions;
+
+/// How often the bytes of a message are there until it is answered: as they came, for the record, for the runner, and in hexadecimal.
+const COPIES: usize = 8;
 
 pub(super) struct Client {
     link: Link,
     context: DecodeContext,
+    /// Counts the last message, where that is long, until the next is asked for.
+    room: Option<InTransit>,
     pub(super) questions: Questions,
 }
 
@@ -25,28 +32,44 @@ impl Client {
     pub(super) fn new(link: Link, questions: Questions) -> Self {
         let mut context = DecodeContext::new(ProtocolVersion::PROTOCOL3_0);
         context.awaiting_frontend_ssl = false;
-        Self { link, context, questions }
+        Self { link, context, room: None, questions }
+    }
+
+    /// The first message, which has no type and is short; `None`: it has gone.
+    pub(super) async fn startup(&mut self) -> io::Result<Option<Startup>> {
+        while self.link.hear().await? {
+            if let Some(startup) = Startup::decode(&mut self.link.heard, &self.context)? {
+                self.context.awaiting_frontend_startup = false;
+                return Ok(Some(startup));
+            }
+        }
+        Ok(None)
     }
 
     /// The next message; `None`: it has gone. All that was said is sent before it is waited for.
-    pub(super) async fn next(&mut self) -> io::Result<Option<PgWireFrontendMessage>> {
-        loop {
-            // The library panics over a message that is shorter than its parts.
-            let decode = || PgWireFrontendMessage::decode(&mut self.link.heard, &self.context);
-            let Ok(Ok(decoded)) = catch_unwind(AssertUnwindSafe(decode)) else {
-                let text = "invalid message format".to_owned();
-                self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });
-                return self.flush().await.map(|()| None);
-            };
-            if let Some(message) = decoded {
-                self.context.awaiting_frontend_startup = false;
-                self.link.drain().await?;
-                return Ok(Some(message));
-            }
-            if !self.link.hear().await? {
-                return Ok(None);
-            }
+    pub(super) async fn next(
+        &mut self,
+        turns: &Turns,
+    ) -> io::Result<Option<PgWireFrontendMessage>> {
+        // The last question may be long, and the client may be silent for long.
+        self.link();
+        self.questions.end();
+        self.room = None;
+        self.link.drain().await?;
+        self.room = match self.link.length().await {
+            Ok(bytes) if COPIES * bytes > LONG_BYTES => turns.heard.room(COPIES * bytes).await,
+            Ok(_) => None,
+            Err(_) => return Ok(None),
+        };
+        let mut message = self.link.message().await?;
+        // The library panics over a message that is shorter than its parts.
+        let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
+        if let Ok(Ok(Some(decoded))) = catch_unwind(AssertUnwindSafe(decode)) {
+            return Ok(Some(decoded));
         }
+        let text = "invalid message format".to_owned();
+        self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });
+        self.flush().await.map(|()| None)
     }
 
     /// Where the statement has read the lake, that is said first.

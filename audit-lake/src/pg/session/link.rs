@@ -7,7 +7,7 @@ use pgwire::messages::PgWireBackendMessage;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::turns::Kept;
+use super::turns::InTransit;
 
 /// So much is gathered before it is sent, in bytes.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -22,7 +22,7 @@ pub(super) struct Link {
     /// Whole messages alone.
     unsent: BytesMut,
     /// Counts a long one of these until it is sent.
-    pub(super) long: Option<Kept>,
+    pub(super) long: Option<InTransit>,
 }
 
 impl Link {
@@ -61,18 +61,24 @@ impl Link {
         }
     }
 
-    /// The type and the content of the next message.
-    pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
+    /// All of the next message.
+    pub(super) async fn message(&mut self) -> io::Result<BytesMut> {
         let bytes = self.length().await?;
         while self.heard.len() < bytes {
             self.heard.reserve(bytes - self.heard.len() + BUFFER_BYTES);
             self.hear_more().await?;
         }
-        let mut message = self.heard.split_to(bytes);
+        let message = self.heard.split_to(bytes);
         if bytes > LONG_BYTES {
             // What is behind it would keep its memory.
             self.heard = BytesMut::from(&self.heard[..]);
         }
+        Ok(message)
+    }
+
+    /// The type and the content of the next message.
+    pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
+        let mut message = self.message().await?;
         let kind = message[0];
         message.advance(HEAD_BYTES);
         Ok((kind, message.freeze()))

@@ -28,8 +28,8 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use bytes::Bytes;
 use pgwire::api::{ConnectionHandle, ConnectionManager};
+use pgwire::messages::PgWireBackendMessage;
 use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
-use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage};
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
@@ -116,7 +116,7 @@ impl SqlSessions {
         let (asking, ending) = Default::default();
         let asker = Asker { venue, turns, asking, ending, gone: gone.clone() };
         let mut client = Client::new(link, Questions::new(Arc::clone(&asker.asking)));
-        let Some(PgWireFrontendMessage::Startup(startup)) = client.next().await? else {
+        let Some(startup) = client.startup().await? else {
             return Ok(());
         };
         let settings = match Settings::new(&startup.parameters) {

@@ -383,11 +383,8 @@ impl Session {
             }
             Command::End { commits, chains } => return self.end(*commits, *chains),
             Command::Savepoint(name) => {
+                let kept = self.asker.turns.keep(name.len() + self.settings.bytes())?;
                 let settings = self.settings.clone();
-                let bytes =
-                    settings.all().into_iter().map(|(name, value)| name.len() + value.len());
-                // Each may be there from the start, for the session and for the transaction.
-                let kept = self.asker.turns.keep(name.len() + 3 * bytes.sum::<usize>())?;
                 self.transaction().save(name, (settings, kept))?;
             }
             Command::Release(name) => self.transaction().release(name)?,

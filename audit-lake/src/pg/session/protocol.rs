@@ -38,8 +38,9 @@ impl Session {
         self.ready();
         // After an error in the extended protocol, nothing is heard before `Sync`.
         let mut is_skipping = false;
-        while let Some(message) =
-            self.client.next().await?.filter(|_| !self.asker.gone.is_cancelled())
+        let gone = self.asker.gone.clone();
+        while let Some(next) = gone.run_until_cancelled(self.client.next(&self.asker.turns)).await
+            && let Some(message) = next?
         {
             match message {
                 Heard::Terminate(_) => break,

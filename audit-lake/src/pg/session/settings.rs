@@ -19,6 +19,8 @@ pub(super) const LEVELS: [&str; 4] =
 const VALUE_BYTES_MAX: usize = 1_024;
 /// How many settings with a dot in their names a session may have.
 const OWN_MAX: usize = 64;
+/// What a setting takes in a map beside its name and its value, in bytes.
+const ENTRY_BYTES: usize = 128;
 /// PostgreSQL's units of time, in milliseconds.
 const UNITS: [(&str, f64); 7] =
     [("d", 864e5), ("h", 36e5), ("min", 6e4), ("s", 1e3), ("ms", 1.0), ("", 1.0), ("us", 1e-3)];
@@ -139,6 +141,14 @@ impl Settings {
             .chain(own.map(String::as_str))
             .map(|name| (name.to_owned(), self.get(name).to_owned()))
             .collect()
+    }
+
+    /// About how many bytes a copy takes, with the values that others hide.
+    pub(super) fn bytes(&self) -> usize {
+        let Self { first, session, local } = self;
+        let all = [first, session, local].into_iter().flatten();
+        size_of::<Self>()
+            + all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>()
     }
 
     /// Those that clients are told of.

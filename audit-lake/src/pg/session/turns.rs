@@ -1,6 +1,7 @@
-//! How much one person may have going at once, however many sessions they open.
+//! How much one person may have going at once, however many sessions they open, and how much all of them, however many they are.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use datafusion::error::Result;
@@ -12,39 +13,97 @@ use crate::dialect::fault::fault;
 
 /// How many statements of one person run at once; more wait for these.
 const STATEMENTS_PER_PERSON_MAX: usize = 8;
-/// What their sessions may keep together, in bytes: prepared statements, cursors and savepoints.
-const KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// How long their long rows may be together that wait for a client, in bytes; more wait in the runner.
-const SENT_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// What all sessions may keep together, in bytes: prepared statements, cursors and savepoints. A person has half of what others leave.
+const KEPT_BYTES_MAX: usize = 128 * MIB;
+/// So many bytes a person has whatever others keep: enough to ask.
+const KEPT_BYTES_MIN: usize = MIB / 2;
+/// What long messages of clients may take until they are answered, in bytes: those of a person, and of all. More wait.
+const HEARD_BYTES_MAX: (usize, usize) = (32 * MIB, 128 * MIB);
+/// The same for long rows that wait for a client.
+const SENT_BYTES_MAX: (usize, usize) = (64 * MIB, 256 * MIB);
+const MIB: usize = 1024 * 1024;
 
 /// Some of a person's bytes, until it is dropped.
-pub(super) type Kept = OwnedSemaphorePermit;
+#[derive(Debug)]
+pub(super) struct Kept(Arc<Turns>, usize);
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        let mut all = self.0.all.kept_bytes.lock();
+        *all -= self.1;
+        self.0.kept_bytes.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+/// Room for a long message, until it is dropped.
+pub(super) type InTransit = [OwnedSemaphorePermit; 2];
+
+/// A person's part of some room that is waited for.
+#[derive(Debug)]
+pub(super) struct Transit {
+    own: Arc<Semaphore>,
+    all: Arc<Semaphore>,
+    bytes_max: usize,
+}
+
+impl Transit {
+    fn of(all: &Arc<Semaphore>, bytes_max: usize) -> Self {
+        Self { own: Arc::new(Semaphore::new(bytes_max)), all: Arc::clone(all), bytes_max }
+    }
+
+    /// Waits until there is room for so many bytes.
+    pub(super) async fn room(&self, bytes: usize) -> Option<InTransit> {
+        let of = |room| {
+            Arc::<Semaphore>::clone(room).acquire_many_owned(bytes.min(self.bytes_max) as u32)
+        };
+        Some([of(&self.own).await.ok()?, of(&self.all).await.ok()?])
+    }
+}
 
 /// Of all who have a session.
-#[derive(Debug, Default)]
-pub(super) struct People(Mutex<HashMap<String, Weak<Turns>>>);
+#[derive(Debug)]
+pub(super) struct People {
+    each: Mutex<HashMap<String, Weak<Turns>>>,
+    /// Locked also while those of a person change.
+    kept_bytes: Mutex<usize>,
+    heard: Arc<Semaphore>,
+    sent: Arc<Semaphore>,
+}
 
 /// Of one of them.
 #[derive(Debug)]
 pub(super) struct Turns {
+    all: Arc<People>,
     person: String,
     statements: Semaphore,
-    kept: Arc<Semaphore>,
-    sent: Arc<Semaphore>,
+    kept_bytes: AtomicUsize,
+    /// Two, because who has the first may wait for the second.
+    pub(super) heard: Transit,
+    pub(super) sent: Transit,
+}
+
+impl Default for People {
+    fn default() -> Self {
+        let (each, kept_bytes) = Default::default();
+        let [heard, sent] = [HEARD_BYTES_MAX.1, SENT_BYTES_MAX.1].map(Semaphore::new).map(Arc::new);
+        Self { each, kept_bytes, heard, sent }
+    }
 }
 
 impl People {
-    pub(super) fn of(&self, person: &str) -> Arc<Turns> {
-        let mut all = self.0.lock();
-        all.retain(|_, turns| turns.strong_count() > 0);
-        all.get(person).and_then(Weak::upgrade).unwrap_or_else(|| {
+    pub(super) fn of(self: &Arc<Self>, person: &str) -> Arc<Turns> {
+        let mut each = self.each.lock();
+        each.retain(|_, turns| turns.strong_count() > 0);
+        each.get(person).and_then(Weak::upgrade).unwrap_or_else(|| {
             let turns = Arc::new(Turns {
+                all: Arc::clone(self),
                 person: person.to_owned(),
                 statements: Semaphore::new(STATEMENTS_PER_PERSON_MAX),
-                kept: Arc::new(Semaphore::new(KEPT_BYTES_MAX)),
-                sent: Arc::new(Semaphore::new(SENT_BYTES_MAX)),
+                kept_bytes: AtomicUsize::default(),
+                heard: Transit::of(&self.heard, HEARD_BYTES_MAX.0),
+                sent: Transit::of(&self.sent, SENT_BYTES_MAX.0),
             });
-            all.insert(person.to_owned(), Arc::downgrade(&turns));
+            each.insert(person.to_owned(), Arc::downgrade(&turns));
             turns
         })
     }
@@ -62,18 +121,20 @@ impl Turns {
     }
 
     /// Counts what a session keeps from one message to the next: the process is everybody's.
-    pub(super) fn keep(&self, bytes: usize) -> Result<Kept> {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        Arc::clone(&self.kept).try_acquire_many_owned(bytes).map_err(|_| {
-            let most = KEPT_BYTES_MAX / (1024 * 1024);
-            let text = format!("your sessions may keep {most} MiB of prepared statements, cursors and savepoints together; close some");
-            fault(TOO_LARGE, text)
-        })
-    }
-
-    /// Waits until a row of so many bytes may be on its way.
-    pub(super) async fn send(&self, bytes: usize) -> Option<Kept> {
-        Arc::clone(&self.sent).acquire_many_owned(bytes.min(SENT_BYTES_MAX) as u32).await.ok()
+    pub(super) fn keep(self: &Arc<Self>, bytes: usize) -> Result<Kept> {
+        let mut all = self.all.kept_bytes.lock();
+        let theirs = self.kept_bytes.load(Ordering::Relaxed);
+        let most = (KEPT_BYTES_MAX.saturating_sub(*all - theirs) / 2).max(KEPT_BYTES_MIN);
+        if bytes > most.saturating_sub(theirs) {
+            let text = format!(
+                "your sessions may keep {:.1} MiB of prepared statements, cursors and savepoints together, half of what others leave; close some",
+                most as f64 / MIB as f64
+            );
+            return Err(fault(TOO_LARGE, text));
+        }
+        *all += bytes;
+        self.kept_bytes.store(theirs + bytes, Ordering::Relaxed);
+        Ok(Kept(Arc::clone(self), bytes))
     }
 }
 
@@ -83,7 +144,7 @@ mod tests {
 
     #[tokio::test]
     async fn statements_of_one_person_wait_for_each_other() {
-        let people = People::default();
+        let people = Arc::new(People::default());
         let (one, two) = (people.of("user:erin"), people.of("user:erin"));
         let mut running = Vec::new();
         for _ in 0..STATEMENTS_PER_PERSON_MAX {
@@ -98,14 +159,31 @@ mod tests {
 
     #[tokio::test]
     async fn bytes_are_counted_for_all_sessions_of_a_person() {
-        let people = People::default();
+        let people = Arc::new(People::default());
         let (one, two, other) =
             (people.of("user:erin"), people.of("user:erin"), people.of("user:lee"));
-        let all = (one.keep(KEPT_BYTES_MAX).expect("her part"), one.send(usize::MAX).await);
-        let mut row = std::pin::pin!(two.send(1));
+        let all =
+            (one.keep(KEPT_BYTES_MAX / 2).expect("her part"), one.sent.room(usize::MAX).await);
+        let mut row = std::pin::pin!(two.sent.room(1));
         assert!(two.keep(1).is_err() && futures::poll!(&mut row).is_pending());
-        assert!(other.keep(1).is_ok() && other.send(1).await.is_some());
+        assert!(other.keep(1).is_ok() && other.sent.room(1).await.is_some());
         drop(all);
         assert!(two.keep(1).is_ok() && row.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn many_people_together_fill_nothing_and_keep_nobody_from_asking() {
+        let people = Arc::new(People::default());
+        let (mut kept, mut sent) = (Vec::new(), Vec::new());
+        for person in 0..100 {
+            let turns = people.of(&person.to_string());
+            kept.extend(std::iter::from_fn(|| turns.keep(MIB).ok()));
+            sent.extend(futures::FutureExt::now_or_never(turns.sent.room(32 * MIB)));
+        }
+        assert_eq!((kept.len(), sent.len()), (127, 8));
+        let erin = people.of("user:erin");
+        assert!(erin.keep(KEPT_BYTES_MIN).is_ok() && erin.keep(MIB).is_err());
+        drop(kept);
+        assert!(erin.keep(64 * MIB).is_ok());
     }
 }
