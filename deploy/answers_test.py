@@ -25,14 +25,16 @@ import time
 import psycopg
 from psycopg import pq
 
+import answers_grammar
+
 CASES, PORTS, PATIENCE_SECONDS, WIDTH = pathlib.Path(__file__).parent / "answers.d", 20600, 120, 160
 TABLES, COPY, FRACTIONS = ("statements", "access", "sessions"), "answers", {700, 701, 1700}
 FAMILIES = {oid: family for family, oids in {
     "number": (20, 21, 23, 26, *FRACTIONS), "text": (18, 19, 25, 114, 705, 1042, 1043, 3802),
     "number[]": (1005, 1007, 1016, 1021, 1022, 1028, 1231), "text[]": (199, 1002, 1003, 1009, 1014, 1015, 3807)}.items() for oid in oids}
-# From the mildest to the worst. `beyond`: the lake answers what PostgreSQL has no function or syntax for, which misleads nobody.
+# From the mildest to the worst. `beyond`: the lake answers what PostgreSQL has no function for, or does not support, which misleads nobody.
 VERDICTS = ("same", "beyond", "refused", "STATE", "WRONG")
-BREAKDOWNS, LAST = ("XX", "08"), "SELECT 1 AS the_last"
+BEYOND, BREAKDOWNS, LAST = ("42883", "0A000"), ("XX", "08"), "SELECT 1 AS the_last"
 TRAFFIC = [
     "SELECT id, full_name, ssn, email FROM customers ORDER BY id LIMIT 3", "SELECT count(*) FROM orders", "SELECT 1 / 0", "SELEC 1",
     "SELECT *\n  FROM products\n WHERE id < 5", "select 'Grüße, 世界', 'a\\b', '50%_', 'say \"hi\"'\t-- a, comment\n", "SELECT * FROM nowhere",
@@ -240,7 +242,7 @@ def compare(lake, postgres, sql, exact=False):
         if ours.state and not theirs.state:
             return "refused", str(ours), str(theirs)
         if theirs.state and not ours.state:
-            return "beyond" if theirs.state[:2] in ("42", "0A") else "WRONG", str(ours), str(theirs)
+            return "beyond" if theirs.state in BEYOND else "WRONG", str(ours), str(theirs)
         if ours.state[:2] != theirs.state[:2]:
             return "STATE", str(ours), str(theirs)
         if found := difference(ours, theirs, sql, exact):
@@ -252,7 +254,7 @@ def compare(lake, postgres, sql, exact=False):
 def run_query(sides, sql, exact):
     """The worse of the verdicts on texts and on binary values."""
     found = []
-    for binary in (False,) if sql.startswith("COPY") else (False, True):
+    for binary in (False,) if sql.startswith(("COPY", "SET")) else (False, True):
         found.append((*compare(*(side.ask(sql, binary) for side in sides), sql, exact), "(binary) " * binary + sql))
     return max(found, key=lambda it: (VERDICTS.index(it[0]), it[1].startswith(BREAKDOWNS)))
 
@@ -267,27 +269,27 @@ def run_session(urls, case, exact):
     return verdict, ours, theirs, case
 
 
-def cases(path, only):
+def cases(name, lines, only):
     names = {}
-    for place, line in enumerate(path.read_text().split("\n"), 1):
+    for place, line in enumerate(lines, 1):
         if definition := re.fullmatch(r"(@\w+) = (.*)", line):
             names[definition[1]] = definition[2]
-        elif line and not line.startswith("--") and re.search(only, f"{path.name}:{place} {line}"):
+        elif line and not line.startswith("--") and re.search(only, f"{name}:{place} {line}"):
             marks, written = re.fullmatch(r"((?:[?!] )*)(.*)", line).groups()
-            yield f"{path.name}:{place}", marks, re.sub(r"@\w+", lambda it: names.get(it[0], it[0]), written).replace("⏎", "\n")
+            yield f"{name}:{place}", marks, re.sub(r"@\w+", lambda it: names.get(it[0], it[0]), written).replace("⏎", "\n")
 
 
-def run_file(path, urls, options, counts):
+def run_file(name, lines, urls, options, counts):
     cut = lambda said: " ".join(said.split("\n"))[:WIDTH]
     sides = [Side(url, "SET statement_timeout = 20000") for url in urls]
-    for place, marks, case in cases(path, options.only):
+    for place, marks, case in cases(name, lines, options.only):
         verdict, ours, theirs, sql = run_session(urls, case, "!" in marks) if ";;" in case else run_query(sides, case, "!" in marks)
         is_allowed = "?" in marks and verdict in ("refused", "STATE") and not ours.startswith(BREAKDOWNS)
         fails = verdict not in ("same", "beyond") and not is_allowed
         counts["refused, as they may be" if is_allowed else verdict] += 1
         counts["failures"] += fails
         if fails or options.verbose:
-            print(f"{place} {'allowed' if is_allowed else verdict} {cut(sql)}\n    lake: {cut(ours)}  |  PostgreSQL: {cut(theirs)}", flush=True)
+            print(f"{place} {'allowed' if is_allowed else verdict} {sql if fails else cut(sql)}\n    lake: {cut(ours)}  |  PostgreSQL: {cut(theirs)}", flush=True)
     sides[0].close(), sides[1].close()
 
 
@@ -311,7 +313,8 @@ def test(data, options):
         assert (found := compare(lake.ask(ours, binary), postgres.ask(theirs, binary), theirs))[0] == "WRONG", ("the control", ours, found)
     counts = collections.Counter()
     for path in sorted(CASES.glob("*.sql")):
-        run_file(path, (lake.url, postgres.url), options, counts)
+        run_file(path.name, path.read_text().split("\n"), (lake.url, postgres.url), options, counts)
+    run_file("grammar", answers_grammar.cases(options.seed, options.generated), (lake.url, postgres.url), options, counts)
     failures = counts.pop("failures", 0)
     print(f"answers-test: {failures} of {counts.total()} cases fail; " + "; ".join(f"{count} {verdict}" for verdict, count in counts.most_common()))
     assert extent(lake) == extent(postgres), "the lake's rows have changed meanwhile"
@@ -324,6 +327,8 @@ def main():
     parser.add_argument("work", nargs="?", type=pathlib.Path)
     parser.add_argument("--running", type=pathlib.Path, metavar="DEV_DATA_DIR", help="use this `writ dev` instead of starting one")
     parser.add_argument("--only", default="", metavar="REGEX", help="the cases in whose `FILE:LINE CASE` this is found")
+    parser.add_argument("--generated", type=int, default=240, metavar="COUNT", help="how many cases are made from a grammar, beside the written cases")
+    parser.add_argument("--seed", type=int, default=1, help="which ones")
     parser.add_argument("--verbose", action="store_true", help="also show the cases that pass")
     options = parser.parse_args()
     if options.running:

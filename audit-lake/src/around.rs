@@ -4,10 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::Statistics;
+use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_plan::filter_pushdown::{FilterDescription, FilterPushdownPhase};
 use datafusion::physical_plan::{
     ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan,
     PlanProperties, ReplaceChildrenOptions, StatisticsArgs,
@@ -17,6 +19,8 @@ use datafusion::physical_plan::{
 pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
     /// What the step is called in a plan.
     const NAME: &'static str;
+    /// Whether the steps above it are not told how its rows are ordered, and which of their columns are constant or equal.
+    const IS_OPAQUE: bool = false;
 
     /// The rows of one partition.
     fn run(
@@ -28,7 +32,12 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
 
     /// `input`, run in this way.
     fn around(self, input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
-        Arc::new(Around { input, way: self })
+        let mut properties = Arc::clone(input.properties());
+        if Self::IS_OPAQUE {
+            let nothing = EquivalenceProperties::new(input.schema());
+            properties = Arc::new(PlanProperties::clone(&properties).with_eq_properties(nothing));
+        }
+        Arc::new(Around { input, properties, way: self })
     }
 }
 
@@ -36,6 +45,7 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct Around<W> {
     input: Arc<dyn ExecutionPlan>,
+    properties: Arc<PlanProperties>,
     way: W,
 }
 
@@ -51,11 +61,11 @@ impl<W: Way> ExecutionPlan for Around<W> {
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.input.properties()
+        &self.properties
     }
 
     fn maintains_input_order(&self) -> Vec<bool> {
-        vec![true]
+        vec![!W::IS_OPAQUE]
     }
 
     fn benefits_from_input_partitioning(&self) -> Vec<bool> {
@@ -78,6 +88,16 @@ impl<W: Way> ExecutionPlan for Around<W> {
     ) -> Result<Arc<Statistics>> {
         let unknown = || Arc::new(Statistics::new_unknown(&self.schema()));
         Ok(inputs.first().map_or_else(unknown, Arc::clone))
+    }
+
+    /// What a join learns of its keys while it runs still reaches the files.
+    fn gather_filters_for_pushdown(
+        &self,
+        _: FilterPushdownPhase,
+        filters: Vec<Arc<dyn PhysicalExpr>>,
+        _: &ConfigOptions,
+    ) -> Result<FilterDescription> {
+        FilterDescription::from_children(filters, &self.children())
     }
 
     fn apply_expressions(

@@ -41,6 +41,7 @@ mod metrics;
 mod once;
 mod one_snapshot;
 mod paced;
+mod padded;
 mod peer;
 pub mod pg;
 mod proofs;

@@ -32,6 +32,7 @@ use crate::functions;
 use crate::log::Served;
 use crate::one_snapshot::OneSnapshot;
 use crate::paced::PaceJoins;
+use crate::padded::Padded;
 use crate::provider::{Files, Listed, Selection, register_stores};
 use crate::row::bigint;
 use crate::scope::Scope;
@@ -164,6 +165,8 @@ impl SqlEngine {
             .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
             // And what comes in one stream, as a series does, stays in its order. Scans of several files have a stream for each core.
             .with_round_robin_repartition(false)
+            // The engine does not agree with itself on which truths can be NULL, and would fail a group over one for that.
+            .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)
             .with_batch_size(ROWS_AT_ONCE);
@@ -201,7 +204,9 @@ impl SqlEngine {
             analyzer.rules.insert(0, Arc::new(OneSnapshot));
             analyzer.rules.push(Arc::new(BoundResults));
         }
+        builder.physical_optimizers().get_or_insert_default().rules.insert(0, Arc::new(Padded));
         let builder = builder
+            .with_optimizer_rules(dialect::optimizer::rules())
             .with_physical_optimizer_rule(Arc::new(CountWindows))
             .with_physical_optimizer_rule(Arc::new(PaceJoins))
             .with_query_planner(Arc::new(Spread(Arc::clone(&self.workers))));

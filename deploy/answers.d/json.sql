@@ -39,11 +39,11 @@ SELECT x, json_extract_path(x::json, 'b', 'c') FROM @documents
 SELECT x, json_extract_path_text(x::json, 'b', 'c') FROM @documents
 SELECT x, jsonb_extract_path_text(x::jsonb, 's') FROM @documents
 SELECT x, json_array_length(x::json) FROM @documents
-? SELECT x, jsonb_pretty(x::jsonb) FROM @documents
-? SELECT x, jsonb_strip_nulls(x::jsonb) FROM @documents
-? SELECT x, x::jsonb || '{"n": 1}' FROM @documents
+SELECT x, jsonb_pretty(x::jsonb) FROM @documents
+SELECT x, jsonb_strip_nulls(x::jsonb) FROM @documents
+SELECT x, x::jsonb || '{"n": 1}' FROM @documents
 ? SELECT x, x::jsonb @? '$.a' FROM @documents
-? SELECT x, (x::jsonb)['a'] FROM @documents
+SELECT x, (x::jsonb)['a'] FROM @documents
 SELECT x, to_json(x) FROM @documents
 SELECT x, to_jsonb(x) FROM @documents
 SELECT '{bad'::json
@@ -75,10 +75,10 @@ SELECT jsonb_agg(actor_user ORDER BY seq) FROM sessions
 SELECT json_object_agg(k, n ORDER BY k) FROM (VALUES ('a', 1), ('b', NULL)) v(k, n)
 SELECT jsonb_object_agg(k, n ORDER BY k) FROM (VALUES ('a', 1), ('b', NULL)) v(k, n)
 SELECT row_to_json(t) FROM (SELECT seq, time, sqlstate FROM statements) t
-? SELECT array_to_json(ARRAY[1, NULL])
+SELECT array_to_json(ARRAY[1, NULL])
 ? SELECT jsonb_set('{"a": 1}', '{a}', '2')
 ? SELECT jsonb_path_query('{"a": [1, 2]}', '$.a[*]')
-? SELECT '{"a": 1}'::jsonb - 'a'
+SELECT '{"a": 1}'::jsonb - 'a'
 SELECT seq, bind_values::json ->> 0 FROM statements WHERE bind_values LIKE '[%'
 SELECT seq, e FROM statements, json_array_elements_text(bind_values::json) e WHERE bind_values LIKE '[%'
 SELECT jsonb_exists('{"a": 1}', 'a'), jsonb_exists_all('{"a": 1}', '{a,b}'), jsonb_exists_any('["a", 1]', '{a,b}')

@@ -200,3 +200,8 @@ SELECT seq, duration_us / 1000.0 FROM statements
 SELECT seq, bytes / rows FROM statements
 SELECT seq, bytes / nullif(rows, 0) FROM statements
 SELECT seq, pg_size_pretty(bytes * 1000) FROM statements
+-- A `real` is compared with other numbers as `double precision`, but with a list of constants as itself.
+SELECT x = 0.1, x > 0.1, x = '0.1', x BETWEEN 0 AND 0.1, x IS DISTINCT FROM 0.1, nullif(x, 0.1), CASE x WHEN 0.1 THEN 1 END FROM (VALUES (0.1::real)) t(x)
+SELECT x IN (0.1), x IN (0.1, 0.2), x IN (y, 5), x = ANY (ARRAY[0.1, 0.2]), x = ANY (l), x = ANY ('{0.1}'), x IN (SELECT 0.1) FROM (VALUES (0.1::real, 0.1, ARRAY[0.1])) t(x, y, l)
+SELECT 16777216::real = 16777217, 16777217 IN (16777216::real, 1), greatest(0.1::real, 0.1)
+SELECT 5::real / 3, 16777217 * 1::real, 0.1::real + 0.1, 5::real / '3', 5::real / 3::real, CASE 0.1::real WHEN 1 THEN 0 WHEN '0.1' THEN 1 END

@@ -61,19 +61,19 @@ SELECT * FROM (VALUES ('n', (SELECT count(*) FROM sessions))) t
 -- A table that is called as a column.
 SELECT seq, (SELECT max(seq) FROM sessions WHERE sessions.seq < statements.seq) FROM statements
 SELECT seq FROM statements WHERE EXISTS (SELECT 1 FROM sessions WHERE sessions.session_id = statements.session_id)
-? SELECT e->>'a', e.value FROM jsonb_array_elements('[{"a":1}]') e
+SELECT e->>'a', e.value FROM jsonb_array_elements('[{"a":1}]') e
 -- What FILTER or CASE guards.
 SELECT actor_user, sum(bytes / rows) FILTER (WHERE rows > 0) FROM statements GROUP BY 1
 ? SELECT x, CASE WHEN x <> 0 THEN (SELECT max(z / a.x) FROM @b) END FROM @a
 ? SELECT * FROM (SELECT v::int n FROM (VALUES ('1'), ('x')) t(v) WHERE v ~ '^\d+$') u WHERE n > 0
 -- An item that is called as a column.
-? SELECT * FROM (SELECT seq, time::date AS time FROM sessions ORDER BY sessions.time LIMIT 2) t
-? SELECT upper(decision) AS decision, count(*) FROM statements GROUP BY decision ORDER BY statements.decision
+SELECT * FROM (SELECT seq, time::date AS time FROM sessions ORDER BY sessions.time LIMIT 2) t
+SELECT upper(decision) AS decision, count(*) FROM statements GROUP BY decision ORDER BY statements.decision
 -- Keys of ORDER BY that are not selected.
 SELECT seq FROM statements ORDER BY (SELECT count(*) FROM access a WHERE a.statement_id = statements.statement_id) DESC, seq LIMIT 3
 ? SELECT seq, unnest(string_to_array(rules, ',')) FROM statements ORDER BY time, 2
-? SELECT DISTINCT ON (x) x, (SELECT count(*) FROM @b WHERE b.x = a.x) FROM @a ORDER BY x
-? SELECT DISTINCT ON (x) x, y IN (SELECT z FROM @b) FROM @a ORDER BY x, y
+SELECT DISTINCT ON (x) x, (SELECT count(*) FROM @b WHERE b.x = a.x) FROM @a ORDER BY x
+SELECT DISTINCT ON (x) x, y IN (SELECT z FROM @b) FROM @a ORDER BY x, y
 -- ANY of an array that a subquery gives.
 SELECT seq FROM sessions WHERE seq = ANY (ARRAY(SELECT seq FROM sessions))
 -- A function on the right of a RIGHT JOIN.
@@ -86,7 +86,7 @@ SELECT * FROM @a, LATERAL (SELECT z, row_number() OVER (ORDER BY z) FROM @b WHER
 -- Whole rows.
 ? SELECT count(s.*) FROM sessions s
 SELECT json_build_object('s', s) FROM sessions s
-? SELECT k, v FROM statements s, jsonb_each_text(to_jsonb(s)) e(k, v)
+SELECT k, v FROM statements s, jsonb_each_text(to_jsonb(s)) e(k, v)
 -- Parameters in rarer places.
 ? SELECT lag(seq, $1) OVER (ORDER BY seq) FROM sessions \bind [["int4", "2"]]
 ? SELECT x, sum(y) OVER (ORDER BY x, y ROWS $1 PRECEDING) FROM @a \bind ["2"]
@@ -102,14 +102,14 @@ SELECT * FROM unnest(ARRAY['a'], ARRAY[1])
 ? SELECT s.seq FROM sessions s, sessions t WHERE (s.time, s.ended_at) OVERLAPS (t.time, t.ended_at)
 ? SELECT split_part(client_address, ':', 1)::inet << '127.0.0.0/8' FROM sessions
 ? SELECT time::time(0) FROM sessions
-? SELECT jsonb_pretty('{"a":[1]}')
-? WITH t(p) AS (SELECT time, seq FROM sessions) SELECT * FROM t
+SELECT jsonb_pretty('{"a":[1]}')
+WITH t(p) AS (SELECT time, seq FROM sessions) SELECT * FROM t
 WITH t AS (SELECT 1 a) SELECT (WITH t AS (SELECT 2 a) SELECT a FROM t) FROM t
 ? SELECT x, (SELECT count(*) FROM @b WHERE b.z < max(a.y)) FROM @a GROUP BY x
 ? SELECT * FROM @a WHERE (x, y) = (SELECT x, z FROM @b WHERE x = 1)
 ? SELECT x FROM @a WHERE x IN ((SELECT 1), (SELECT 2))
 ? SELECT x FROM @a WHERE x = ANY (VALUES (1), (2))
-? SELECT DISTINCT x + 1 FROM @a ORDER BY a.x + 1
+SELECT DISTINCT x + 1 FROM @a ORDER BY a.x + 1
 ? SELECT x, y, count(*) FROM @a GROUP BY GROUPING SETS (x, ROLLUP (y))
 -- A name twice.
 SELECT * FROM (SELECT * FROM @a JOIN @b ON a.x = b.x) t
@@ -126,7 +126,7 @@ SELECT x, a.x, b.x, * FROM @a FULL JOIN @b USING (x) ORDER BY b.x, a.x, y, z
 SELECT x, count(b.x), count(a.x) FROM @a RIGHT JOIN @b USING (x) GROUP BY x
 SELECT * FROM (SELECT b.x, c.w FROM @a LEFT JOIN @b USING (x) LEFT JOIN @c USING (x)) t WHERE x > 1
 SELECT * FROM @a LEFT JOIN @b USING (x) WHERE EXISTS (SELECT 1 FROM @c WHERE c.x = b.x)
-? SELECT * FROM @a LEFT JOIN @b USING (x) WHERE b.x IS NULL AND EXISTS (SELECT 1 FROM @b WHERE b.x = 4)
+SELECT * FROM @a LEFT JOIN @b USING (x) WHERE b.x IS NULL AND EXISTS (SELECT 1 FROM @b WHERE b.x = 4)
 SELECT count(*) FROM (SELECT 1 FROM statements ORDER BY random() LIMIT 5) t
 SELECT DISTINCT ON (1, 1) x + 1 FROM @a
 -- Where names, order and NULL meet.
@@ -148,8 +148,8 @@ SELECT x, x NOT IN (1,2,5,6) OR false OR x NOT IN (3,4,7,8) FROM @a
 SELECT * FROM (SELECT 1 AS "10", 2 AS "10:30") t
 WITH RECURSIVE t AS (SELECT random() r), q(n, r) AS (SELECT 1, NULL::float8 UNION ALL SELECT n + 1, t.r FROM q, t WHERE n < 5) SELECT count(DISTINCT r) FROM q
 SELECT md5(string_agg(n::text, ',')) FROM (SELECT n + 1 AS n FROM generate_series(1, 100000) n WHERE n > 0) s
-? SELECT a.x / 2 FROM (SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)
-? SELECT a.x / 2 FROM (SELECT 1 m) d JOIN ((SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)) ON m = x
+SELECT a.x / 2 FROM (SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)
+SELECT a.x / 2 FROM (SELECT 1 m) d JOIN ((SELECT 1 x) a JOIN (SELECT 1.0 x) b USING (x)) ON m = x
 -- The merged column beside all of the right table.
 SELECT b.* FROM @a JOIN @b USING (x) WHERE x = 1
 SELECT b.*, x + 1 FROM @a LEFT JOIN @b USING (x)
@@ -157,18 +157,34 @@ SELECT c.*, a.x, y FROM @a LEFT JOIN @b USING (x) JOIN @c USING (x) WHERE x < 5
 SELECT b.*, w FROM @a JOIN @b USING (x) LEFT JOIN @c USING (x) WHERE x > 0
 SELECT b.*, a.x, b.x, x FROM @a JOIN @b USING (x) WHERE a.x = 3 ORDER BY x, z
 SELECT c.*, z FROM @a FULL JOIN @b USING (x) JOIN @c USING (x) WHERE x = 4
-? SELECT b.*, x / 2 FROM (SELECT 1.0 x) a JOIN (SELECT 1 x) b USING (x)
-? SELECT b.*, x / 2 FROM (SELECT 1 x) a LEFT JOIN (SELECT 1.0 x) b USING (x)
-? SELECT a.*, b.* FROM @a LEFT JOIN @b USING (x) WHERE CASE WHEN x > 1 THEN x END < 4
+SELECT b.*, x / 2 FROM (SELECT 1.0 x) a JOIN (SELECT 1 x) b USING (x)
+SELECT b.*, x / 2 FROM (SELECT 1 x) a LEFT JOIN (SELECT 1.0 x) b USING (x)
+SELECT a.*, b.* FROM @a LEFT JOIN @b USING (x) WHERE CASE WHEN x > 1 THEN x END < 4
 SELECT s.* FROM access a JOIN statements s USING (statement_id) WHERE statement_id > ''
 SELECT b.* FROM @a JOIN @b ON a.x = b.x WHERE x = 1
 SELECT b.* FROM @a JOIN @b USING (x), @c WHERE x = 1
-? SELECT b.* FROM @a RIGHT JOIN @b USING (x) WHERE x = 4
-? SELECT b.* FROM @a FULL JOIN @b USING (x) WHERE x = 4
-? SELECT b.*, c.* FROM @a LEFT JOIN @b USING (x) RIGHT JOIN @c USING (x) WHERE x = 5
+SELECT b.* FROM @a RIGHT JOIN @b USING (x) WHERE x = 4
+SELECT b.* FROM @a FULL JOIN @b USING (x) WHERE x = 4
+SELECT b.*, c.* FROM @a LEFT JOIN @b USING (x) RIGHT JOIN @c USING (x) WHERE x = 5
 -- Long series whose ends are computed.
 SELECT count(*) FROM generate_series(now() - interval '30 days', now(), interval '1 minute')
 SELECT sum(n) FROM generate_series(0, 24 * 60 * 30) n
 SELECT sum(n) FROM generate_series(1, (SELECT 20000)) n
 SELECT count(*), count(s.seq) FROM generate_series(current_date - 60, current_date + 1, '1 minute') t LEFT JOIN statements s ON date_trunc('minute', s.time) = t
 SELECT count(*) FROM @a, generate_series(1, 100 * 1000) n WHERE n % 2 = x
+-- Keys in which NULL meets NULL, beside keys in which it does not.
+SELECT * FROM @a JOIN @b ON a.x IS NOT DISTINCT FROM b.x JOIN @c ON c.x = b.x OR false
+SELECT * FROM @a JOIN @b ON a.x IS NOT DISTINCT FROM b.x JOIN (VALUES (7)) d(k) ON k = y
+SELECT * FROM @a JOIN @b ON a.x = b.x JOIN @c ON c.x IS NOT DISTINCT FROM b.x
+SELECT * FROM @a JOIN @b ON y IS NOT DISTINCT FROM z WHERE a.x = b.x
+SELECT * FROM @a JOIN @b USING (x), LATERAL (SELECT y + 1) l
+SELECT * FROM @a LEFT JOIN LATERAL (SELECT x FROM @b WHERE z = y) l ON l.x = a.x
+-- One key twice.
+SELECT DISTINCT ON (x) x, y FROM @a ORDER BY x DESC, a.x, y
+SELECT x, array_agg(y ORDER BY y DESC, y) FROM @a GROUP BY x
+-- What has one value before an outer join has two after it.
+SELECT a.y, z FROM @a LEFT JOIN @b ON a.x = b.x AND z = 10 ORDER BY z DESC, a.y
+SELECT y, n FROM (SELECT count(*) AS n FROM @b) t RIGHT JOIN @a ON x = 1 ORDER BY n DESC, y LIMIT 3
+SELECT y, rank() OVER (PARTITION BY z ORDER BY y) FROM @a FULL JOIN (SELECT * FROM @b WHERE z = 10) t USING (x)
+SELECT array_agg(y ORDER BY z DESC, y) FROM @a LEFT JOIN @b ON a.x = b.x AND z = 10
+SELECT s.seq, t.decision FROM sessions s LEFT JOIN statements t ON t.session_id = s.session_id AND t.decision = 'deny' AND t.actor_kind = 'agent' ORDER BY 2, 1

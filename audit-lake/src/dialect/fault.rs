@@ -4,7 +4,7 @@ use datafusion::arrow::error::ArrowError;
 use datafusion::common::SchemaError;
 use datafusion::error::DataFusionError;
 use writ_model::sqlstate::{
-    NOT_SUPPORTED, SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_FUNCTION, UNDEFINED_TABLE,
+    NOT_SUPPORTED, SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_FUNCTION,
 };
 
 pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
@@ -22,6 +22,7 @@ pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
 pub(crate) const UNDEFINED_OBJECT: SqlState = SqlState("42704");
 pub(crate) const NOT_GROUPED: SqlState = SqlState("42803");
 pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
+pub(crate) const INVALID_REFERENCE: SqlState = SqlState("42P10");
 pub(crate) const OUT_OF_MEMORY: SqlState = SqlState("53200");
 pub(crate) const ENDED: SqlState = SqlState("57014");
 const FILE_ERROR: SqlState = SqlState("58030");
@@ -68,7 +69,7 @@ impl Fault {
         {
             return own.clone();
         }
-        let text = root.message().replace(super::MARK, "#");
+        let text = super::unmarked(&root.message());
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors take more of the disk than there is for them; ask for a shorter period or for fewer columns";
             return Self { state: SqlState("53100"), text: text.to_owned() };
@@ -83,6 +84,11 @@ impl Fault {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or compare with = alone in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
+            }
+            NOT_GROUPED => {
+                let said = text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
+                let text = said.split(", currently only").next().unwrap_or(said).to_owned();
+                Self { state: NOT_GROUPED, text }
             }
             state => Self { state, text },
         }
@@ -109,7 +115,9 @@ fn state_of(error: &DataFusionError, text: &str) -> SqlState {
             ArrowError::InvalidArgumentError(_) => INVALID_VALUE,
             _ => INTERNAL,
         },
-        DataFusionError::IoError(_) | DataFusionError::External(_) => FILE_ERROR,
+        DataFusionError::IoError(_)
+        | DataFusionError::ObjectStore(_)
+        | DataFusionError::External(_) => FILE_ERROR,
         _ => INTERNAL,
     }
 }
@@ -117,9 +125,7 @@ fn state_of(error: &DataFusionError, text: &str) -> SqlState {
 /// The engine has only words for what is wrong with a statement.
 fn of_plan(text: &str) -> SqlState {
     let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
-    if text.contains("table '") && text.contains("not found") {
-        UNDEFINED_TABLE
-    } else if says(&["Invalid function", "No function matches", "failed to match any signature"]) {
+    if says(&["Invalid function", "No function matches", "failed to match any signature"]) {
         UNDEFINED_FUNCTION
     } else if says(&["must be in GROUP BY", "must appear in the GROUP BY"]) {
         NOT_GROUPED

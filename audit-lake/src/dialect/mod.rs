@@ -1,6 +1,6 @@
 //! SQL as PostgreSQL means it, on an engine that means much of it otherwise.
 //!
-//! A text is parsed once, and never printed again. [`syntax`] turns each operator, cast and function of the tree into a call by name;
+//! A text is parsed once, and never printed again. [`syntax`] settles what each name means, and turns each operator, cast and function of the tree into a call by name;
 //! [`typing`] answers these while the engine plans, by PostgreSQL's rules for types and from the tables of [`functions`]. What neither knows is
 //! refused, so nothing is answered by an accident of the engine. `deploy/answers-test` holds the result against PostgreSQL.
 
@@ -8,6 +8,7 @@ pub(crate) mod catalog;
 pub(crate) mod fault;
 pub(crate) mod functions;
 mod grammar;
+pub(crate) mod optimizer;
 mod stop;
 mod subqueries;
 mod syntax;
@@ -33,7 +34,7 @@ pub(crate) use syntax::read_only;
 use typing::Typing;
 use values::{Kind, Value, Zone};
 
-/// What stands behind this in the name of a column only tells it from others of that name.
+/// What stands behind this in the name of a column or a table only tells it from others of that name.
 pub(crate) const MARK: char = '\u{1f}';
 
 /// The longest name, in bytes.
@@ -42,6 +43,20 @@ const NAME_BYTES_MAX: usize = 63;
 /// The name of a column as a client is told it.
 fn shown(name: &str) -> &str {
     &name[..name.find(MARK).unwrap_or(name.len()).min(name.floor_char_boundary(NAME_BYTES_MAX))]
+}
+
+/// A text of the engine, with the names in it as the statement has them.
+pub(crate) fn unmarked(text: &str) -> String {
+    let mut parts = text.split(MARK);
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        // A column that the statement does not have is nothing but its mark.
+        match plain.ends_with(|last: char| last.is_alphanumeric() || "_?".contains(last)) {
+            true => plain.push_str(part.trim_start_matches(|it: char| it.is_ascii_alphanumeric())),
+            false => plain.extend(["#", part]),
+        }
+    }
+    plain
 }
 
 /// What a statement means beyond its text.
@@ -98,16 +113,10 @@ impl Planned {
     /// The name and the type of each column of its answer.
     pub(crate) fn columns(&self) -> Vec<(String, Kind)> {
         let fields = self.plan.schema().fields();
-        // The engine tells the columns of a subquery that have one name apart as `x` and `x:1`.
-        let name = |name: &'_ str| match name.rsplit_once(':') {
-            Some((own, count))
-                if matches!(count.as_bytes(), [b'1'..=b'9']) && fields.find(own).is_some() =>
-            {
-                shown(own).to_owned()
-            }
-            _ => shown(name).to_owned(),
-        };
-        fields.iter().map(|field| (name(field.name()), Kind::of(field.data_type()))).collect()
+        fields
+            .iter()
+            .map(|field| (shown(field.name()).to_owned(), Kind::of(field.data_type())))
+            .collect()
     }
 
     /// The one that says how it would run, or with `analyze` how it did.
@@ -125,8 +134,8 @@ pub(crate) fn plan(
     parameters: Vec<Parameter>,
 ) -> BoxFuture<'static, Result<Planned>> {
     Box::pin(async move {
-        let optional = syntax::rewrite(&mut query)?;
-        let typing = Arc::new(Typing::new(state.clone(), scene, parameters, optional));
+        syntax::rewrite(&mut query)?;
+        let typing = Arc::new(Typing::new(state.clone(), scene, parameters));
         let builder = SessionStateBuilder::new_from_existing(state)
             .with_expr_planners(vec![Arc::<Typing>::clone(&typing)])
             .with_relation_planners(vec![Arc::<Typing>::clone(&typing)]);

@@ -15,10 +15,11 @@ use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConve
 use serde::{Deserialize, Serialize};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
-use crate::around::{Around, Way};
+use crate::around::Way;
 use crate::bounded::Bounds;
 use crate::dialect::fault::external;
 use crate::paced::Paced;
+use crate::padded::Padded;
 use crate::windows::{Gathered, Turns};
 
 /// Has the [`Settings`] of a plan, as JSON.
@@ -84,6 +85,7 @@ impl PhysicalExtensionCodec for Codec {
         Ok(match std::str::from_utf8(name) {
             Ok(Gathered::NAME) => Gathered.around(Arc::clone(input)),
             Ok(Turns::NAME) => Turns.around(Arc::clone(input)),
+            Ok(Padded::NAME) => Padded.around(Arc::clone(input)),
             _ => Paced.around(Arc::clone(input)),
         })
     }
@@ -94,8 +96,7 @@ impl PhysicalExtensionCodec for Codec {
         name: &mut Vec<u8>,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        if node.is::<Around<Paced>>() || node.is::<Around<Gathered>>() || node.is::<Around<Turns>>()
-        {
+        if [Paced::NAME, Padded::NAME, Gathered::NAME, Turns::NAME].contains(&node.name()) {
             name.extend(node.name().bytes());
             Ok(())
         } else {

@@ -70,6 +70,17 @@ pub(super) fn has(name: &str) -> bool {
     names().any(|known| known == name) || view(&format!("pg_catalog.{name}")).is_some()
 }
 
+/// The names of a table's columns; `None`: there is no such table.
+pub(super) fn columns(schema: &str, table: &str) -> Result<Option<Vec<String>>> {
+    let of_lake = |all: &SchemaRef| all.fields().iter().map(|it| it.name().clone()).collect();
+    let own = |table: &Table| table.columns().iter().map(|(name, _)| name.clone()).collect();
+    Ok(match schema {
+        "public" => LAKE.get().and_then(|tables| tables.get(table)).map(of_lake),
+        "pg_catalog" => Catalog::get()?.tables.get(table).map(own),
+        _ => None,
+    })
+}
+
 /// Its query, by its name with the schema.
 pub(super) fn view(name: &str) -> Option<&'static str> {
     VIEWS.split("\n--- ").find_map(|view| view.strip_prefix(name)?.strip_prefix('\n'))

@@ -92,6 +92,8 @@ pub(super) const ALL: &[Entry] = &[
         made(a, format!("{{ {} }}", a.joined(members, ", ")?))
     })
     .growing(),
+    rows("jsonb_pretty(jsonb) text", |a| ok(pretty(a, a.text(0), "\n")?)).growing(),
+    rows("jsonb_strip_nulls(jsonb) jsonb", |a| made(a, without_nulls(a, a.text(0))?)).growing(),
     rows("@>(jsonb, jsonb) bool", |a| ok(contains(a.text(0), a.text(1), true)?)),
     rows("<@(jsonb, jsonb) bool", |a| ok(contains(a.text(1), a.text(0), true)?)),
     rows("? jsonb_exists(jsonb, text) bool", |a| ok(has(&Json::of(a.text(0))?, a.text(1)))),
@@ -108,6 +110,39 @@ pub(super) const ALL: &[Entry] = &[
         Json::Scalar(_) => Err(fault(INVALID_VALUE, "cannot delete from scalar")),
     }),
 ];
+
+/// Each member and element on a line of its own. `line`: a line break, and the blanks of this level.
+fn pretty(a: &Call<'_>, value: &str, line: &str) -> Result<String> {
+    a.stop.check()?;
+    let (open, close, parts): (_, _, Vec<_>) = match Json::of(value)? {
+        Json::Scalar(alone) => return Ok(alone.to_owned()),
+        Json::Array(all) => ('[', ']', all.into_iter().map(|it| (String::new(), it)).collect()),
+        Json::Object(all) => {
+            ('{', '}', all.into_iter().map(|(name, it)| (json::string(&name) + ": ", it)).collect())
+        }
+    };
+    let inner = format!("{line}    ");
+    let lines =
+        parts.into_iter().map(|(name, it)| Ok(format!("{inner}{name}{}", pretty(a, it, &inner)?)));
+    Ok(format!("{open}{}{line}{close}", a.joined(lines, ",")?))
+}
+
+/// Without the members that are null, at all levels; arrays keep theirs.
+fn without_nulls(a: &Call<'_>, value: &str) -> Result<String> {
+    a.stop.check()?;
+    Ok(match Json::of(value)? {
+        Json::Scalar(alone) => alone.to_owned(),
+        Json::Array(all) => {
+            format!("[{}]", a.joined(all.into_iter().map(|it| without_nulls(a, it)), ",")?)
+        }
+        Json::Object(all) => {
+            let known = all.into_iter().filter(|(_, it)| *it != "null");
+            let members =
+                known.map(|(name, it)| Ok(json::string(&name) + ":" + &without_nulls(a, it)?));
+            format!("{{{}}}", a.joined(members, ",")?)
+        }
+    })
+}
 
 /// As JSON or as text, whichever the function gives.
 fn part<'a>(a: &Call<'a>, found: Option<&'a str>) -> Result<Value<'a>> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::common::Column;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -78,6 +78,7 @@ impl Joiner<'_> {
                 }
                 Ok(LogicalPlan::SubqueryAlias(it))
             }
+            LogicalPlan::Distinct(Distinct::On(it)) => self.with_answers_below(it),
             LogicalPlan::Aggregate(it) => self.gathered_in_order(it),
             LogicalPlan::Unnest(it) => without_keys(it),
             LogicalPlan::RecursiveQuery(it) => {
@@ -119,6 +120,33 @@ impl Joiner<'_> {
         let sorted =
             self.node(LogicalPlan::Sort(Sort { input: Arc::new(input), ..sort.clone() }))?;
         Builder::from(sorted).project(columns(&sort.input))?.build()
+    }
+
+    /// The engine has no subqueries beside `DISTINCT ON`, and would draw a random key anew for the select list. Both become columns of what it reads.
+    fn with_answers_below(&mut self, it: DistinctOn) -> Result<LogicalPlan> {
+        let mut answers: Vec<(Expr, Column)> = Vec::new();
+        let drawn: Vec<Expr> = it.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
+        let mut below = |part: Expr| {
+            if of(&part).is_none() && !drawn.contains(&part) {
+                return Ok(Transformed::no(part));
+            }
+            let at = answers.iter().position(|(known, _)| *known == part).unwrap_or_else(|| {
+                answers.push((part, self.name()));
+                answers.len() - 1
+            });
+            Ok(Transformed::yes(Expr::Column(answers[at].1.clone())))
+        };
+        let node = LogicalPlan::Distinct(Distinct::On(it));
+        let node = node.map_expressions(|expr| expr.transform_down(&mut below))?;
+        if !node.transformed {
+            return Ok(node.data);
+        }
+        let wider = |rows: LogicalPlan| {
+            let answers = answers.iter().map(|(answer, name)| answer.clone().alias(&name.name));
+            let all: Vec<Expr> = columns(&rows).into_iter().chain(answers).collect();
+            self.node(Builder::from(rows).project(all)?.build()?).map(Transformed::yes)
+        };
+        node.data.map_children(wider)?.data.recompute_schema()
     }
 
     /// Columns for these keys, and the keys by them.

@@ -3,20 +3,15 @@
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, Expr, Function,
-    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident, Interval,
-    ObjectName, Subscript, UnaryOperator, Value, ValueWithSpan, WindowFrameBound, WindowSpec,
-    WindowType,
+    FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Interval, ObjectName,
+    Subscript, UnaryOperator, Value, ValueWithSpan, WindowFrameBound, WindowSpec, WindowType,
 };
 use writ_model::sqlstate::UNDEFINED_FUNCTION;
 
-use super::{
-    builtin, call, exact, folded, function, joins_conditions, names, null, number, relations, take,
-    text,
-};
-use crate::dialect::fault::{WRONG_STATEMENT, WRONG_TYPE, fault, quoted, unsupported};
+use super::{builtin, call, exact, function, names, null, number, relations, take, text};
+use crate::dialect::fault::{WRONG_STATEMENT, fault, quoted, unsupported};
 use crate::dialect::values::Kind;
 use crate::dialect::{MARK, typing};
-use crate::views::VIEWS;
 
 /// Functions that give rows, each by the one that gives them as a list.
 const ROWS: [(&str, &str); 12] = [
@@ -33,8 +28,6 @@ const ROWS: [(&str, &str); 12] = [
     ("jsonb_object_keys", "jsonb_object_keys"),
     ("pg_partition_ancestors", "pg_partition_ancestors"),
 ];
-/// The arguments of `make_interval`, which is mostly called by their names.
-const OF_INTERVAL: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
 
 pub(super) fn gives_rows(name: &str) -> bool {
     ROWS.iter().any(|(known, _)| *known == name)
@@ -61,118 +54,6 @@ pub(super) fn name_of_type(kind: &DataType) -> String {
     .to_owned()
 }
 
-/// Puts right what the parser binds otherwise than PostgreSQL, before the parts are looked at.
-pub(super) fn before(expr: &mut Expr) -> Result<()> {
-    rebind(expr);
-    match expr {
-        // `-2 ^ 2` is 4.
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
-            if matches!(**inner, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
-        {
-            *expr = take(inner);
-            if let Expr::BinaryOp { left, .. } = expr {
-                **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take(left)) };
-            }
-        }
-        // Its sign belongs to a number: the least has no opposite.
-        Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
-            if digits(inner).is_some_and(|digits| !digits.starts_with('-')) =>
-        {
-            *expr = number(format!("-{inner}"));
-        }
-        // A `numeric` has no room for all that these have.
-        Expr::Cast { expr: inner, data_type, .. }
-            if digits(inner).is_some() && name_of_type(data_type).starts_with("float") =>
-        {
-            **inner = text(inner.to_string());
-        }
-        Expr::Function(Function { name, args: FunctionArguments::Subquery(query), .. })
-            if builtin(name)? == "array" =>
-        {
-            *expr = Expr::Subquery(Box::new(relations::gathered(Clone::clone(query))?));
-        }
-        Expr::Function(function) if builtin(&function.name)? == "make_interval" => {
-            by_places(function)?
-        }
-        // It is one array, not the rows of a subquery.
-        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
-            if relations::is_array_of_query(right) =>
-        {
-            **right = Expr::Function(function("coalesce", [take(right)]));
-        }
-        // PostgreSQL would append to the truth.
-        Expr::BinaryOp { op, right, .. }
-            if op.to_string().contains('~')
-                && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>
-        {
-            return Err(fault(
-                WRONG_TYPE,
-                format!("{op} binds as tightly as ||; write the pattern in parentheses"),
-            ));
-        }
-        _ => {}
-    }
-    Ok(())
-}
-
-/// How tightly one of `OR`, `AND`, `NOT` and `IS DISTINCT FROM` binds, and what stands on its right.
-fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
-    match expr {
-        Expr::BinaryOp { op: BinaryOperator::Or, right, .. } => Some((0, right)),
-        Expr::BinaryOp { op: BinaryOperator::And, right, .. } => Some((1, right)),
-        Expr::UnaryOp { op: UnaryOperator::Not, expr } => Some((2, expr)),
-        Expr::IsDistinctFrom(_, right) | Expr::IsNotDistinctFrom(_, right) => Some((3, right)),
-        _ => None,
-    }
-}
-
-/// In `a IS DISTINCT FROM b AND c` the parser has compared `a` with all that follows.
-fn rebind(expr: &mut Expr) {
-    let Some((own, right)) = loose(expr) else { return };
-    rebind(right);
-    let is_looser =
-        |part: &mut Expr| joins_conditions(part) && loose(part).is_some_and(|(its, _)| its < own);
-    if !is_looser(right) {
-        return;
-    }
-    let mut all = take(right);
-    let mut first = &mut all;
-    while is_looser(first) {
-        let Expr::BinaryOp { left, .. } = first else { return };
-        first = left;
-    }
-    *right = take(first);
-    *first = take(expr);
-    *expr = all;
-}
-
-fn digits(expr: &Expr) -> Option<&str> {
-    match expr {
-        Expr::Value(ValueWithSpan { value: Value::Number(digits, _), .. }) => Some(digits),
-        _ => None,
-    }
-}
-
-fn by_places(call: &mut Function) -> Result<()> {
-    let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
-    let mut all = OF_INTERVAL.map(|_| FunctionArgExpr::Expr(number(0)));
-    for (at, argument) in list.args.drain(..).enumerate() {
-        let (at, value) = match argument {
-            FunctionArg::Named { name, arg, .. }
-            | FunctionArg::ExprNamed { name: Expr::Identifier(name), arg, .. } => {
-                (OF_INTERVAL.iter().position(|known| *known == folded(&name)), arg)
-            }
-            FunctionArg::Unnamed(arg) => (Some(at), arg),
-            FunctionArg::ExprNamed { arg, .. } => (None, arg),
-        };
-        let unknown =
-            || fault(UNDEFINED_FUNCTION, format!("make_interval takes {}", OF_INTERVAL.join(", ")));
-        *at.and_then(|at| all.get_mut(at)).ok_or_else(unknown)? = value;
-    }
-    list.args = all.map(FunctionArg::Unnamed).into();
-    Ok(())
-}
-
 fn not(expr: Expr, is_negated: bool) -> Expr {
     if is_negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(expr) } } else { expr }
 }
@@ -184,15 +65,7 @@ fn cast(expr: Expr, kind: &str) -> Expr {
 /// Its parts have been rewritten.
 pub(super) fn after(expr: Expr) -> Result<Expr> {
     Ok(match expr {
-        Expr::Identifier(name)
-            if name.quote_style.is_none()
-                && ["current_schema", "current_role"].contains(&folded(&name).as_str()) =>
-        {
-            call(&folded(&name), [])
-        }
-        Expr::CompoundIdentifier(parts) => column(parts),
-        Expr::Identifier(_)
-        | Expr::Exists { .. }
+        Expr::Exists { .. }
         | Expr::Subquery(_)
         | Expr::GroupingSets(_)
         | Expr::Cube(_)
@@ -237,16 +110,6 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
         Expr::Function(function) => called(function)?,
         other => with_operator(other)?,
     })
-}
-
-/// A client may call the database as it likes, and a table's schema adds nothing.
-fn column(mut parts: Vec<Ident>) -> Expr {
-    let mut parts = parts.split_off(parts.len().saturating_sub(2));
-    // `sessions` has a column `statements`, and the engine would look for a field of that.
-    if parts.first().is_some_and(|table| VIEWS.iter().any(|(name, _)| *name == folded(table))) {
-        parts.insert(0, exact("public"));
-    }
-    Expr::CompoundIdentifier(parts)
 }
 
 fn with_operator(expr: Expr) -> Result<Expr> {
@@ -451,12 +314,7 @@ fn keep_frame(window: &mut WindowSpec) {
 
 fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
     Ok(match (root, access) {
-        (Expr::Identifier(table), AccessExpr::Dot(Expr::Identifier(column))) => {
-            Expr::CompoundIdentifier(vec![table, column])
-        }
-        (record, AccessExpr::Dot(Expr::Identifier(field))) => {
-            call("[]", [record, text(folded(&field))])
-        }
+        (record, AccessExpr::Dot(field @ Expr::Value(_))) => call("[]", [record, field]),
         (list, AccessExpr::Subscript(Subscript::Index { index })) => call("[]", [list, index]),
         (
             list,
@@ -473,8 +331,27 @@ fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
     })
 }
 
+/// Gives a function that makes JSON the whole rows among its arguments as JSON; returns whether there are any.
+fn rows_as_json(said: &mut Function) -> bool {
+    let FunctionArguments::List(list) = &mut said.args else { return false };
+    let mut has_any = false;
+    for argument in &mut list.args {
+        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(row)) = argument
+            && let Some(json) = arguments_of(row, typing::WHOLE_ROW).and_then(|mut all| all.pop())
+        {
+            (*row, has_any) = (json, true);
+        }
+    }
+    has_any
+}
+
 fn called(mut said: Function) -> Result<Expr> {
-    let name = builtin(&said.name)?;
+    let mut name = builtin(&said.name)?;
+    let makes_json = name.contains("to_json")
+        || name.starts_with("json") && (name.contains("_build_") || name.ends_with("_agg"));
+    if makes_json && rows_as_json(&mut said) && name == "row_to_json" {
+        name = "to_json".to_owned();
+    }
     if said.over.is_some() || typing::is_aggregate(&name) {
         return aggregate(said, &name);
     }

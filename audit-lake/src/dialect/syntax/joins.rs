@@ -1,298 +1,200 @@
-//! `USING` and `NATURAL`. PostgreSQL makes one column of two and puts it first; the engine keeps both, and shows whichever it likes.
+//! The tables of a `FROM`, and how they are joined. `USING` and `NATURAL` become `ON`: the column that they make of two is an expression over both,
+//! as in PostgreSQL, and the tables keep their own.
 
-use std::cell::OnceCell;
-use std::collections::HashSet;
-use std::ops::ControlFlow;
+use std::rc::Rc;
 
 use datafusion::error::Result;
 use datafusion::logical_expr::JoinType;
 use datafusion::sql::sqlparser::ast::{
-    ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, OrderBy,
-    Select, SelectItem, TableFactor, TableWithJoins, Visit, Visitor, visit_expressions,
-    visit_expressions_mut,
+    Expr, JoinConstraint, JoinOperator, ObjectName, SetExpr, TableAlias, TableFactor,
+    TableWithJoins, Value,
 };
+use writ_model::sqlstate::{SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_TABLE};
 
-use super::{Mentions, exact, folded, take};
-use crate::dialect::MARK;
-use crate::dialect::fault::unsupported;
+use super::scope::{self, Column, Origin, Scope};
+use super::select::Items;
+use super::{Rewriter, and, call, exact, folded, relations};
+use crate::dialect::fault::{fault, quoted, unsupported};
+use crate::dialect::{MARK, catalog};
 
-fn kind_of(join: &Join) -> Option<(JoinType, &JoinConstraint)> {
-    Some(match &join.join_operator {
+fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint)> {
+    let (kind, how) = match operator {
+        JoinOperator::CrossJoin(how) => return Ok((JoinType::Inner, how)),
         JoinOperator::Join(how) | JoinOperator::Inner(how) => (JoinType::Inner, how),
         JoinOperator::Left(how) | JoinOperator::LeftOuter(how) => (JoinType::Left, how),
         JoinOperator::Right(how) | JoinOperator::RightOuter(how) => (JoinType::Right, how),
         JoinOperator::FullOuter(how) => (JoinType::Full, how),
-        _ => return None,
-    })
-}
-
-/// Adds the tables that an outer join of these may find no row in.
-pub(super) fn optional(from: &TableWithJoins, found: &mut HashSet<String>) {
-    let mut before = Vec::new();
-    let later = from.joins.iter().map(|join| (&join.relation, kind_of(join).map(|(kind, _)| kind)));
-    for (table, kind) in [(&from.relation, None)].into_iter().chain(later) {
-        if let TableFactor::NestedJoin { table_with_joins, .. } = table {
-            optional(table_with_joins, found);
-        }
-        if matches!(kind, Some(JoinType::Right | JoinType::Full)) {
-            found.extend(before.drain(..));
-        }
-        if matches!(kind, Some(JoinType::Left | JoinType::Full)) {
-            found.extend(names(table));
-        }
-        before.extend(names(table));
+        _ => return Err(unsupported("this kind of join")),
+    };
+    if *how == JoinConstraint::None {
+        return Err(fault(
+            SYNTAX_ERROR,
+            "syntax error: JOIN needs ON or USING; CROSS JOIN gives all pairs",
+        ));
     }
+    Ok((kind, how))
 }
 
-/// Its kind and the columns that it merges, none for `NATURAL`; `None`: it is another join.
-pub(in crate::dialect) fn merging(join: &Join) -> Option<(JoinType, Vec<String>)> {
-    let (kind, how) = kind_of(join)?;
+/// The names of the columns that a join merges; `None`: it has no `USING`, and is not `NATURAL`.
+fn merged_by(how: &JoinConstraint, left: &Scope, right: &Scope) -> Result<Option<Vec<String>>> {
+    let plain = |said: &ObjectName| {
+        let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
+        own.map(scope::name)
+            .ok_or_else(|| fault(SYNTAX_ERROR, "syntax error: USING takes names without a table"))
+    };
     match how {
-        JoinConstraint::Using(names) => Some((
-            kind,
-            names.iter().filter_map(|name| name.0.last()?.as_ident().map(folded)).collect(),
-        )),
-        JoinConstraint::Natural => Some((kind, Vec::new())),
-        _ => None,
+        JoinConstraint::Using(names) => names.iter().map(plain).collect::<Result<_>>().map(Some),
+        JoinConstraint::Natural => {
+            let names = left.columns.iter().map(|column| column.name.clone());
+            Ok(Some(names.filter(|name| right.columns.iter().any(|it| it.name == *name)).collect()))
+        }
+        JoinConstraint::On(_) | JoinConstraint::None => Ok(None),
     }
 }
 
-/// What the tables in it are called.
-fn names(table: &TableFactor) -> Vec<String> {
-    match table {
-        TableFactor::Table { alias: Some(alias), .. }
-        | TableFactor::UNNEST { alias: Some(alias), .. }
-        | TableFactor::Function { alias: Some(alias), .. }
-        | TableFactor::Derived { alias: Some(alias), .. } => vec![folded(&alias.name)],
-        TableFactor::Table { name, .. } => {
-            name.0.last().and_then(|last| last.as_ident()).map(folded).into_iter().collect()
-        }
-        TableFactor::NestedJoin { table_with_joins: all, .. } => all_names(all),
-        _ => Vec::new(),
-    }
-}
-
-fn all_names(all: &TableWithJoins) -> Vec<String> {
-    let later = all.joins.iter().map(|join| &join.relation);
-    [&all.relation].into_iter().chain(later).flat_map(names).collect()
-}
-
-/// The table of a kept column without a name: the statement asks for the left one by its table, and expects its own type.
-pub(in crate::dialect) const LEFT_IS_TOLD: &str = "left";
-
-/// A column by its table.
-type Told = (String, String);
-
-/// What `b.x` is called once `USING (x)` has made one column of it and another.
-fn kept((table, column): &Told) -> Ident {
-    exact(format!("{column}{MARK}{table}"))
-}
-
-fn told(expr: &Expr) -> Option<Told> {
-    let Expr::CompoundIdentifier(parts) = expr else { return None };
-    parts.last_chunk().map(|[table, column]| (folded(table), folded(column)))
-}
-
-/// Whether each `table.column` of the query means that of its own `FROM`, after all joins.
-fn is_plain(select: &Select, order: &Option<OrderBy>, it: &Told) -> bool {
-    struct Count<'c>(&'c str, usize);
-    impl Visitor for Count<'_> {
-        type Break = ();
-        fn pre_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
-            let is_one = !matches!(table, TableFactor::NestedJoin { .. });
-            self.1 += usize::from(is_one && names(table).iter().any(|name| name == self.0));
-            ControlFlow::Continue(())
-        }
-    }
-    let mut tables = Count(&it.0, 0);
-    let _ = (Visit::visit(select, &mut tables), Visit::visit(order, &mut tables));
-    let is_it = |expr: &Expr| {
-        if told(expr).as_ref() == Some(it) {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    };
-    tables.1 == 1 && visit_expressions(&select.from, is_it).is_continue()
-}
-
-/// Puts each such join into parentheses of its own, marked as global, where [`crate::dialect::typing`] plans it: the one column is then that of its
-/// left table. Where the statement asks for one of the two by its table, the join stays the engine's if that knows enough; else it keeps that one too,
-/// under another name.
-pub(super) fn select(
-    select: &mut Select,
-    order: &mut Option<OrderBy>,
-    mentions: &Mentions,
-) -> Result<()> {
-    let merges = select.from.iter().flat_map(|from| &from.joins).filter_map(merging).count();
-    let has_all = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
-    let all_of: Vec<String> = select.projection.iter().filter_map(all_of).collect();
-    let is_whole =
-        |table: &&String| all_of.contains(&format!("{table}.*")) || mentions.has("", table);
-    // Those of `NATURAL` are not known here: it may be any.
-    let is_among = |table: &str, columns: &[String]| match columns {
-        [] => mentions.0.iter().any(|(its, _)| its == table),
-        _ => columns.iter().any(|column| mentions.has(table, column)),
-    };
-    let (said, mut all_kept) = (OnceCell::new(), Vec::new());
-    let mut from = select.from.clone();
-    from.iter_mut().filter(|_| !has_all).for_each(|from| turn(from, |table| is_whole(&table)));
-    let mut decide = |kind, [left, right]: [Vec<String>; 2], columns: &[String]| {
-        let is_merged = matches!(kind, JoinType::Right | JoinType::Full);
-        let tables = || right.iter().chain(left.iter().filter(|_| is_merged));
-        let is_apart = tables().any(|table| is_whole(&table) || is_among(table, columns));
-        let is_asked = has_all && kind != JoinType::Inner
-            || is_merged && (merges > 1 || is_among("", columns));
-        // `t.*` has the columns of `t` in their own order.
-        let in_place = left.iter().any(|table| is_whole(&table)).then(Told::default);
-        if in_place.is_some() && !is_asked && (has_all || columns.is_empty()) {
-            return Ok(None);
-        }
-        if in_place.is_some() && has_all {
-            return Err(unsupported("`*` beside `t.*` in an outer join with USING; write ON"));
-        }
-        let is_left_told =
-            !is_merged && left.iter().any(|table| is_whole(&table) || is_among(table, columns));
-        let marks = in_place
-            .into_iter()
-            .chain(is_left_told.then(|| (LEFT_IS_TOLD.to_owned(), String::new())));
-        if !is_apart || kind == JoinType::Inner && columns.is_empty() && has_all {
-            return Ok(Some(marks.collect()));
-        }
-        let each =
-            tables().flat_map(|table| columns.iter().map(|column| (table.clone(), column.clone())));
-        let each: Vec<Told> =
-            each.filter(|it| said.get_or_init(|| mentioned(select, order)).contains(it)).collect();
-        let can_keep = !columns.is_empty()
-            && !tables().any(|table| is_whole(&table))
-            && each.iter().all(|it| is_plain(select, order, it));
-        if can_keep && (is_asked || has_all || merges > 1) {
-            all_kept.extend(each.iter().cloned());
-            return Ok(Some(each.into_iter().chain(marks).collect()));
-        }
-        match is_asked {
-            true => Err(unsupported(
-                "an outer join with USING whose column is asked for in so many ways; write ON",
-            )),
-            false => Ok(None),
-        }
-    };
-    from.iter_mut().try_for_each(|from| nest(from, &mut decide))?;
-    select.from = from;
-    if !all_kept.is_empty() {
-        read_kept(select, order, &all_kept.into_iter().collect());
-    }
-    Ok(())
-}
-
-/// `t.*`, where an item is that.
-fn all_of(item: &SelectItem) -> Option<String> {
-    let SelectItem::QualifiedWildcard(table, _) = item else { return None };
-    Some(table.to_string().to_lowercase().replace('"', ""))
-}
-
-/// Puts the table of an inner join with `USING` to the left, if it alone is asked for whole: the one column can then be its own. Where the join stays
-/// the engine's, `WHERE` does not know that column.
-fn turn(from: &mut TableWithJoins, is_whole: impl Fn(&String) -> bool) {
-    for mut join in std::mem::take(&mut from.joins) {
-        let stands_alone = matches!(
-            join.relation,
-            TableFactor::Table { args: None, .. } | TableFactor::Derived { lateral: false, .. }
-        );
-        let is_inner =
-            matches!(merging(&join), Some((JoinType::Inner, names)) if !names.is_empty());
-        if stands_alone
-            && is_inner
-            && !join.global
-            && names(&join.relation).iter().any(&is_whole)
-            && !all_names(from).iter().any(&is_whole)
-        {
-            std::mem::swap(&mut from.relation, &mut join.relation);
-            if !from.joins.is_empty() {
-                let joins = std::mem::take(&mut from.joins);
-                let table_with_joins = Box::new(TableWithJoins { relation: join.relation, joins });
-                join.relation = TableFactor::NestedJoin { table_with_joins, alias: None };
+impl Rewriter {
+    /// What they bring. `before`: what stands to their left, which `LATERAL` may read.
+    pub(super) fn joined(&mut self, all: &mut TableWithJoins, before: &Scope) -> Result<Scope> {
+        let mut left = self.table(&mut all.relation, before)?;
+        for join in &mut all.joins {
+            let right = self.table(&mut join.relation, &before.beside(&left))?;
+            let ((kind, how), mut both) = (kind_of(&mut join.join_operator)?, left.and(&right)?);
+            if let Some(names) = merged_by(how, &left, &right)? {
+                let (merged, condition) = self.merge(kind, &names, &left, &right)?;
+                both.columns.retain(|column| !names.contains(&column.name));
+                both.columns.splice(..0, merged);
+                *how = JoinConstraint::On(condition);
+            } else {
+                self.within(both.clone(), |this| this.part(how))?;
             }
-        }
-        from.joins.push(join);
-    }
-}
-
-fn mentioned(select: &Select, order: &Option<OrderBy>) -> HashSet<Told> {
-    let mut all = HashSet::new();
-    let mut note = |expr: &Expr| {
-        all.extend(told(expr));
-        ControlFlow::<()>::Continue(())
-    };
-    let _ = (visit_expressions(select, &mut note), visit_expressions(order, &mut note));
-    all
-}
-
-/// Has the query read these by their other names, and `*` leave them out.
-fn read_kept(select: &mut Select, order: &mut Option<OrderBy>, all: &HashSet<Told>) {
-    for item in &mut select.projection {
-        match item {
-            SelectItem::Wildcard(options) => {
-                let names = all.iter().map(|it| ObjectName::from(vec![kept(it)]));
-                options.opt_exclude = Some(ExcludeSelectItem::Multiple(names.collect()));
+            if matches!(kind, JoinType::Right | JoinType::Full) {
+                left.make_optional();
             }
-            SelectItem::UnnamedExpr(expr) => {
-                if let Some((_, column)) = told(expr).filter(|it| all.contains(it)) {
-                    *item = SelectItem::ExprWithAlias { expr: take(expr), alias: exact(column) };
-                }
+            if matches!(kind, JoinType::Left | JoinType::Full) {
+                right.make_optional();
             }
-            _ => {}
+            left = both;
         }
+        Ok(left)
     }
-    let mut rename = |expr: &mut Expr| {
-        if let Some(it) = told(expr).filter(|it| all.contains(it)) {
-            *expr = Expr::Identifier(kept(&it));
-        }
-        ControlFlow::<()>::Continue(())
-    };
-    let _ = (visit_expressions_mut(select, &mut rename), visit_expressions_mut(order, &mut rename));
-}
 
-/// Is asked with the kind of a join, the tables of both sides, and its columns. Says which it keeps beside the merged ones, and by one
-/// without a name that these do not come first; `None`: it is the engine's.
-type Decide<'f> =
-    &'f mut dyn FnMut(JoinType, [Vec<String>; 2], &[String]) -> Result<Option<Vec<Told>>>;
-
-fn nest(from: &mut TableWithJoins, decide: Decide<'_>) -> Result<()> {
-    if let TableFactor::NestedJoin { table_with_joins, .. } = &mut from.relation {
-        nest(table_with_joins, decide)?;
-    }
-    for mut join in std::mem::take(&mut from.joins) {
-        if let TableFactor::NestedJoin { table_with_joins, .. } = &mut join.relation {
-            nest(table_with_joins, decide)?;
-        }
-        let Some((kind, columns)) = merging(&join).filter(|_| !join.global) else {
-            from.joins.push(join);
-            continue;
-        };
-        let keeps = decide(kind, [all_names(from), names(&join.relation)], &columns)?;
-        join.global = keeps.is_some();
-        if let JoinOperator::Join(JoinConstraint::Using(said))
-        | JoinOperator::Inner(JoinConstraint::Using(said))
-        | JoinOperator::Left(JoinConstraint::Using(said))
-        | JoinOperator::LeftOuter(JoinConstraint::Using(said))
-        | JoinOperator::Right(JoinConstraint::Using(said))
-        | JoinOperator::RightOuter(JoinConstraint::Using(said))
-        | JoinOperator::FullOuter(JoinConstraint::Using(said)) = &mut join.join_operator
-        {
-            said.extend(keeps.iter().flatten().map(|it| ObjectName::from(vec![kept(it)])));
-        }
-        let is_nested = join.global;
-        from.joins.push(join);
-        if is_nested {
-            let nothing = TableFactor::TableFunction { expr: super::null(), alias: None };
-            let all = TableWithJoins {
-                relation: std::mem::replace(&mut from.relation, nothing),
-                joins: std::mem::take(&mut from.joins),
+    /// The columns that a join makes of those with these names, and its condition.
+    fn merge(
+        &mut self,
+        kind: JoinType,
+        names: &[String],
+        left: &Scope,
+        right: &Scope,
+    ) -> Result<(Vec<Rc<Column>>, Expr)> {
+        let (mut merged, mut keys) = (Vec::new(), Vec::new());
+        for (at, name) in names.iter().enumerate() {
+            let wrong =
+                |state, how: &str| fault(state, format!("column {} in USING {how}", quoted(name)));
+            let of = |scope: &Scope, side| {
+                let found = scope::only(&scope.columns, name)?.map(|column| column.value.clone());
+                found.ok_or_else(|| {
+                    wrong(UNDEFINED_COLUMN, &format!("does not exist in the {side} table"))
+                })
             };
-            from.relation =
-                TableFactor::NestedJoin { table_with_joins: Box::new(all), alias: None };
+            let pair = vec![of(left, "left")?, of(right, "right")?];
+            if names[..at].contains(name) {
+                return Err(wrong(SqlState("42701"), "appears more than once"));
+            }
+            keys.push(call("=", self.sizes.copy(&pair)?));
+            let choice = match kind {
+                JoinType::Left => "left of",
+                JoinType::Right => "right of",
+                JoinType::Full => "coalesce",
+                _ => "either of",
+            };
+            merged.push(Rc::new(Column { name: name.clone(), value: call(choice, pair) }));
         }
+        Ok((merged, keys.into_iter().reduce(and).unwrap_or(Expr::value(Value::Boolean(true)))))
     }
-    Ok(())
+
+    fn table(&mut self, table: &mut TableFactor, before: &Scope) -> Result<Scope> {
+        let mut origin = match table {
+            TableFactor::Table { args: None, alias: None, .. } => Origin::Stored,
+            TableFactor::Table { args: Some(_), .. }
+            | TableFactor::Function { .. }
+            | TableFactor::UNNEST { .. } => Origin::Function,
+            _ => Origin::Other,
+        };
+        relations::table(table)?;
+        let (columns, alias) = match table {
+            TableFactor::NestedJoin { table_with_joins, alias } => {
+                let Some(alias) = alias.take() else {
+                    return self.joined(table_with_joins, before);
+                };
+                let (subquery, scope) = self.as_one(table_with_joins.clone(), alias, before)?;
+                *table = subquery;
+                return Ok(scope);
+            }
+            TableFactor::Derived { lateral, subquery, alias, .. } => {
+                let seen = if *lateral { before.clone() } else { Scope::default() };
+                let columns = self.within(seen, |this| this.query(subquery, None))?;
+                if columns.len() != 1 && *alias == Some(relations::of_array()) {
+                    return Err(fault(SYNTAX_ERROR, "subquery must return only one column"));
+                }
+                (columns, alias)
+            }
+            // Of functions, only the engine's own series is left.
+            TableFactor::Table { args: Some(_), alias, .. } => (vec!["value".to_owned()], alias),
+            TableFactor::Table { name, alias, .. } => (self.stored(name, &mut origin)?, alias),
+            other => return Err(unsupported(format!("{other} in FROM"))),
+        };
+        let unnamed = || relations::alias(&format!("subquery{MARK}{}", before.tables()), &[]);
+        Scope::of(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
+    }
+
+    /// A join with an alias is a subquery with all its columns.
+    fn as_one(
+        &mut self,
+        mut all: Box<TableWithJoins>,
+        mut alias: TableAlias,
+        before: &Scope,
+    ) -> Result<(TableFactor, Scope)> {
+        self.depth += 1;
+        let inside = self.joined(&mut all, before)?;
+        self.depth -= 1;
+        let (lateral, items) = (
+            relations::has_lateral(&all),
+            Items::new(self.sizes.columns(&inside.columns)?, &inside),
+        );
+        let mut subquery = relations::over(
+            "SELECT * FROM t",
+            TableFactor::NestedJoin { table_with_joins: all, alias: None },
+        )?;
+        if let SetExpr::Select(select) = subquery.body.as_mut() {
+            select.projection = items.list(&inside, false);
+        }
+        let scope = Scope::of(&mut alias, items.fields, Origin::Other, self.depth)?;
+        Ok((
+            TableFactor::Derived {
+                lateral,
+                subquery: subquery.into(),
+                alias: Some(alias),
+                sample: None,
+            },
+            scope,
+        ))
+    }
+
+    /// The columns of a table or of a query of `WITH`. Its name becomes one that can mean nothing else.
+    fn stored(&self, name: &mut ObjectName, origin: &mut Origin) -> Result<Vec<String>> {
+        let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(folded));
+        let (own, schema) = (parts.next().unwrap_or_default(), parts.next());
+        if let Some(named) = self.with.find(&own).filter(|_| schema.is_none()) {
+            *name = ObjectName::from(vec![named.alias.name.clone()]);
+            *origin = Origin::Other;
+            return named.columns();
+        }
+        let said = schema.as_ref().map_or_else(|| own.clone(), |schema| format!("{schema}.{own}"));
+        let schema = schema.as_deref().unwrap_or("public");
+        *name = ObjectName::from(vec![exact(schema), exact(&own)]);
+        catalog::columns(schema, &own)?.ok_or_else(|| {
+            let text = format!("relation {} does not exist; \\d lists the lake's", quoted(&said));
+            fault(UNDEFINED_TABLE, text)
+        })
+    }
 }

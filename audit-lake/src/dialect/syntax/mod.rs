@@ -3,26 +3,27 @@
 mod expressions;
 mod joins;
 mod names;
+mod parsed;
 mod relations;
+mod scope;
+mod select;
 mod sizes;
 mod windows;
 mod with;
 
-use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
-    FunctionArguments, GroupByExpr, Ident, LimitClause, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, Value, VisitMut, VisitorMut,
-    visit_expressions, visit_expressions_mut,
+    FunctionArguments, Ident, LimitClause, ObjectName, Query, SetExpr, Value, VisitMut, VisitorMut,
+    visit_expressions_mut,
 };
 use writ_model::sqlstate::REFUSED;
 
-pub(super) use joins::{LEFT_IS_TOLD, merging};
 pub(super) use relations::{derived, of_body};
 
+use scope::{Scope, Scopes};
 use sizes::Sizes;
 
 use super::fault::{fault, unsupported};
@@ -36,24 +37,99 @@ pub(crate) fn read_only() -> DataFusionError {
     )
 }
 
-/// Returns the names of the tables that an outer join may find no row in.
-pub(super) fn rewrite(query: &mut Query) -> Result<HashSet<String>> {
-    let (sizes, optional) = Default::default();
-    let mut rewriter =
-        Rewriter { mentions: Mentions::of(query), queries: 0, sizes, optional, named: 0 };
-    query.visit(&mut rewriter).break_value().map_or(Ok(()), Err)?;
-    with::qualify(query);
-    Ok(rewriter.optional)
+pub(super) fn rewrite(query: &mut Query) -> Result<()> {
+    Rewriter::default().query(query, None).map(drop)
 }
 
+/// Goes through the clauses of a query in the order in which its names become known, and through its expressions as a visitor.
+#[derive(Default)]
 struct Rewriter {
-    mentions: Mentions,
-    /// How many are around what is looked at.
-    queries: usize,
+    scopes: Scopes,
+    with: with::Queries,
+    /// How many queries are around what is looked at.
+    depth: usize,
     sizes: Sizes,
-    optional: HashSet<String>,
-    /// How many queries `WITH` has named.
-    named: usize,
+    /// A subquery that is done, while the visitor goes through an empty one in its place.
+    done: Option<Query>,
+}
+
+impl Rewriter {
+    /// Returns what the engine calls its columns. `recursion`: its place among the queries of `WITH`, where it may read itself.
+    fn query(&mut self, query: &mut Query, recursion: Option<usize>) -> Result<Vec<String>> {
+        relations::query(query)?;
+        let named = self.with.around.len();
+        self.depth += 1;
+        query.with.iter_mut().try_for_each(|with| self.name_queries(with))?;
+        let columns = match query.body.as_mut() {
+            SetExpr::Select(select) => self.select(select, &mut query.order_by)?,
+            _ if query.order_by.is_some() => return Err(unsupported("ORDER BY in a recursion")),
+            other => self.rows(other, recursion)?,
+        };
+        self.part(&mut query.limit_clause)?;
+        if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
+            let counts = limit.iter_mut().chain(offset.iter_mut().map(|offset| &mut offset.value));
+            counts.for_each(|count| *count = call("count of rows", [take(count)]));
+        }
+        self.depth -= 1;
+        self.with.around.truncate(named);
+        Ok(columns)
+    }
+
+    /// The same for its body.
+    fn rows(&mut self, mut body: &mut SetExpr, recursion: Option<usize>) -> Result<Vec<String>> {
+        // A long row of set operations leans to the left.
+        let mut later = Vec::new();
+        let columns = loop {
+            match body {
+                SetExpr::SetOperation { left, right, .. } => {
+                    later.push(right);
+                    body = left;
+                }
+                SetExpr::Select(select) => break self.select(select, &mut None)?,
+                SetExpr::Query(query) => break self.query(query, None)?,
+                SetExpr::Values(values) => {
+                    self.part(values)?;
+                    let count = values.rows.first().map_or(0, |row| row.content.len());
+                    break (1..=count).map(|place| format!("column{place}")).collect();
+                }
+                SetExpr::Table(_) => return Err(unsupported("TABLE here; write SELECT * FROM")),
+                SetExpr::Insert(_)
+                | SetExpr::Update(_)
+                | SetExpr::Delete(_)
+                | SetExpr::Merge(_) => {
+                    return Err(read_only());
+                }
+            }
+        };
+        recursion.into_iter().try_for_each(|at| self.with.around[at].has(&columns))?;
+        later.into_iter().rev().try_for_each(|next| self.rows(next, None).map(drop))?;
+        Ok(columns)
+    }
+
+    /// Rewrites all expressions in it.
+    fn part(&mut self, part: &mut impl VisitMut) -> Result<()> {
+        part.visit(self).break_value().map_or(Ok(()), Err)
+    }
+
+    /// Does some work for which this scope is the nearest.
+    fn within<T>(&mut self, scope: Scope, work: impl FnOnce(&mut Self) -> T) -> T {
+        self.scopes.0.push(scope);
+        let done = work(self);
+        self.scopes.0.pop();
+        done
+    }
+
+    /// An expression whose parts have been rewritten.
+    fn expression(&mut self, expr: Expr) -> Result<Expr> {
+        match expr {
+            Expr::Identifier(name) => self.sizes.copy(&self.scopes.value(&[name])?),
+            Expr::CompoundIdentifier(path) => self.scopes.value(&path),
+            Expr::QualifiedWildcard(table, _) => {
+                self.sizes.copy(&self.scopes.table(&path(&table))?.row())
+            }
+            other => expressions::after(other),
+        }
+    }
 }
 
 fn flow(result: Result<()>) -> ControlFlow<DataFusionError> {
@@ -67,102 +143,32 @@ fn joins_conditions(expr: &Expr) -> bool {
 impl VisitorMut for Rewriter {
     type Break = DataFusionError;
 
-    fn pre_visit_statement(&mut self, _: &mut Statement) -> ControlFlow<Self::Break> {
-        ControlFlow::Break(read_only())
-    }
-
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
-        self.queries += 1;
-        flow(relations::query(query))?;
-        flow(names::query(query, self.queries == 1, &mut self.sizes))?;
-        let SetExpr::Select(select) = query.body.as_mut() else { return ControlFlow::Continue(()) };
-        flow(windows::write_out(&select.named_window, &mut query.order_by, &mut self.sizes))?;
-        flow(joins::select(select, &mut query.order_by, &self.mentions))
+        flow(self.query(query, None).map(drop))?;
+        self.done = Some(std::mem::replace(query, of_body(relations::no_rows())));
+        ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
-        self.queries -= 1;
-        flow(with::rename(query, &mut self.named))?;
-        if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &mut query.limit_clause {
-            let counts = limit.iter_mut().chain(offset.iter_mut().map(|offset| &mut offset.value));
-            counts.for_each(|count| *count = call("count of rows", [take(count)]));
-        }
-        if let SetExpr::Select(select) = query.body.as_mut()
-            && self.queries == 0
-        {
-            items(select).for_each(|item| *item = call("shown", [take(item)]));
+        if let Some(done) = self.done.take() {
+            *query = done;
         }
         ControlFlow::Continue(())
-    }
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Self::Break> {
-        if select.into.is_some() {
-            return ControlFlow::Break(read_only());
-        }
-        flow(sizes::select(select))?;
-        for item in &mut select.projection {
-            // A table's schema adds nothing.
-            if let SelectItem::QualifiedWildcard(
-                SelectItemQualifiedWildcardKind::ObjectName(name),
-                _,
-            ) = item
-            {
-                name.0.drain(..name.0.len().saturating_sub(1));
-            }
-        }
-        let named = std::mem::take(&mut select.named_window);
-        flow(windows::write_out(&named, &mut select.projection, &mut self.sizes))?;
-        flow(windows::write_out(&named, &mut select.distinct, &mut self.sizes))?;
-        select.from.iter().for_each(|from| joins::optional(from, &mut self.optional));
-        if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
-            let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
-            *keys = std::mem::take(keys).into_iter().flat_map(flat).collect();
-            // The engine reads numbers as places only outside of these.
-            for key in keys {
-                let (Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets)) = key else {
-                    continue;
-                };
-                for key in sets.iter_mut().flatten() {
-                    if let Some((_, expr)) =
-                        names::place(key).and_then(|at| names::said(select.projection.get(at)?))
-                    {
-                        flow(self.sizes.copy(expr).map(|copy| *key = copy))?;
-                    }
-                }
-            }
-        }
-        flow(joins::select(select, &mut None, &self.mentions))?;
-        flow(names::select(select, |_| false).map(drop))
-    }
-
-    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<Self::Break> {
-        // The engine would take a number that stands alone for a `bigint`.
-        items(select)
-            .filter(|item| matches!(item, Expr::Value(_)))
-            .for_each(|item| *item = call("itself", [take(item)]));
-        ControlFlow::Continue(())
-    }
-
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<Self::Break> {
-        flow(relations::table(table, &self.mentions))
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
-        flow(expressions::before(expr))?;
+        flow(parsed::correct(expr))?;
         flow(self.sizes.enter(expr))
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
         self.sizes.leave(expr);
-        flow(expressions::after(take(expr)).map(|rewritten| *expr = rewritten))
+        flow(self.expression(take(expr)).map(|rewritten| *expr = rewritten))
     }
 }
 
-fn items(select: &mut Select) -> impl Iterator<Item = &mut Expr> {
-    select.projection.iter_mut().filter_map(|item| match item {
-        SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
-        _ => None,
-    })
+fn and(left: Expr, right: Expr) -> Expr {
+    Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::And, right: Box::new(right) }
 }
 
 fn null() -> Expr {
@@ -202,27 +208,8 @@ fn builtin(name: &ObjectName) -> Result<String> {
     }
 }
 
-/// The names of the columns that a statement reads anywhere, each with that of its table, or with none.
-struct Mentions(HashSet<(String, String)>);
-
-impl Mentions {
-    fn of(query: &Query) -> Self {
-        let mut all = HashSet::new();
-        let _: ControlFlow<()> = visit_expressions(query, |expr| {
-            match expr {
-                Expr::Identifier(name) => all.extend([(String::new(), folded(name))]),
-                Expr::CompoundIdentifier(parts) => all
-                    .extend(parts.last_chunk().map(|[table, name]| (folded(table), folded(name)))),
-                _ => {}
-            }
-            ControlFlow::Continue(())
-        });
-        Self(all)
-    }
-
-    fn has(&self, table: &str, column: &str) -> bool {
-        self.0.contains(&(table.to_owned(), column.to_owned()))
-    }
+fn path(name: &ObjectName) -> Vec<Ident> {
+    name.0.iter().filter_map(|part| part.as_ident().cloned()).collect()
 }
 
 fn function(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {

@@ -1,24 +1,10 @@
-//! What columns are called, and which of them `ORDER BY` means. The engine would call them by their expressions, and takes no name twice.
+//! What PostgreSQL calls the columns of an answer. The engine would call them by their expressions.
 
-use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Distinct, Expr, GroupByExpr, OrderBy, OrderByKind, Query, Select, SelectItem,
-    SetExpr, TrimWhereField, Value,
+    AccessExpr, Expr, SelectItem, SetExpr, TrimWhereField, Value,
 };
 
-use super::sizes::{ITEMS_MAX, Sizes, within};
-use super::{builtin, exact, expressions, folded, take};
-use crate::dialect::MARK;
-use crate::dialect::fault::{AMBIGUOUS_COLUMN, fault, quoted};
-
-/// An item of a select list.
-pub(super) struct Item {
-    /// As PostgreSQL calls it.
-    name: String,
-    /// As the engine does; `None`: it is a column that keeps its name.
-    alias: Option<String>,
-    expr: Expr,
-}
+use super::{builtin, expressions, folded};
 
 /// The name of an expression, and whether a cast or `CASE` around it keeps that.
 fn name_of(expr: &Expr) -> (String, bool) {
@@ -84,98 +70,6 @@ pub(super) fn said(item: &SelectItem) -> Option<(String, &Expr)> {
         SelectItem::UnnamedExpr(expr) => Some((name_of(expr).0, expr)),
         SelectItem::ExprWithAlias { expr, alias } => Some((folded(alias), expr)),
         _ => None,
-    }
-}
-
-/// Gives each item a name of its own. `is_free`: whether nothing but the client, and what is changed here, knows an item by this name.
-pub(super) fn select(select: &mut Select, is_free: impl Fn(&str) -> bool) -> Result<Vec<Item>> {
-    let has_all = select.projection.iter().any(|item| said(item).is_none());
-    let (mut items, mut names) = (Vec::new(), std::collections::HashSet::new());
-    for (at, item) in select.projection.iter_mut().enumerate() {
-        let Some((name, _)) = said(item) else { continue };
-        let is_column = matches!(
-            item,
-            SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-        ) && name != "current_schema";
-        let is_marked = !names.insert(name.clone()) || is_free(&name) && (has_all || !is_column);
-        let alias = if is_marked {
-            Some(format!("{name}{MARK}{at}"))
-        } else {
-            (!is_column).then(|| name.clone())
-        };
-        let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else {
-            continue;
-        };
-        items.push(Item { name, alias: alias.clone(), expr: expr.clone() });
-        if let Some(alias) = alias {
-            *item = SelectItem::ExprWithAlias { expr: take(expr), alias: exact(alias) };
-        }
-    }
-    Ok(items)
-}
-
-/// The item that a key names, or repeats.
-fn meant<'i>(key: &Expr, items: &'i [Item]) -> Result<Option<&'i Item>> {
-    let Expr::Identifier(name) = key else {
-        return Ok(items.iter().find(|item| item.expr == *key && !matches!(key, Expr::Value(_))));
-    };
-    let mut named = items.iter().filter(|item| item.name == folded(name));
-    match named.next() {
-        Some(first) if named.any(|other| other.expr != first.expr) => {
-            Err(fault(AMBIGUOUS_COLUMN, format!("ORDER BY {} is ambiguous", quoted(&first.name))))
-        }
-        first => Ok(first),
-    }
-}
-
-/// A name alone in `ORDER BY` is that of a column of the answer; inside an expression it is that of a column that is read.
-pub(super) fn query(query: &mut Query, is_outermost: bool, sizes: &mut Sizes) -> Result<()> {
-    let SetExpr::Select(body) = query.body.as_mut() else { return Ok(()) };
-    super::sizes::select(body)?;
-    let grouped = match &body.group_by {
-        GroupByExpr::Expressions(keys, _) => keys.iter().flat_map(names_in).collect(),
-        GroupByExpr::All(_) => Vec::new(),
-    };
-    let items =
-        select(body, |name| is_outermost && !grouped.iter().any(|key: &String| key == name))?;
-    if let Some(Distinct::On(keys)) = &mut body.distinct {
-        within(keys.len(), ITEMS_MAX, "keys in DISTINCT ON")?;
-        for key in keys.iter_mut() {
-            let item = place(key)
-                .and_then(|at| body.projection.get(at))
-                .and_then(said)
-                .map(|(_, expr)| expr);
-            if let Some(expr) = item.or(meant(key, &items)?.map(|item| &item.expr)) {
-                *key = sizes.copy(expr)?;
-            }
-        }
-        let mut known = std::collections::HashSet::new();
-        keys.retain(|key| known.insert(key.clone()));
-    }
-    if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut query.order_by {
-        within(keys.len(), ITEMS_MAX, "keys in ORDER BY")?;
-        for key in keys {
-            if let Some(item) = meant(&key.expr, &items)? {
-                key.expr = item
-                    .alias
-                    .as_ref()
-                    .map_or_else(|| item.expr.clone(), |alias| Expr::Identifier(exact(alias)));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The names that stand alone in a key of `GROUP BY`.
-fn names_in(key: &Expr) -> Vec<String> {
-    match key {
-        Expr::Identifier(name) => vec![folded(name)],
-        Expr::Nested(key) => names_in(key),
-        Expr::Tuple(keys) => keys.iter().flat_map(names_in).collect(),
-        Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => {
-            sets.iter().flatten().flat_map(names_in).collect()
-        }
-        _ => Vec::new(),
     }
 }
 

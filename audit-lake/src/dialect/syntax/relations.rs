@@ -4,15 +4,13 @@ use std::ops::ControlFlow;
 
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, LimitClause, ObjectName,
-    OrderBy, OrderByExpr, OrderByKind, Query, SelectItem, SetExpr, TableAlias, TableAliasColumnDef,
-    TableFactor, Value, visit_expressions, visit_relations,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, LimitClause, ObjectName,
+    Query, SetExpr, TableAlias, TableAliasColumnDef, TableFactor, TableWithJoins, Value, Values,
+    visit_expressions, visit_relations,
 };
 use writ_model::sqlstate::SYNTAX_ERROR;
 
-use super::{
-    Mentions, builtin, exact, expressions, folded, function, names, number, read_only, template,
-};
+use super::{builtin, exact, expressions, folded, function, number, read_only, template};
 use crate::dialect::fault::{fault, unsupported};
 use crate::dialect::{MARK, catalog, tokens};
 
@@ -33,6 +31,11 @@ pub(in crate::dialect) fn of_body(body: SetExpr) -> Query {
     }
 }
 
+/// Stands where a body was taken out.
+pub(super) fn no_rows() -> SetExpr {
+    SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() })
+}
+
 pub(in crate::dialect) fn derived(query: Query, alias: Option<TableAlias>) -> TableFactor {
     TableFactor::Derived { lateral: false, subquery: Box::new(query), alias, sample: None }
 }
@@ -46,7 +49,7 @@ pub(super) fn alias(name: &str, columns: &[&str]) -> TableAlias {
 }
 
 /// A query of ours, which reads this in the place of its first table.
-fn over(sql: &str, table: TableFactor) -> Result<Query> {
+pub(super) fn over(sql: &str, table: TableFactor) -> Result<Query> {
     let mut query = tokens::query(sql)?;
     if let SetExpr::Select(select) = query.body.as_mut()
         && let Some(from) = select.from.first_mut()
@@ -61,8 +64,29 @@ fn keep(query: &mut Query) {
     query.settings = Some(Vec::new());
 }
 
+/// Parentheses around all of a body mean nothing: the clauses inside and outside of them are those of one query.
+fn unwrap(query: &mut Query) -> Result<()> {
+    fn add<T>(outer: &mut Option<T>, inner: Option<T>, what: &str) -> Result<()> {
+        match inner.and_then(|inner| outer.replace(inner)) {
+            Some(_) => Err(fault(SYNTAX_ERROR, format!("multiple {what} clauses not allowed"))),
+            None => Ok(()),
+        }
+    }
+    while let SetExpr::Query(inner) = query.body.as_mut() {
+        let inner = std::mem::replace(inner.as_mut(), of_body(no_rows()));
+        query.body = inner.body;
+        query.locks.extend(inner.locks);
+        add(&mut query.with, inner.with, "WITH")?;
+        add(&mut query.order_by, inner.order_by, "ORDER BY")?;
+        add(&mut query.fetch, inner.fetch, "FETCH")?;
+        add(&mut query.limit_clause, inner.limit_clause, "LIMIT or OFFSET")?;
+    }
+    Ok(())
+}
+
 /// Rows of `VALUES` and of set operations get their types where they stand in `FROM`, so they are put there.
 pub(super) fn query(query: &mut Query) -> Result<()> {
+    unwrap(query)?;
     if !query.locks.is_empty() {
         return Err(read_only());
     }
@@ -94,18 +118,26 @@ pub(super) fn query(query: &mut Query) -> Result<()> {
             keep(&mut table.query);
         }
     }
-    if query.settings.is_none()
-        && matches!(*query.body, SetExpr::SetOperation { .. } | SetExpr::Values(_))
-    {
-        let all = tokens::query("SELECT * FROM t")?.body;
-        let mut inner = of_body(*std::mem::replace(&mut query.body, all));
+    if query.settings.is_none() && !matches!(*query.body, SetExpr::Select(_)) {
+        let mut inner = of_body(std::mem::replace(&mut query.body, no_rows()));
         keep(&mut inner);
         query.body = over("SELECT * FROM t", derived(inner, None))?.body;
     }
     Ok(())
 }
 
-pub(super) fn table(table: &mut TableFactor, mentions: &Mentions) -> Result<()> {
+/// Whether one of them may read what stands before it.
+pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
+    let mut tables = all.joins.iter().map(|join| &join.relation).chain([&all.relation]);
+    tables.any(|table| match table {
+        TableFactor::NestedJoin { table_with_joins, .. } => has_lateral(table_with_joins),
+        TableFactor::Derived { lateral, .. } => *lateral,
+        _ => false,
+    })
+}
+
+/// Functions and views of the catalog become subqueries.
+pub(super) fn table(table: &mut TableFactor) -> Result<()> {
     let call = |name: &ObjectName, args: &[FunctionArg]| {
         Result::<_>::Ok((builtin(name)?, args.iter().map(argument).collect::<Result<Vec<_>>>()?))
     };
@@ -113,15 +145,8 @@ pub(super) fn table(table: &mut TableFactor, mentions: &Mentions) -> Result<()> 
         TableFactor::Table { sample: Some(_), .. }
         | TableFactor::Derived { sample: Some(_), .. } => return Err(unsupported("TABLESAMPLE")),
         TableFactor::Table { args: None, .. } => return named(table),
-        TableFactor::Derived { alias: said, .. } => {
-            // Its columns are told from those of the answer by it.
-            said.get_or_insert_with(|| alias(&format!("unnamed{MARK}"), &[]));
-            return Ok(());
-        }
-        TableFactor::NestedJoin { .. } => return Ok(()),
-        TableFactor::Table { alias: Some(own), .. } if own.name.value.contains(MARK) => {
-            return Ok(());
-        }
+        TableFactor::Derived { .. } | TableFactor::NestedJoin { .. } => return Ok(()),
+        TableFactor::Table { alias: Some(own), .. } if own.name == exact(MARK) => return Ok(()),
         TableFactor::Table { name, args: Some(args), with_ordinality, alias, .. } => {
             (call(name, &args.args)?, *with_ordinality, alias.take())
         }
@@ -136,6 +161,13 @@ pub(super) fn table(table: &mut TableFactor, mentions: &Mentions) -> Result<()> 
     let mut said = said.unwrap_or_else(|| alias(&name, &[]));
     let is_column = |expr: &Expr| match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => ControlFlow::Break(()),
+        Expr::Function(Function { args: FunctionArguments::List(list), .. })
+            if list.args.iter().any(|it| {
+                matches!(it, FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(_)))
+            }) =>
+        {
+            ControlFlow::Break(())
+        }
         _ => ControlFlow::Continue(()),
     };
     let lateral = visit_expressions(&arguments, is_column).is_break();
@@ -144,28 +176,12 @@ pub(super) fn table(table: &mut TableFactor, mentions: &Mentions) -> Result<()> 
         None => rows_of(&name, arguments, is_numbered)?,
     };
     if let Some(first) = columns.first_mut().filter(|first| first.is_empty()) {
-        // These have a name for their column, and PostgreSQL takes that of the table for it too.
-        let own = folded(&said.name);
-        *first = if name.contains("_array_elements") && !mentions.has("", &own) {
-            "value".to_owned()
-        } else {
-            own
-        };
+        *first =
+            if name.contains("_array_elements") { "value".to_owned() } else { folded(&said.name) };
     }
-    said.columns.extend(
-        columns
-            .iter()
-            .enumerate()
-            .skip(said.columns.len())
-            .map(|(at, name)| {
-                if columns[..at].contains(name) {
-                    format!("{name}{MARK}{at}")
-                } else {
-                    name.clone()
-                }
-            })
-            .map(|name| TableAliasColumnDef { name: exact(name), data_type: None }),
-    );
+    let unsaid = columns.into_iter().skip(said.columns.len());
+    said.columns
+        .extend(unsaid.map(|name| TableAliasColumnDef { name: exact(name), data_type: None }));
     *table = TableFactor::Derived {
         lateral,
         subquery: Box::new(query),
@@ -192,6 +208,7 @@ fn named(table: &mut TableFactor) -> Result<()> {
             "syntax error: the name of a table has double quotes, or none",
         ));
     }
+    said.get_or_insert_with(|| alias(parts.last().map_or("", String::as_str), &[]));
     let (schema, own) = match &parts[..] {
         [own] if own.starts_with("pg_") && catalog::has(own) => ("pg_catalog", own),
         // A client may call the database as it likes.
@@ -199,7 +216,6 @@ fn named(table: &mut TableFactor) -> Result<()> {
         _ => return Ok(()),
     };
     *name = ObjectName::from(vec![exact(schema), exact(own)]);
-    said.get_or_insert_with(|| alias(own, &[]));
     if let Some(view) = catalog::view(&format!("{schema}.{own}")) {
         *table = derived(tokens::query(view)?, said.take());
     }
@@ -282,56 +298,12 @@ pub(super) fn is_array_of_query(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(function) if matches!(function.args, FunctionArguments::Subquery(_)))
 }
 
-/// `ARRAY(SELECT …)` as an aggregate. The engine keeps no order of the rows that go into one, so the keys go along.
-pub(super) fn gathered(mut query: Query) -> Result<Query> {
-    let keys = match &query.order_by {
-        Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) => keys.clone(),
-        _ => Vec::new(),
-    };
-    let own = match query.body.as_ref() {
-        SetExpr::Select(select) if select.projection.len() != 1 => {
-            return Err(fault(SYNTAX_ERROR, "subquery must return only one column"));
-        }
-        SetExpr::Select(select) => {
-            select.projection.first().and_then(names::said).map(|(name, expr)| (name, expr.clone()))
-        }
-        _ => None,
-    };
-    let (mut columns, mut order) = (vec!["c0".to_owned()], Vec::new());
-    for OrderByExpr { expr, options, .. } in keys {
-        let is_named = |(name, its): &(String, Expr)| {
-            *its == expr || matches!(&expr, Expr::Identifier(said) if folded(said) == *name)
-        };
-        match query.body.as_mut() {
-            SetExpr::Select(select)
-                if names::place(&expr).is_none() && !own.as_ref().is_some_and(is_named) =>
-            {
-                let is_plain = select.distinct.is_none()
-                    && matches!(select.group_by, GroupByExpr::Expressions(..));
-                if !is_plain
-                    || visit_expressions(&expr, |part| {
-                        if is_array_of_query(part) {
-                            ControlFlow::Break(())
-                        } else {
-                            ControlFlow::Continue(())
-                        }
-                    })
-                    .is_break()
-                {
-                    return Err(unsupported("this ORDER BY inside ARRAY(…)"));
-                }
-                order.push(format!("c{} {options}", columns.len()));
-                columns.push(format!("c{}", columns.len()));
-                select.projection.push(SelectItem::UnnamedExpr(expr));
-            }
-            _ => order.push(format!("c0 {options}")),
-        }
-    }
-    let order =
-        if order.is_empty() { String::new() } else { format!("ORDER BY {}", order.join(", ")) };
-    let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
-    over(
-        &format!("SELECT coalesce(array_agg(c0 {order}), '{{}}') FROM t"),
-        derived(query, Some(alias(&format!("array{MARK}"), &columns))),
-    )
+/// What the rows of `ARRAY(SELECT …)` are called.
+pub(super) fn of_array() -> TableAlias {
+    alias(&format!("array{MARK}"), &["item"])
+}
+
+/// `ARRAY(SELECT …)` as an aggregate, which keeps the order of its rows.
+pub(super) fn gathered(query: Query) -> Result<Query> {
+    over("SELECT coalesce(array_agg(item), '{}') FROM t", derived(query, Some(of_array())))
 }

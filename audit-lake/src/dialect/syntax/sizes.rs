@@ -1,6 +1,7 @@
 //! How large a tree may be, with all that is written out in it. The engine plans without a pause, and by the square or the cube of these.
 
 use std::ops::ControlFlow;
+use std::rc::Rc;
 
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
@@ -9,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use writ_model::sqlstate::TOO_LARGE;
 
 use super::joins_conditions;
+use super::scope::Column;
 use crate::dialect::fault::fault;
 
 /// How deep expressions may be in each other, beside `AND` and `OR`.
@@ -60,6 +62,13 @@ impl Sizes {
 
     pub(super) fn leave(&mut self, expr: &Expr) {
         self.depth -= levels(expr);
+    }
+
+    /// Those of a `*`.
+    pub(super) fn columns(&mut self, all: &[Rc<Column>]) -> Result<Vec<Column>> {
+        all.iter()
+            .map(|it| Ok(Column { name: it.name.clone(), value: self.copy(&it.value)? }))
+            .collect()
     }
 
     /// The same once more, while there is room for it.

@@ -1,80 +1,92 @@
-//! Which names are those of `WITH`, and which are tables. In the plan a query of `WITH` has a name that no other has, and a table has its schema.
-
-use std::ops::ControlFlow;
+//! The queries that `WITH` names. In the plan each has a name that no other has.
 
 use datafusion::error::Result;
-use datafusion::sql::sqlparser::ast::{ObjectName, Query, TableFactor, VisitMut, VisitorMut};
+use datafusion::sql::sqlparser::ast::{TableAlias, With};
 use writ_model::sqlstate::SqlState;
 
-use super::relations::alias;
 use super::sizes::within;
-use super::{exact, folded};
+use super::{Rewriter, exact, folded, scope};
 use crate::dialect::fault::{fault, quoted, unsupported};
 use crate::dialect::{MARK, catalog};
 
 /// In one statement.
 const NAMED_MAX: usize = 256;
 
-/// Does this with each table that is named without a schema.
-struct Bare<F>(F);
+/// One of them.
+pub(super) struct Named {
+    name: String,
+    /// As the engine knows it.
+    pub(super) alias: TableAlias,
+    /// `None`: its query was not read yet.
+    columns: Option<Vec<String>>,
+    /// Whether its name means it before that already.
+    is_recursive: bool,
+}
 
-impl<F: FnMut(String, &mut TableFactor)> VisitorMut for Bare<F> {
-    type Break = ();
+/// Those of one statement.
+#[derive(Default)]
+pub(super) struct Queries {
+    /// Those around what is looked at; the nearest is the last.
+    pub(super) around: Vec<Named>,
+    /// How many there were.
+    count: usize,
+}
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
-        if let TableFactor::Table { name, args: None, .. } = table
-            && let [own] = &name.0[..]
-            && let Some(own) = own.as_ident().map(folded)
-        {
-            self.0(own, table);
+impl Named {
+    pub(super) fn columns(&self) -> Result<Vec<String>> {
+        self.columns.clone().ok_or_else(|| {
+            let name = quoted(&self.name);
+            unsupported(format!(
+                "{name} before its own query or the first part of that; reorder them"
+            ))
+        })
+    }
+
+    /// Its query has these columns. The first part of a recursion says them for the second.
+    pub(super) fn has(&mut self, columns: &[String]) -> Result<()> {
+        if self.columns.is_none() {
+            self.columns = Some(scope::renamed(&mut self.alias, columns.to_vec())?);
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 }
 
-/// Those inside the query have their new names already; `count`: how many have.
-pub(super) fn rename(query: &mut Query, count: &mut usize) -> Result<()> {
-    let Some(mut with) = query.with.take() else { return Ok(()) };
-    for at in 0..with.cte_tables.len() {
-        *count += 1;
-        within(*count, NAMED_MAX, "queries of WITH")?;
-        let old = folded(&with.cte_tables[at].alias.name);
-        if with.cte_tables[at + 1..].iter().any(|later| folded(&later.alias.name) == old) {
-            return Err(fault(
-                SqlState("42712"),
-                format!("WITH query name {} specified more than once", quoted(&old)),
-            ));
-        }
-        if old.starts_with("pg_") && catalog::has(&old) {
-            return Err(unsupported(format!("{old} in WITH, which is a name of the catalog")));
-        }
-        let new = exact(format!("{old}{MARK}with{count}"));
-        let mut renamed = Bare(|own, table: &mut TableFactor| {
-            if let TableFactor::Table { name, alias: said, .. } = table
-                && own == old
-            {
-                *name = ObjectName::from(vec![new.clone()]);
-                said.get_or_insert_with(|| alias(&old, &[]));
+impl Queries {
+    pub(super) fn find(&self, name: &str) -> Option<&Named> {
+        self.around.iter().rfind(|it| it.name == name && (it.is_recursive || it.columns.is_some()))
+    }
+
+    fn add(&mut self, with: &With) -> Result<()> {
+        let first = self.around.len();
+        for table in &with.cte_tables {
+            self.count += 1;
+            within(self.count, NAMED_MAX, "queries of WITH")?;
+            let name = folded(&table.alias.name);
+            if self.around[first..].iter().any(|earlier| earlier.name == name) {
+                let text = format!("WITH query name {} specified more than once", quoted(&name));
+                return Err(fault(SqlState("42712"), text));
             }
-        });
-        for later in &mut with.cte_tables[if with.recursive { 0 } else { at + 1 }..] {
-            let _ = later.visit(&mut renamed);
+            if name.starts_with("pg_") && catalog::has(&name) {
+                return Err(unsupported(format!("{name} in WITH, which is a name of the catalog")));
+            }
+            let own = exact(format!("{name}{MARK}with{}", self.count));
+            let alias = TableAlias { name: own, ..table.alias.clone() };
+            self.around.push(Named { name, alias, columns: None, is_recursive: with.recursive });
         }
-        let _ = query.visit(&mut renamed);
-        with.cte_tables[at].alias.name = new;
+        Ok(())
     }
-    query.with = Some(with);
-    Ok(())
 }
 
-/// After all are renamed.
-pub(super) fn qualify(query: &mut Query) {
-    let _ = query.visit(&mut Bare(|own: String, table: &mut TableFactor| {
-        if let TableFactor::Table { name, alias: said, .. } = table
-            && !own.contains(MARK)
-        {
-            said.get_or_insert_with(|| alias(&own, &[]));
-            *name = ObjectName::from(vec![exact("public"), exact(own)]);
+impl Rewriter {
+    /// They are known from here on.
+    pub(super) fn name_queries(&mut self, with: &mut With) -> Result<()> {
+        let first = self.with.around.len();
+        self.with.add(with)?;
+        for (table, at) in with.cte_tables.iter_mut().zip(first..) {
+            let columns = self.query(&mut table.query, with.recursive.then_some(at))?;
+            self.with.around[at].has(&columns)?;
+            table.alias = self.with.around[at].alias.clone();
         }
-    }));
+        Ok(())
+    }
 }

@@ -97,6 +97,17 @@ impl Place<'_> {
             ),
             _ => return Err(self.undefined(name, &[])),
         };
+        let read =
+            || arguments.iter().chain(filter.as_deref()).chain(order.iter().map(|key| &key.expr));
+        if window.is_none()
+            && read().any(Expr::contains_outer)
+            && !read().any(Expr::any_column_refs)
+        {
+            // PostgreSQL gives it to that query.
+            return Err(unsupported(format!(
+                "{name} in a subquery over nothing but columns of the query around it; write it there"
+            )));
+        }
         let has_range = window.as_ref().map(|window| &window.window_frame).is_some_and(|frame| {
             let is_near = |bound: &WindowFrameBound| {
                 !bound.is_unbounded() && *bound != WindowFrameBound::CurrentRow
@@ -114,9 +125,6 @@ impl Place<'_> {
         let filter = filter.map(|filter| self.truth(*filter)).transpose()?;
         let typed = |argument| {
             let argument = self.argument(argument);
-            if name.starts_with("json") && self.whole_row(&argument).is_some() {
-                return self.row_as_json(&argument, false);
-            }
             if self.kind(&argument)? == Kind::Unknown
                 && ["count", "min", "max", "array_agg"].contains(&name)
             {

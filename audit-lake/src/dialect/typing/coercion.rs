@@ -1,7 +1,6 @@
 //! Which type an expression has, and how it gets another.
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{Column, ScalarValue};
+use datafusion::common::ScalarValue;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{Expr, ExprSchemable, Operator, cast, lit};
@@ -45,6 +44,13 @@ pub(super) fn common(all: impl IntoIterator<Item = Kind>) -> Result<Kind> {
     Ok(if kind == Kind::Unknown { Kind::Text } else { kind })
 }
 
+/// The type that they have around an operator. PostgreSQL has no operator for a `real` and another number but that for `double precision`.
+pub(super) fn of_operands(all: &[Kind]) -> Result<Kind> {
+    let kind = common(all.iter().cloned())?;
+    let is_mixed = all.iter().any(|it| ![Kind::Float4, Kind::Unknown].contains(it));
+    Ok(if kind == Kind::Float4 && is_mixed { Kind::Float8 } else { kind })
+}
+
 /// The call of one of the tables' functions: what its first argument says, and the others.
 pub(super) fn own_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
@@ -82,32 +88,9 @@ impl Place<'_> {
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => Kind::Bool,
             _ => match own_call(expr).and_then(|(said, _)| Described::gives(said)) {
                 Some(kind) => kind,
-                None => Kind::of(
-                    &expr
-                        .get_type(self.schema)
-                        .or_else(|_| self.told(expr)?.get_type(self.schema))?,
-                ),
+                None => Kind::of(&expr.get_type(self.schema)?),
             },
         })
-    }
-
-    /// For its type alone: with a table for each name that several have with one type. Whether `USING` has merged them, or the name is
-    /// ambiguous, the engine says later.
-    fn told(self, expr: &Expr) -> Result<Expr> {
-        let tell = |part: Expr| {
-            let Expr::Column(Column { relation: None, name, .. }) = &part else {
-                return Ok(Transformed::no(part));
-            };
-            Ok(match &self.schema.qualified_fields_with_unqualified_name(name)[..] {
-                [first, others @ ..]
-                    if others.iter().all(|it| it.1.data_type() == first.1.data_type()) =>
-                {
-                    Transformed::yes(Expr::from(*first))
-                }
-                _ => Transformed::no(part),
-            })
-        };
-        Ok(expr.clone().transform_up(tell)?.data)
     }
 
     /// `None`: it is none.
@@ -202,6 +185,19 @@ impl Place<'_> {
             .zip(kinds)
             .map(|(expr, kind)| if kind == to { expr } else { cast(expr, to.arrow()) })
             .collect())
+    }
+
+    /// The operands of an operator, as [`of_operands`] has them where one is a `real`. Constants in quotes get the type of the first before that.
+    pub(super) fn operands(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
+        let kinds = self.kinds(&all)?;
+        if !kinds.contains(&Kind::Float4) || of_operands(&kinds).ok() != Some(Kind::Float8) {
+            return Ok(all);
+        }
+        let wide = |(expr, kind): (Expr, &Kind)| {
+            let is_open = *kind == Kind::Unknown && kinds[0] == Kind::Float4;
+            self.convert(if is_open { self.convert(expr, &kinds[0])? } else { expr }, &Kind::Float8)
+        };
+        all.into_iter().zip(&kinds).map(wide).collect()
     }
 
     /// As a condition.

@@ -100,10 +100,11 @@ impl Place<'_> {
             ("is between", [value, low, high]) => {
                 Ok(self.compare(">=", self.typing.again(value)?, take(low))?.and(self.compare("<=", take(value), take(high))?))
             }
-            ("in list", [value, items @ ..]) => self.among("=", take(value), items.to_vec(), true),
+            ("in list", [value, items @ ..]) => self.in_list(take(value), items.to_vec()),
             ("any item" | "all items", [operator, value, list]) => self.in_array(said(operator), take(value), take(list), name == "any item"),
             ("any row" | "all rows", [operator, value, Expr::Exists(rows)]) => self.in_rows(said(operator), take(value), &rows.subquery, name == "any row"),
             ("~~" | "~~*" | "!~~" | "!~~*" | "~" | "~*" | "!~" | "!~*", [text, pattern]) => self.matches(name, take(text), take(pattern)),
+            ("+" | "-" | "*" | "/", [_, _]) => self.function(name, self.operands(arguments)?),
             _ => self.function(name, arguments),
         }
     }
@@ -114,7 +115,7 @@ impl Place<'_> {
         if kind.is_none() {
             return Err(self.undefined("=", &all[..all.len().min(2)]));
         }
-        self.unify(all)?.into_iter().map(|value| self.compared(value)).collect()
+        self.unify(self.operands(all)?)?.into_iter().map(|value| self.compared(value)).collect()
     }
 
     /// What a value is compared by.
@@ -188,6 +189,18 @@ impl Place<'_> {
         })
     }
 
+    /// Several items that read no column get one type with the value first, which matters where that is `real`.
+    fn in_list(self, value: Expr, items: Vec<Expr>) -> Result<Expr> {
+        let (read, mut fixed): (Vec<_>, Vec<_>) =
+            items.into_iter().partition(Expr::any_column_refs);
+        let kinds = self.kinds(&fixed)?.into_iter().chain([self.kind(&value)?]);
+        if let (Ok(real @ Kind::Float4), 2..) = (coercion::common(kinds), fixed.len()) {
+            fixed =
+                fixed.into_iter().map(|item| self.convert(item, &real)).collect::<Result<_>>()?;
+        }
+        self.among("=", value, fixed.into_iter().chain(read).collect(), true)
+    }
+
     /// Whether it holds for any of these, or for all.
     fn among(self, operator: &str, value: Expr, items: Vec<Expr>, is_any: bool) -> Result<Expr> {
         if operator == if is_any { "=" } else { "<>" }
@@ -216,6 +229,10 @@ impl Place<'_> {
         let item = kind.item().ok_or_else(|| {
             fault(SqlState("42809"), "ANY and ALL need an array on their right side")
         })?;
+        let value = match coercion::of_operands(&[self.kind(&value)?, item.clone()]) {
+            Ok(wide @ Kind::Float8) => self.convert(value, &wide)?,
+            _ => value,
+        };
         match (self.constant(&list)?, own_call(&list)) {
             (Some(Value::Null), _) => {
                 self.condition(operator, vec![value, literal(&Value::Null, item)?])
@@ -255,7 +272,7 @@ impl Place<'_> {
             (self.typing.at(rows.subquery.schema()), Vec::new(), Vec::new());
         for (value, column) in values.into_iter().zip(columns) {
             let kinds = [self.kind(&value)?, inside.kind(&column)?];
-            let kind = coercion::common(kinds.clone()).map_err(|_| {
+            let kind = coercion::of_operands(&kinds).map_err(|_| {
                 self.undefined(
                     operator,
                     &kinds.map(|kind| literal(&Value::Null, &kind).unwrap_or_default()),

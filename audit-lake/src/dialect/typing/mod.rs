@@ -6,13 +6,13 @@ mod conditions;
 mod session;
 mod sets;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, ScalarValue, internal_err};
+use datafusion::common::{DFSchema, ScalarValue, internal_err};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::FunctionRegistry;
 use datafusion::execution::session_state::SessionState;
@@ -36,6 +36,8 @@ use super::{Change, Parameter, Planned, Scene, Stop};
 
 /// The function that holds the arguments of a call until it is answered.
 pub(super) const ARGUMENTS: &str = "arguments";
+/// The call that holds the row of a table as JSON, for a function that takes it out.
+pub(super) const WHOLE_ROW: &str = "whole row";
 /// How many parts of expressions and plans may be written a second time for one statement: what is copied may be copied again.
 const COPIES_MAX: usize = 200_000;
 /// Columns of the catalog whose lists begin at 0, and are written with blanks.
@@ -59,8 +61,6 @@ pub(super) struct Typing {
     changes: Mutex<Vec<Change>>,
     /// Those that were read.
     settings: Mutex<BTreeMap<String, String>>,
-    /// The tables that an outer join may find no row in.
-    optional: HashSet<String>,
     copies: AtomicUsize,
 }
 
@@ -73,19 +73,13 @@ pub(super) struct Place<'t> {
 }
 
 impl Typing {
-    pub(super) fn new(
-        engine: SessionState,
-        scene: Scene,
-        parameters: Vec<Parameter>,
-        optional: HashSet<String>,
-    ) -> Self {
+    pub(super) fn new(engine: SessionState, scene: Scene, parameters: Vec<Parameter>) -> Self {
         Self {
             engine,
             scene,
             parameters: Mutex::new(parameters),
             changes: Mutex::default(),
             settings: Mutex::default(),
-            optional,
             copies: AtomicUsize::new(0),
         }
     }
@@ -184,20 +178,11 @@ fn is_vector(expr: &Expr) -> bool {
 }
 
 impl Place<'_> {
-    /// A number is an `integer` where it fits. And in an expression a name is that of a column that is read, not of one of the answer.
+    /// A number is an `integer` where it fits.
     fn argument(self, expr: Expr) -> Expr {
         match &expr {
             Expr::Literal(ScalarValue::Int64(Some(number)), _) => {
                 i32::try_from(*number).map_or(expr, lit)
-            }
-            Expr::Column(Column { relation: None, name, .. }) => {
-                let mut read = self
-                    .schema
-                    .iter()
-                    .filter(|(table, field)| table.is_some() && field.name() == name);
-                read.next()
-                    .filter(|_| read.next().is_none())
-                    .map_or_else(|| expr.clone(), Expr::from)
             }
             _ => expr,
         }
@@ -225,19 +210,10 @@ impl Place<'_> {
             ("date" | "text" | "timestamptz" | "int4" | "int8" | "float8", [value]) => {
                 self.cast(std::mem::take(value), name)
             }
-            ("row_to_json" | "to_json" | "to_jsonb", [row]) if self.whole_row(row).is_some() => {
-                self.row_as_json(row, name == "to_jsonb")
+            (WHOLE_ROW, _) => {
+                Err(unsupported("a whole row here; name its columns, or write to_json(t)"))
             }
-            (
-                "json_build_object" | "jsonb_build_object" | "json_build_array"
-                | "jsonb_build_array",
-                all,
-            ) if all.iter().any(|value| self.whole_row(value).is_some()) => {
-                for row in all.iter_mut().filter(|value| self.whole_row(value).is_some()) {
-                    *row = self.row_as_json(row, false)?;
-                }
-                self.function(name, arguments)
-            }
+            ("left of" | "right of" | "either of", [_, _]) => self.merged(name, arguments),
             ("aggregate of", [name, carrier]) => {
                 self.aggregate(said(name), std::mem::take(carrier))
             }
@@ -256,7 +232,9 @@ impl Place<'_> {
                 Err(unsupported("a row inside a row"))
             }
             ("row", _) => self.engine("struct", arguments),
-            ("extract" | "date_part" | "date_trunc", [field, ..]) => {
+            ("extract" | "date_part" | "date_trunc", [field, ..])
+                if self.kind(field)?.widens_to(&Kind::Text) =>
+            {
                 *field = match self.text(field)? {
                     Some(name) => lit(name.to_lowercase()),
                     None => self.function("lower", vec![std::mem::take(field)])?,
@@ -302,30 +280,12 @@ impl Place<'_> {
         }
     }
 
-    /// The columns of the table that a name means, where no column has it.
-    fn whole_row(self, name: &Expr) -> Option<Vec<Column>> {
-        let name = name.try_as_col().filter(|column| {
-            column.relation.is_none() && !self.schema.has_column_with_unqualified_name(&column.name)
-        })?;
-        let is_its = |column: &Column| {
-            column.relation.as_ref().is_some_and(|table| table.table() == name.name)
-        };
-        Some(self.schema.columns().into_iter().filter(is_its).collect::<Vec<_>>())
-            .filter(|all| !all.is_empty())
-    }
-
-    fn row_as_json(self, name: &Expr, is_binary: bool) -> Result<Expr> {
-        let columns = self.whole_row(name).unwrap_or_default();
-        let members = columns
-            .iter()
-            .flat_map(|column| [lit(super::shown(&column.name)), Expr::Column(column.clone())]);
-        let name_of_it = if is_binary { "jsonb_build_object" } else { "json of row" };
-        let json = self.function(name_of_it, members.collect())?;
-        if !name.try_as_col().is_some_and(|table| self.typing.optional.contains(&table.name)) {
-            return Ok(json);
-        }
-        let known = columns.into_iter().map(|column| Expr::Column(column).is_not_null());
-        self.case(vec![conditions::joined(known.collect(), true), json, Expr::default()], false)
+    /// The column that `USING` makes of two has the type of both. Where it may be either, it is one that needs no cast.
+    fn merged(self, choice: &str, mut pair: Vec<Expr>) -> Result<Expr> {
+        let kinds = self.kinds(&pair)?;
+        let kind = coercion::common(kinds.iter().cloned())?;
+        let is_right = choice == "right of" || choice == "either of" && !kinds[0].is_like(&kind);
+        self.convert(pair.remove(is_right.into()), &kind)
     }
 
     fn engine(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
@@ -487,7 +447,12 @@ impl Place<'_> {
         if name != "coalesce" && self.kinds(&arguments)?.contains(&Kind::Interval) {
             return self.function(&format!("{name} of"), arguments);
         }
-        // The engine writes each but the last twice.
+        // The engine writes each but the last twice, and so the first of forty `FULL JOIN … USING` a million million times.
+        let flat = |argument| match argument {
+            Expr::ScalarFunction(inner) if inner.name() == name => inner.args,
+            other => vec![other],
+        };
+        let arguments: Vec<Expr> = arguments.into_iter().flat_map(flat).collect();
         arguments
             .iter()
             .rev()

@@ -1,20 +1,18 @@
-//! Where the columns of several become one: `VALUES`, `UNION`, `INTERSECT`, `EXCEPT` and `USING`. The engine would settle their types only after
+//! Where the columns of several become one: `VALUES`, `UNION`, `INTERSECT` and `EXCEPT`. The engine would settle their types only after
 //! all that reads them is planned.
 
 use std::sync::Arc;
 
-use datafusion::common::{Column, DFSchema, TableReference};
+use datafusion::common::{Column, DFSchema};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::planner::{
     PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning,
 };
 use datafusion::logical_expr::{
-    Expr, ExprFunctionExt, JoinType, LogicalPlan, LogicalPlanBuilder, Union, cast, ident, lit,
+    Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, Union, cast, ident, lit,
 };
-use datafusion::sql::sqlparser::ast::{
-    SetExpr, SetOperator, SetQuantifier, TableFactor, TableWithJoins, Values,
-};
+use datafusion::sql::sqlparser::ast::{SetExpr, SetOperator, SetQuantifier, TableFactor, Values};
 use writ_model::sqlstate::SYNTAX_ERROR;
 
 use super::{Typing, coercion};
@@ -34,14 +32,6 @@ impl RelationPlanner for Typing {
             {
                 RelationPlanning::Planned(Box::new(PlannedRelation::new(
                     self.rows(*subquery.body, context)?,
-                    alias,
-                )))
-            }
-            TableFactor::NestedJoin { table_with_joins: all, alias }
-                if all.joins.last().is_some_and(|join| join.global) =>
-            {
-                RelationPlanning::Planned(Box::new(PlannedRelation::new(
-                    self.merged(*all, context)?,
                     alias,
                 )))
             }
@@ -86,76 +76,6 @@ impl Typing {
             plan = combined(how, self.alike(all)?)?;
         }
         Ok(plan)
-    }
-
-    /// Tables whose last join has `USING`, or is `NATURAL`.
-    fn merged(
-        &self,
-        mut all: TableWithJoins,
-        context: &mut dyn RelationPlannerContext,
-    ) -> Result<LogicalPlan> {
-        let last = all.joins.pop().and_then(|join| Some((syntax::merging(&join)?, join.relation)));
-        let ((kind, names), right) = last.ok_or_else(|| unsupported("this join"))?;
-        let (left, right) = (
-            context
-                .plan(TableFactor::NestedJoin { table_with_joins: Box::new(all), alias: None })?,
-            context.plan(right)?,
-        );
-        let (mut kept, mut names): (Vec<_>, Vec<_>) =
-            names.into_iter().partition(|name| name.contains(MARK));
-        if names.is_empty() {
-            names = in_both(&left, &right);
-        }
-        let is_left_told = kept
-            .extract_if(.., |name| name.strip_prefix(MARK) == Some(syntax::LEFT_IS_TOLD))
-            .count()
-            > 0;
-        let both = left.schema().join(right.schema())?;
-        let (place, mut keys, mut items) = (self.at(&both), Vec::new(), Vec::new());
-        for name in &names {
-            let (own, other) = (
-                Column::from(left.schema().qualified_field_with_unqualified_name(name)?),
-                right.schema().qualified_field_with_unqualified_name(name)?,
-            );
-            let pair = vec![Expr::Column(own.clone()), Expr::from(other)];
-            keys.push(place.call("=", pair.clone())?);
-            let merged = match kind {
-                JoinType::Full => place.call("coalesce", pair)?,
-                _ => place.unify(pair)?.remove(usize::from(kind == JoinType::Right)),
-            };
-            if is_left_told {
-                keeps_its_type(&place.kind(&Expr::Column(own.clone()))?, &place.kind(&merged)?)?;
-            }
-            let is_own = merged.try_as_col() == Some(&own);
-            items.push(if is_own { merged } else { merged.alias_qualified(own.relation, name) });
-        }
-        items.extend(
-            both.columns()
-                .into_iter()
-                .filter(|column| !names.contains(&column.name))
-                .map(Expr::Column),
-        );
-        if kept.extract_if(.., |name| name.len() == MARK.len_utf8()).count() > 0 {
-            let place = |item: &Expr| {
-                let (table, name) = item.qualified_name();
-                both.index_of_column_by_name(table.as_ref(), &name)
-            };
-            items.sort_by_cached_key(place);
-        }
-        // An earlier join may have kept one already.
-        for name in kept.iter().filter(|name| !both.has_column_with_unqualified_name(name)) {
-            let (column, table) = name.split_once(MARK).unwrap_or_default();
-            items.push(
-                Expr::from(
-                    both.qualified_field_with_name(Some(&TableReference::bare(table)), column)?,
-                )
-                .alias(name),
-            );
-        }
-        LogicalPlanBuilder::from(left)
-            .join_on(right, kind, keys.into_iter().chain([lit(true)]))?
-            .project(items)?
-            .build()
     }
 
     fn values(
@@ -236,8 +156,6 @@ impl Typing {
                 .map(|(plan, column)| self.at(plan.schema()).convert(column, &kind))
                 .collect::<Result<Vec<_>>>()?;
             let kind = coercion::common(kinds(&columns)?)?;
-            let name =
-                if names[..at].contains(name) { format!("{name}{MARK}{at}") } else { name.clone() };
             for (items, column) in items.iter_mut().zip(columns) {
                 items.push(
                     if kind.item().unwrap_or(&kind) == &Kind::Record {
@@ -245,7 +163,7 @@ impl Typing {
                     } else {
                         cast(column, kind.arrow())
                     }
-                    .alias(&name),
+                    .alias(name),
                 );
             }
         }
@@ -292,20 +210,4 @@ fn combined(
     LogicalPlanBuilder::from(keep(side(left, "left")?, side(right, "right")?, is_all)?)
         .project(columns)?
         .build()
-}
-
-/// The names of the columns that `NATURAL` merges.
-fn in_both(left: &LogicalPlan, right: &LogicalPlan) -> Vec<String> {
-    let names = left.schema().columns().into_iter().map(|column| column.name);
-    names.filter(|name| right.schema().has_column_with_unqualified_name(name)).collect()
-}
-
-/// The left column and the merged one are one here, so they have to compute alike.
-fn keeps_its_type(was: &Kind, is: &Kind) -> Result<()> {
-    if was.is_like(is) || is.is_integer() {
-        return Ok(());
-    }
-    Err(unsupported(format!(
-        "USING between {was} and {is} where the column is also asked for by its table; write ON"
-    )))
 }

@@ -1,7 +1,9 @@
 //! The answer of a query, row by row. The engine begins when the first is wanted, so a cursor that is never asked costs nothing.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, BytesMut};
-use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray};
 use datafusion::common::utils::memory::get_record_batch_memory_size;
 use datafusion::error::Result;
 use datafusion::execution::SendableRecordBatchStream;
@@ -9,14 +11,16 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::execute_stream;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::future::BoxFuture;
-use futures::{FutureExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use writ_model::sqlstate::TOO_LARGE;
 
 use super::runner::Caller;
 use super::running::survive;
 use crate::dialect::fault::{Fault, OUT_OF_MEMORY, fault};
+use crate::dialect::unmarked;
 use crate::dialect::values::{Kind, Reader, Value, Zone, binary, text};
 
 /// What wants the memory where a join does not fit, in the words of the engine.
@@ -64,6 +68,15 @@ pub(super) struct Rows {
     zone: Zone,
 }
 
+/// What `EXPLAIN` says, with the statement's own names.
+fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
+    let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
+        Some(texts) => Arc::new(texts.iter().map(|it| it.map(unmarked)).collect::<StringArray>()),
+        None => Arc::clone(column),
+    };
+    Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
+}
+
 /// Runs a plan up to its first rows.
 fn begun<'p>(
     plan: &'p LogicalPlan,
@@ -75,6 +88,12 @@ fn begun<'p>(
         // That it reads the lake is sent now, where it does.
         caller.link().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
+        if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
+            rest = Box::pin(RecordBatchStreamAdapter::new(
+                rest.schema(),
+                rest.map(|it| readable(&it?)),
+            ));
+        }
         Ok((rest.try_next().await?, rest))
     };
     survive(run).boxed()

@@ -1,0 +1,237 @@
+//! One `SELECT`: its list with `*` written out, and which of its items `GROUP BY`, `DISTINCT ON` and `ORDER BY` mean.
+
+use std::collections::HashSet;
+
+use datafusion::error::Result;
+use datafusion::sql::sqlparser::ast::{
+    Distinct, Expr, GroupByExpr, Ident, OrderBy, OrderByKind, Select, SelectItem,
+    SelectItemQualifiedWildcardKind,
+};
+use writ_model::sqlstate::SYNTAX_ERROR;
+
+use super::scope::{self, Column, Scope};
+use super::sizes::{self, ITEMS_MAX, within};
+use super::{Rewriter, and, call, exact, function, names, number, path, read_only, take, windows};
+use crate::dialect::fault::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted, unsupported};
+use crate::dialect::shown;
+
+/// A select list.
+pub(super) struct Items {
+    columns: Vec<Column>,
+    /// What the engine calls each. It takes no name twice, and would mix up an item with a column of that name.
+    pub(super) fields: Vec<String>,
+}
+
+impl Items {
+    pub(super) fn new(columns: Vec<Column>, from: &Scope) -> Self {
+        let read: HashSet<&Expr> = from.values().collect();
+        let taken: Vec<String> = from.values().filter_map(scope::field).cloned().collect();
+        let mut fields = Vec::new();
+        for (at, Column { name, value }) in columns.iter().enumerate() {
+            let kept = scope::field(value)
+                .filter(|own| shown(own) == name && read.contains(value) && !fields.contains(*own));
+            fields.push(kept.cloned().unwrap_or_else(|| scope::unused(name, at, &taken)));
+        }
+        Self { columns, fields }
+    }
+
+    /// `None`: it is a column that keeps its name.
+    fn alias(&self, at: usize, from: &Scope) -> Option<Ident> {
+        let is_taken = from.values().any(|value| scope::field(value) == Some(&self.fields[at]));
+        (!is_taken).then(|| exact(&self.fields[at]))
+    }
+
+    /// For the engine. `is_answer`: a client gets them.
+    pub(super) fn list(&self, from: &Scope, is_answer: bool) -> Vec<SelectItem> {
+        let item = |(at, column): (usize, &Column)| {
+            let value = column.value.clone();
+            let expr = if is_answer { call("shown", [value]) } else { value };
+            match self.alias(at, from) {
+                Some(alias) => SelectItem::ExprWithAlias { expr, alias },
+                None => SelectItem::UnnamedExpr(expr),
+            }
+        };
+        self.columns.iter().enumerate().map(item).collect()
+    }
+
+    /// The one that a key of this clause means by its place or by its name.
+    fn meant(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
+        if let Some(at) = names::place(key) {
+            let text = || format!("{clause} position {} is not in select list", at + 1);
+            return self
+                .columns
+                .get(at)
+                .map(|_| Some(at))
+                .ok_or_else(|| fault(INVALID_REFERENCE, text()));
+        }
+        let Expr::Identifier(said) = key else { return Ok(None) };
+        let name = scope::name(said);
+        let mut named = self.columns.iter().enumerate().filter(|(_, item)| item.name == name);
+        match named.next() {
+            Some((_, first)) if named.any(|(_, other)| other.value != first.value) => {
+                Err(fault(AMBIGUOUS_COLUMN, format!("{clause} {} is ambiguous", quoted(&name))))
+            }
+            first => Ok(first.map(|(at, _)| at)),
+        }
+    }
+}
+
+fn unwrap(key: &mut Expr) {
+    while let Expr::Nested(inner) = key {
+        *key = take(inner);
+    }
+}
+
+impl Rewriter {
+    /// Returns what the engine calls its columns.
+    pub(super) fn select(
+        &mut self,
+        select: &mut Select,
+        order: &mut Option<OrderBy>,
+    ) -> Result<Vec<String>> {
+        if select.into.is_some() {
+            return Err(read_only());
+        }
+        sizes::select(select)?;
+        let named = std::mem::take(&mut select.named_window);
+        windows::write_out(&named, &mut select.projection, &mut self.sizes)?;
+        windows::write_out(&named, &mut select.distinct, &mut self.sizes)?;
+        windows::write_out(&named, order, &mut self.sizes)?;
+        let (mut tables, mut from) = (std::mem::take(&mut select.from), Scope::default());
+        for all in &mut tables {
+            from = from.and(&self.joined(all, &from)?)?;
+        }
+        let items = self.within(from.clone(), |this| this.clauses(select, order, &from))?;
+        select.projection = items.list(&from, self.depth == 1);
+        select.from = tables;
+        Ok(items.fields)
+    }
+
+    /// All but `FROM`; the list is taken out of it.
+    fn clauses(
+        &mut self,
+        select: &mut Select,
+        order: &mut Option<OrderBy>,
+        from: &Scope,
+    ) -> Result<Items> {
+        let mut columns = Vec::new();
+        for item in std::mem::take(&mut select.projection) {
+            columns.extend(self.item(item, from)?);
+            within(columns.len(), ITEMS_MAX, "columns in a select list")?;
+        }
+        let (items, mut distinct) = (Items::new(columns, from), select.distinct.take());
+        let GroupByExpr::Expressions(keys, _) = &mut select.group_by else {
+            return Err(fault(SYNTAX_ERROR, "syntax error: GROUP BY needs its keys"));
+        };
+        let (is_grouped, keys) =
+            (!keys.is_empty(), self.group_by(std::mem::take(keys), &items, from)?);
+        if keys.is_empty() && (is_grouped || select.having.is_some()) {
+            // All rows are one group, which the engine makes for an aggregate alone.
+            let counted = Expr::IsNotNull(Box::new(Expr::Function(function("count", []))));
+            select.having = select.having.take().into_iter().chain([counted]).reduce(and);
+        }
+        // In what is left, no name means an item.
+        self.part(select)?;
+        let ordered_by = self.order_by(order, &items, from)?;
+        if let Some(Distinct::On(keys)) = &mut distinct {
+            within(keys.len(), ITEMS_MAX, "keys in DISTINCT ON")?;
+            for key in keys.iter_mut() {
+                if let Some(at) = self.key(key, &items, "DISTINCT ON")? {
+                    *key = self.sizes.copy(&items.columns[at].value)?;
+                }
+            }
+            let mut known = HashSet::new();
+            keys.retain(|key| known.insert(key.clone()));
+            // The engine wants them in that order.
+            keys.sort_by_cached_key(|key| {
+                ordered_by.iter().position(|it| it == key).unwrap_or(usize::MAX)
+            });
+        }
+        (select.distinct, select.group_by) = (distinct, GroupByExpr::Expressions(keys, Vec::new()));
+        Ok(items)
+    }
+
+    /// Returns the values of its keys.
+    fn order_by(
+        &mut self,
+        order: &mut Option<OrderBy>,
+        items: &Items,
+        from: &Scope,
+    ) -> Result<Vec<Expr>> {
+        let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order else {
+            return Ok(Vec::new());
+        };
+        within(keys.len(), ITEMS_MAX, "keys in ORDER BY")?;
+        let value = |key: &mut Expr| {
+            let Some(at) = self.key(key, items, "ORDER BY")? else { return Ok(key.clone()) };
+            let own = self.sizes.copy(&items.columns[at].value)?;
+            *key = items.alias(at, from).map_or_else(|| own.clone(), Expr::Identifier);
+            Ok(own)
+        };
+        keys.iter_mut().map(|key| &mut key.expr).map(value).collect()
+    }
+
+    /// The columns that an item of a select list stands for.
+    fn item(&mut self, item: SelectItem, from: &Scope) -> Result<Vec<Column>> {
+        let name = names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
+        let all = match item {
+            SelectItem::UnnamedExpr(mut value)
+            | SelectItem::ExprWithAlias { expr: mut value, .. } => {
+                self.part(&mut value)?;
+                // The engine would take a number that stands alone for a `bigint`.
+                let value =
+                    if let Expr::Value(_) = value { call("itself", [value]) } else { value };
+                return Ok(vec![Column { name, value }]);
+            }
+            SelectItem::Wildcard(_) if from.tables() == 0 => {
+                return Err(fault(SYNTAX_ERROR, "SELECT * with no tables specified is not valid"));
+            }
+            SelectItem::Wildcard(_) => &from.columns,
+            SelectItem::QualifiedWildcard(
+                SelectItemQualifiedWildcardKind::ObjectName(table),
+                _,
+            ) => &self.scopes.table(&path(&table))?.columns,
+            other => return Err(unsupported(format!("{other} in a select list"))),
+        };
+        self.sizes.columns(all)
+    }
+
+    /// The item that a key means or repeats. A name alone is that of an item; inside an expression it is that of a column that is read.
+    fn key(&mut self, key: &mut Expr, items: &Items, clause: &str) -> Result<Option<usize>> {
+        unwrap(key);
+        if let Some(at) = items.meant(key, clause)? {
+            return Ok(Some(at));
+        }
+        self.part(key)?;
+        Ok(items.columns.iter().position(|item| item.value == *key))
+    }
+
+    /// The same in `GROUP BY`, where a column that is read comes before an item of its name.
+    fn group_key(&mut self, key: &mut Expr, items: &Items, from: &Scope) -> Result<Option<usize>> {
+        unwrap(key);
+        let is_read = matches!(key, Expr::Identifier(said) if scope::only(&from.columns, &scope::name(said))?.is_some());
+        let meant = if is_read { None } else { items.meant(key, "GROUP BY")? };
+        if meant.is_none() {
+            self.part(key)?;
+        }
+        Ok(meant)
+    }
+
+    fn group_by(&mut self, keys: Vec<Expr>, items: &Items, from: &Scope) -> Result<Vec<Expr>> {
+        let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
+        let mut keys: Vec<Expr> = keys.into_iter().flat_map(flat).collect();
+        for key in &mut keys {
+            // The engine reads numbers as places only outside of these.
+            if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
+                for key in sets.iter_mut().flatten() {
+                    if let Some(at) = self.group_key(key, items, from)? {
+                        *key = self.sizes.copy(&items.columns[at].value)?;
+                    }
+                }
+            } else if let Some(at) = self.group_key(key, items, from)? {
+                *key = number(at + 1);
+            }
+        }
+        Ok(keys)
+    }
+}
