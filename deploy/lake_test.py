@@ -4,6 +4,8 @@ import http.server
 import json
 import os
 import pathlib
+import select
+import shutil
 import signal
 import ssl
 import subprocess
@@ -241,6 +243,30 @@ def a_siem_gets_each_statement():
     assert refused == '["user:dana", 7]' and abs(in_syslog()[-1]["time"] / 1000 - time.time()) < 3600, refused
 
 
+def a_lake_goes_on_from_a_copy_and_so_does_the_siem():
+    """The steps of docs/operations.md, while the streams of the step before run."""
+    is_sent = lambda statement: any(event["metadata"]["uid"] == statement for event in Collector.events)
+    place = lambda statement: ask("WRIT_LAKE_URL", f"SELECT lake_index FROM statements WHERE statement_id = '{statement}'")[0][0]
+    stop_lake()
+    subprocess.run(["cp", "-a", DATA / "lake", WORK / "copy"], check=True)
+    start_lake()
+    ask("WRIT_URL_DEVELOPER", *["SELECT 1"] * 200)
+    lost = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS after_the_copy")
+    last = until("it is sent", lambda: is_sent(lost) and place(lost))
+    stop_lake()
+    shutil.rmtree(DATA / "lake"), (WORK / "copy").rename(DATA / "lake")
+    start_lake()
+    until("the edge says it", lambda: "the lake was rolled back" in writ("edges", "list", check=False, WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"]).stdout)
+    edge = os.pidfd_open(int(dev["WRIT_PID_EDGE"]))
+    signal.pidfd_send_signal(edge, signal.SIGTERM), select.select([edge], [], [], PATIENCE_SECONDS)
+    (DATA / "edge/spool").rename(WORK / "spool")
+    writ("dev", "start", "edge", "--data-dir", DATA)
+    new = recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS after_the_restore")
+    assert place(new) < last, "the control: the stream has been beyond its place"
+    until("the SIEM has it", lambda: is_sent(new))
+    until("the loss is named", lambda: "rolled back" in writ("--json", "audit", "verify", DATA / "lake", check=False).stdout)
+
+
 def lake_token(valid):
     issued = writ("--json", "token", "issue", "service:follower", "--for", "lake", "--valid", valid, WRIT_TOKEN=dev["WRIT_TOKEN_ADMIN"])
     return json.loads(issued.stdout)["token"]
@@ -292,7 +318,7 @@ def main():
         writ("dev", "--data-dir", DATA, "--port-base", PORTS, "--separate", "--detach")
         read_dev()
         for step in (people_read_their_own_and_owners_their_databases, workers_answer_as_the_lake_does, an_erased_text_is_gone_and_the_lake_intact,
-                     a_session_ends_with_its_token_and_tail_goes_on_with_the_next, a_siem_gets_each_statement):
+                     a_session_ends_with_its_token_and_tail_goes_on_with_the_next, a_siem_gets_each_statement, a_lake_goes_on_from_a_copy_and_so_does_the_siem):
             step()
             print(f"lake-test: {step.__name__.replace('_', ' ')}", flush=True)
     except subprocess.CalledProcessError as error:

@@ -126,8 +126,8 @@ impl ShipStatus {
 pub enum Divergence {
     /// The lake lost records that it had acknowledged (L2).
     #[error(
-        "the lake has this edge's records up to {lake}, but it acknowledged {acked}: the lake was rolled \
-         back; restore it, or give this edge a new name"
+        "the lake was rolled back: it has this edge's records up to {lake}, but it acknowledged {acked}; \
+         bring the newer lake back, or follow \"A lake from a copy\" in docs/operations.md"
     )]
     LakeBehind {
         /// What the lake has now.

@@ -1,7 +1,7 @@
 //! `writ audit`: ask the lake in SQL, follow it, and prove it offline.
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio_postgres::SimpleQueryMessage;
@@ -32,6 +32,8 @@ const NEWEST: [&str; 2] = [
     "SELECT max(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'",
     "SELECT max(lake_index) FROM statements",
 ];
+/// What time it is at the lake, in microseconds since 1970.
+const NOW_US: &str = "SELECT (extract(epoch FROM now()) * 1000000)::bigint";
 /// Before the first place of a lake.
 pub(super) const BEFORE_ALL: i64 = -1;
 
@@ -215,19 +217,45 @@ fn keyed(titles: &[String], row: Vec<Option<String>>) -> Value {
         .into()
 }
 
+/// How far somebody has followed the lake.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    /// The `lake_index` of the last row that they have.
+    pub(super) index: i64,
+    /// By when the lake had all up to there, by its own clock, in microseconds since 1970; `None`: nobody knows.
+    pub(super) by_us: Option<i64>,
+}
+
 /// Gives each row once, in the order in which the lake has them: what comes late comes at the end too.
 pub(super) struct Cursor {
     /// A query of which `lake_index` is the first column.
     rows: String,
-    last: i64,
+    pub(super) last: Place,
     /// Whether there were no more when it asked last.
     has_all: bool,
 }
 
 impl Cursor {
-    /// One that begins after this place.
-    pub(super) fn new(rows: String, last: i64) -> Self {
-        Self { rows, last, has_all: false }
+    /// One that begins after this place, or earlier where the lake has gone back to a copy since: that gives its places a second time.
+    pub(super) async fn new(
+        rows: String,
+        after: Place,
+        client: &tokio_postgres::Client,
+    ) -> Result<Self> {
+        let mut index = after.index.min(newest(client).await?.unwrap_or(BEFORE_ALL));
+        let by_us = number(client, NOW_US).await?;
+        if let Some(then) = after.by_us {
+            let later = format!(
+                "SELECT min(lake_index) FROM records WHERE lake_index <= {index} AND received_at > to_timestamp(0) + interval '{then} microseconds'"
+            );
+            if let Some(first) = number(client, &later).await? {
+                note(&format!(
+                    "the lake has other records from {first} on than before: it has gone back to a copy, and is followed from there"
+                ));
+                index = first - 1;
+            }
+        }
+        Ok(Self { rows, last: Place { index, by_us }, has_all: false })
     }
 
     /// Waits for the next rows.
@@ -236,14 +264,14 @@ impl Cursor {
             if self.has_all {
                 tokio::time::sleep(TAIL_EVERY).await;
             }
-            let Self { rows, last, .. } = self;
+            let (rows, last) = (&self.rows, self.last.index);
             let newer = format!(
                 "{rows} WHERE lake_index > {last} ORDER BY lake_index LIMIT {TAIL_ROWS_MAX}"
             );
             let found = ask(client, &newer).await?;
             self.has_all = found.rows.len() < TAIL_ROWS_MAX;
-            if let Some(last) = found.rows.last().and_then(|row| place(row)) {
-                self.last = last;
+            if let Some(index) = found.rows.last().and_then(|row| first_number(row)) {
+                self.last = Place { index, by_us: number(client, NOW_US).await? };
                 return Ok(found.objects());
             }
         }
@@ -253,55 +281,67 @@ impl Cursor {
 /// Prints each statement as it comes.
 async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
     let client = connect_and_tell(settings, lake).await?;
-    let mut place = newest(&client).await?.unwrap_or(BEFORE_ALL);
+    let mut place = Place { index: i64::MAX, by_us: None };
     let (mut first, mut pauses) = (Some(client), Pauses::default());
     loop {
-        let before = place;
+        let before = place.index;
         let follow = async {
             let client = match first.take() {
                 Some(client) => client,
                 None => connect_and_tell(settings, lake).await?,
             };
-            let mut cursor = Cursor::new(TAILED.to_owned(), place);
+            let mut cursor = Cursor::new(TAILED.to_owned(), place, &client).await?;
             loop {
+                place = cursor.last;
                 cursor
                     .next(&client)
                     .await?
                     .iter()
                     .for_each(|row| print_statement(settings.format, row));
-                place = cursor.last;
             }
         };
         let Err(failure): Result<Infallible> = follow.await;
-        pauses.wait(&failure, place != before).await;
+        pauses.wait(&failure, place.index != before).await;
     }
 }
 
-/// Between the attempts of whoever follows the lake: it is restarted, and a session ends with its token.
+/// Between the attempts of whoever follows the lake: it is restarted, and a session ends with its token. It has the last pause, and when that was over.
 #[derive(Default)]
-pub(super) struct Pauses(Duration);
+pub(super) struct Pauses(Option<(Duration, Instant)>);
 
 impl Pauses {
     /// Says what has failed, and waits: the longer, the more attempts got no further.
     pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
-        self.0 = if got_further { PAUSE_MIN } else { (self.0 * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
-        note(&format!("{failure}; nothing is lost, it is tried again in {} s", self.0.as_secs()));
-        tokio::time::sleep(self.0).await;
+        let pause = self.next(got_further, Instant::now());
+        note(&format!("{failure}; nothing is lost, it is tried again in {} s", pause.as_secs()));
+        tokio::time::sleep(pause).await;
+    }
+
+    /// An attempt that lasted was a good one, also where nothing was new.
+    fn next(&mut self, got_further: bool, now: Instant) -> Duration {
+        let last = self.0.filter(|(_, over)| !got_further && now < *over + PAUSE_MAX);
+        let pause = last.map_or(PAUSE_MIN, |(pause, _)| (pause * 2).min(PAUSE_MAX));
+        self.0 = Some((pause, now + pause));
+        pause
     }
 }
 
 /// The place of the newest record that this reader sees; `None`: there is none.
 pub(super) async fn newest(client: &tokio_postgres::Client) -> Result<Option<i64>> {
     for query in NEWEST {
-        if let Some(place) = ask(client, query).await?.rows.first().and_then(|row| place(row)) {
+        if let Some(place) = number(client, query).await? {
             return Ok(Some(place));
         }
     }
     Ok(None)
 }
 
-/// The first column of a row: a place in the lake.
-fn place(row: &[Option<String>]) -> Option<i64> {
+/// The answer of a query that is one number, or NULL.
+async fn number(client: &tokio_postgres::Client, query: &str) -> Result<Option<i64>> {
+    Ok(ask(client, query).await?.rows.first().and_then(|row| first_number(row)))
+}
+
+fn first_number(row: &[Option<String>]) -> Option<i64> {
     row.first()?.as_deref()?.parse().ok()
 }
 
@@ -320,4 +360,20 @@ fn print_statement(format: Format, row: &Value) {
         word("statement_text")
     );
     crate::output::line(&crate::output::cut(&shown));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_only_while_attempts_fail_at_once() {
+        let (mut pauses, begin) = (Pauses::default(), Instant::now());
+        let attempts =
+            [(0, false), (1, false), (3, false), (3_600, false), (3_601, false), (3_603, true)];
+        let next = |(second, got_further)| {
+            pauses.next(got_further, begin + Duration::from_secs(second)).as_secs()
+        };
+        assert_eq!(attempts.map(next), [1, 2, 4, 1, 2, 1]);
+    }
 }

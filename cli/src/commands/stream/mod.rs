@@ -9,7 +9,7 @@ use std::path::Path;
 use serde_json::Value;
 use writ_audit::ocsf::{self, BYTES, TEXT, TEXT_CHARS_MAX, TIME};
 
-use super::audit::{self, BEFORE_ALL, Cursor, Pauses};
+use super::audit::{self, BEFORE_ALL, Cursor, Pauses, Place};
 use crate::args::Stream;
 use crate::failure::{Answer, Failure, Result, file};
 use crate::output::note;
@@ -21,7 +21,7 @@ use receiver::Receiver;
 const SENT_BYTES_MAX: usize = 256 * 1024;
 
 /// The place of the last statement that the receiver has; `None`: it has had none.
-fn read_place(path: &Path) -> Result<Option<i64>> {
+fn read_place(path: &Path) -> Result<Option<Place>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| file(path, error))?,
@@ -29,18 +29,23 @@ fn read_place(path: &Path) -> Result<Option<i64>> {
     let wrong = |_| {
         file(
             path,
-            "it is no cursor, which is one number: the `lake_index` of the last statement that was sent",
+            "it is no cursor, which begins with the `lake_index` of the last statement that was sent",
         )
     };
-    text.trim().parse().map(Some).map_err(wrong)
+    let mut numbers = text.split_whitespace();
+    let index = numbers.next().unwrap_or_default().parse().map_err(wrong)?;
+    Ok(Some(Place { index, by_us: numbers.next().map(str::parse).transpose().map_err(wrong)? }))
 }
 
 /// Keeps it, whole or not at all.
-fn keep_place(path: &Path, place: i64) -> Result<()> {
+fn keep_place(path: &Path, place: Place) -> Result<()> {
     let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {
         let mut beside = tempfile::NamedTempFile::new_in(directory)?;
-        writeln!(beside, "{place}")?;
+        [place.index]
+            .iter()
+            .chain(&place.by_us)
+            .try_for_each(|number| writeln!(beside, "{number}"))?;
         beside.as_file().sync_all()?;
         beside.persist(path).map(drop).map_err(|error| error.error)
     };
@@ -54,22 +59,22 @@ pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> 
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
     let newest = audit::newest(&client).await?;
     let mut place = match read_place(&stream.cursor)? {
-        Some(kept) if newest.is_some_and(|newest| kept > newest) => {
+        Some(Place { index: kept, by_us: None }) if newest.is_some_and(|newest| kept > newest) => {
             let why = "it is of another lake, or this one was rolled back; remove it to begin anew";
             return Err(file(&stream.cursor, format!("record {kept} is not there: {why}")));
         }
         Some(kept) => kept,
-        None => newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL),
+        None => Place { index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL), by_us: None },
     };
     keep_place(&stream.cursor, place)?;
     drop(client);
-    note(&format!("sending statements from record {} on to {receiver}", place + 1));
+    note(&format!("sending statements from record {} on to {receiver}", place.index + 1));
     let send = async {
         let mut pauses = Pauses::default();
         loop {
-            let before = place;
+            let before = place.index;
             let Err(error) = follow(settings, stream, &receiver, &mut place).await;
-            pauses.wait(&error, place != before).await;
+            pauses.wait(&error, place.index != before).await;
         }
     };
     tokio::select! {
@@ -93,10 +98,12 @@ async fn follow(
     settings: &Settings,
     stream: &Stream,
     receiver: &Receiver,
-    place: &mut i64,
+    place: &mut Place,
 ) -> Result<std::convert::Infallible> {
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
-    let (mut cursor, mut has_sent) = (Cursor::new(rows(), *place), false);
+    let (mut cursor, mut has_sent) = (Cursor::new(rows(), *place, &client).await?, false);
+    *place = cursor.last;
+    keep_place(&stream.cursor, *place)?;
     loop {
         let event = |row: &Value| ocsf::event(|column| row[column].as_str());
         let events: Vec<_> = cursor.next(&client).await?.iter().map(event).collect();
@@ -106,7 +113,8 @@ async fn follow(
             if !std::mem::replace(&mut has_sent, true) {
                 note(&format!("{receiver} takes them"));
             }
-            *place = last["metadata"]["sequence"].as_i64().unwrap_or(*place);
+            let index = last["metadata"]["sequence"].as_i64().unwrap_or(place.index);
+            *place = Place { index, ..cursor.last };
             keep_place(&stream.cursor, *place)?;
             rest = later;
         }
