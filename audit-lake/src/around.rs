@@ -28,7 +28,9 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
         input: &dyn ExecutionPlan,
         partition: usize,
         context: Arc<TaskContext>,
-    ) -> Result<SendableRecordBatchStream>;
+    ) -> Result<SendableRecordBatchStream> {
+        input.execute(partition, context)
+    }
 
     /// `input`, run in this way.
     fn around(self, input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
