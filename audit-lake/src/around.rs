@@ -21,6 +21,8 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
     const NAME: &'static str;
     /// Whether the steps above it are not told how its rows are ordered, and which of their columns are constant or equal.
     const IS_OPAQUE: bool = false;
+    /// Whether filters go on to its input: by them, what a join learns of its keys while it runs reaches the files.
+    const PASSES_FILTERS: bool = true;
 
     /// The rows of one partition.
     fn run(
@@ -92,14 +94,16 @@ impl<W: Way> ExecutionPlan for Around<W> {
         Ok(inputs.first().map_or_else(unknown, Arc::clone))
     }
 
-    /// What a join learns of its keys while it runs still reaches the files.
     fn gather_filters_for_pushdown(
         &self,
         _: FilterPushdownPhase,
         filters: Vec<Arc<dyn PhysicalExpr>>,
         _: &ConfigOptions,
     ) -> Result<FilterDescription> {
-        FilterDescription::from_children(filters, &self.children())
+        match W::PASSES_FILTERS {
+            true => FilterDescription::from_children(filters, &self.children()),
+            false => Ok(FilterDescription::all_unsupported(&filters, &self.children())),
+        }
     }
 
     fn apply_expressions(

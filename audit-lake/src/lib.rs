@@ -41,7 +41,6 @@ mod metrics;
 mod once;
 mod one_snapshot;
 mod paced;
-mod padded;
 mod peer;
 pub mod pg;
 mod proofs;

@@ -32,7 +32,6 @@ use crate::functions;
 use crate::log::Served;
 use crate::one_snapshot::OneSnapshot;
 use crate::paced::PaceJoins;
-use crate::padded::Padded;
 use crate::provider::{Files, Listed, Selection, register_stores};
 use crate::row::bigint;
 use crate::scope::Scope;
@@ -204,9 +203,9 @@ impl SqlEngine {
             analyzer.rules.insert(0, Arc::new(OneSnapshot));
             analyzer.rules.push(Arc::new(BoundResults));
         }
-        builder.physical_optimizers().get_or_insert_default().rules.insert(0, Arc::new(Padded));
         let builder = builder
             .with_optimizer_rules(dialect::optimizer::rules())
+            .with_physical_optimizer_rules(dialect::optimizer::physical::rules())
             .with_physical_optimizer_rule(Arc::new(CountWindows))
             .with_physical_optimizer_rule(Arc::new(PaceJoins))
             .with_query_planner(Arc::new(Spread(Arc::clone(&self.workers))));

@@ -188,3 +188,19 @@ SELECT y, n FROM (SELECT count(*) AS n FROM @b) t RIGHT JOIN @a ON x = 1 ORDER B
 SELECT y, rank() OVER (PARTITION BY z ORDER BY y) FROM @a FULL JOIN (SELECT * FROM @b WHERE z = 10) t USING (x)
 SELECT array_agg(y ORDER BY z DESC, y) FROM @a LEFT JOIN @b ON a.x = b.x AND z = 10
 SELECT s.seq, t.decision FROM sessions s LEFT JOIN statements t ON t.session_id = s.session_id AND t.decision = 'deny' AND t.actor_kind = 'agent' ORDER BY 2, 1
+SELECT count(*) OVER (PARTITION BY k) FROM (SELECT max(x) AS k, max(y) AS l FROM @a) t GROUP BY CUBE (k, l)
+SELECT k FROM (SELECT max(x) AS k FROM @a) t GROUP BY ROLLUP (k) ORDER BY k
+-- What told rows apart before a join does not after it.
+SELECT x, y, count(*) FROM (SELECT x FROM @b GROUP BY x) g JOIN (VALUES (1, 9), (1, 2), (1, 5)) a(x, y) USING (x) GROUP BY x, y ORDER BY x, y
+SELECT x, count(*), count(*) OVER (ORDER BY x) FROM (SELECT x, y FROM (SELECT x FROM @b GROUP BY x) g JOIN @a USING (x) GROUP BY x, y) t GROUP BY x
+SELECT DISTINCT x FROM (SELECT x, y FROM (SELECT x FROM @b GROUP BY x) g JOIN @a USING (x) GROUP BY x, y) t
+-- Conditions that the engine would move too far.
+SELECT a.y, b.z FROM @a LEFT JOIN @b ON y = z WHERE b.x + 0 IS DISTINCT FROM 1
+SELECT s.seq FROM statements s LEFT JOIN statements t ON t.seq = s.seq + 2 WHERE coalesce(t.decision, 'deny') = 'deny'
+SELECT * FROM (SELECT x, count(*) FROM @a GROUP BY ROLLUP (x)) t WHERE (SELECT count(*) FROM @b) > 9
+SELECT * FROM (SELECT count(*) FROM @a) t WHERE (SELECT count(*) FROM @b) > 9
+WITH t AS (SELECT x FROM @a ORDER BY y LIMIT 3) SELECT * FROM t WHERE (SELECT count(*) FROM @b) > 9 UNION ALL SELECT * FROM t
+SELECT (SELECT count(*) FROM @b WHERE z <> y AND z NOT IN (0, NULL)) FROM (SELECT y FROM @a ORDER BY y LIMIT 3) t
+SELECT (SELECT count(*) FROM @a, LATERAL (SELECT z + y) l) FROM @b
+SELECT sum(n * y) FROM (SELECT y, row_number() OVER () AS n FROM (SELECT y FROM @a ORDER BY y) s) t
+((SELECT y FROM @a ORDER BY y) OFFSET 1) LIMIT 2

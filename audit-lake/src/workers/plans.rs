@@ -18,8 +18,8 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 use crate::around::Way;
 use crate::bounded::Bounds;
 use crate::dialect::fault::external;
+use crate::dialect::optimizer::physical::Padded;
 use crate::paced::Paced;
-use crate::padded::Padded;
 use crate::windows::{Gathered, Turns};
 
 /// Has the [`Settings`] of a plan, as JSON.

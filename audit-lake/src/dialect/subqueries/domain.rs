@@ -18,6 +18,7 @@ use datafusion::logical_expr::{
 
 use super::{Joiner, columns, outer};
 use crate::dialect::fault::unsupported;
+use crate::dialect::optimizer;
 
 /// The values that a subquery reads from outside.
 struct Domain {
@@ -115,6 +116,7 @@ impl Joiner<'_> {
         if !domain.is_read_by(&plan)? {
             return Builder::from(self.typing.plan_again(&domain.plan)?).cross_join(plan)?.build();
         }
+        let plan = optimizer::spell_out_null_keys(plan)?.data;
         let (names, own) = (NamePreserver::new(&plan), columns(&plan));
         let exprs = plan
             .expressions()

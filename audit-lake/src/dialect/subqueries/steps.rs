@@ -9,7 +9,8 @@ use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Aggregate, Distinct, DistinctOn, Expr, ExprSchemable, Join, JoinType, LogicalPlan,
-    LogicalPlanBuilder as Builder, RecursiveQuery, Sort, SortExpr, Unnest, build_join_schema, when,
+    LogicalPlanBuilder as Builder, RecursiveQuery, Sort, SortExpr, Window, WindowFrameUnits,
+    build_join_schema,
 };
 
 use super::{Joiner, columns, of, outer};
@@ -80,7 +81,7 @@ impl Joiner<'_> {
             }
             LogicalPlan::Distinct(Distinct::On(it)) => self.with_answers_below(it),
             LogicalPlan::Aggregate(it) => self.gathered_in_order(it),
-            LogicalPlan::Unnest(it) => without_keys(it),
+            LogicalPlan::Window(it) => self.counted_in_order(it),
             LogicalPlan::RecursiveQuery(it) => {
                 keeps_decimals(&it).map(|()| LogicalPlan::RecursiveQuery(it))
             }
@@ -217,49 +218,47 @@ impl Joiner<'_> {
         Ok(Some((plan, keys)))
     }
 
+    /// `row_number() OVER ()` goes by the order of its rows in PostgreSQL. The engine would not sort them where nobody sees that order.
+    fn counted_in_order(&mut self, it: Window) -> Result<LogicalPlan> {
+        let is_open = |expr: &Expr| {
+            let Expr::WindowFunction(call) = expr else { return false };
+            let minds_peers = call.params.window_frame.units != WindowFrameUnits::Rows
+                || ["rank", "dense_rank", "percent_rank", "cume_dist"].contains(&call.fun.name());
+            call.params.order_by.is_empty() && !minds_peers
+        };
+        let ordered =
+            if it.window_expr.iter().all(is_open) { self.ordered(&it.input)? } else { None };
+        let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Window(it)) };
+        let window = Window::try_new(in_order(it.window_expr, &keys, is_open), input.into())?;
+        Builder::from(self.node(LogicalPlan::Window(window))?)
+            .project(it.schema.iter().map(Expr::from))?
+            .build()
+    }
+
     /// `SELECT array_agg(x) FROM (… ORDER BY …) t` has that order in PostgreSQL.
     fn gathered_in_order(&mut self, it: Aggregate) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| matches!(expr, Expr::AggregateFunction(call) if call.func.name().ends_with("_agg") && call.params.order_by.is_empty());
         let ordered =
             if it.aggr_expr.iter().any(is_open) { self.ordered(&it.input)? } else { None };
         let Some((input, keys)) = ordered else { return Ok(LogicalPlan::Aggregate(it)) };
-        let names = NamePreserver::new_for_projection();
-        let in_order = |mut expr: Expr| {
-            let name = names.save(&expr);
-            if let (true, Expr::AggregateFunction(call)) = (is_open(&expr), &mut expr) {
-                call.params.order_by.clone_from(&keys);
-            }
-            name.restore(expr)
-        };
-        Aggregate::try_new(
-            Arc::new(input),
-            it.group_expr,
-            it.aggr_expr.into_iter().map(in_order).collect(),
-        )
-        .map(LogicalPlan::Aggregate)
+        let aggregates = in_order(it.aggr_expr, &keys, is_open);
+        Aggregate::try_new(Arc::new(input), it.group_expr, aggregates).map(LogicalPlan::Aggregate)
     }
 }
 
-/// What was a key of the rows is none after `unnest`. The engine goes on believing it, unless the column is computed.
-fn without_keys(it: Unnest) -> Result<LogicalPlan> {
-    let schema = it.input.schema();
-    let keys = schema.functional_dependencies();
-    if keys.is_empty() {
-        return Ok(LogicalPlan::Unnest(it));
-    }
-    let hidden = |(at, (table, field))| {
-        let column = Expr::from((table, field));
-        if !keys.iter().any(|key| key.source_indices.contains(&at)) {
-            return Ok(column);
+/// Those of these calls that are open get this order, and keep their names.
+fn in_order(calls: Vec<Expr>, keys: &[SortExpr], is_open: impl Fn(&Expr) -> bool) -> Vec<Expr> {
+    let names = NamePreserver::new_for_projection();
+    let ordered = |mut expr: Expr| {
+        let name = names.save(&expr);
+        match (is_open(&expr), &mut expr) {
+            (true, Expr::AggregateFunction(call)) => call.params.order_by = keys.to_vec(),
+            (true, Expr::WindowFunction(call)) => call.params.order_by = keys.to_vec(),
+            _ => {}
         }
-        let name = column.qualified_name();
-        Ok(when(column.clone().is_not_null(), column).end()?.alias_qualified(name.0, name.1))
+        name.restore(expr)
     };
-    let all = schema.iter().enumerate().map(hidden).collect::<Result<Vec<_>>>()?;
-    Builder::from(LogicalPlan::clone(&it.input))
-        .project(all)?
-        .unnest_columns_with_options(it.exec_columns, it.options)?
-        .build()
+    calls.into_iter().map(ordered).collect()
 }
 
 /// The engine would round each round to the types of the first.

@@ -79,7 +79,13 @@ fn unwrap(query: &mut Query) -> Result<()> {
         add(&mut query.with, inner.with, "WITH")?;
         add(&mut query.order_by, inner.order_by, "ORDER BY")?;
         add(&mut query.fetch, inner.fetch, "FETCH")?;
-        add(&mut query.limit_clause, inner.limit_clause, "LIMIT or OFFSET")?;
+        match (&mut query.limit_clause, inner.limit_clause) {
+            (
+                Some(LimitClause::LimitOffset { limit, offset, .. }),
+                Some(LimitClause::LimitOffset { limit: count, offset: skip, .. }),
+            ) => add(limit, count, "LIMIT").and(add(offset, skip, "OFFSET"))?,
+            (outer, inner) => add(outer, inner, "LIMIT")?,
+        }
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, DFSchema};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::row_number;
@@ -18,25 +19,34 @@ use writ_model::sqlstate::SYNTAX_ERROR;
 use super::{Typing, coercion};
 use crate::dialect::fault::{fault, unsupported};
 use crate::dialect::values::Kind;
-use crate::dialect::{MARK, has, subqueries, syntax};
+use crate::dialect::{MARK, has, optimizer, subqueries, syntax};
 
 impl RelationPlanner for Typing {
     fn plan_relation(
         &self,
-        relation: TableFactor,
+        mut relation: TableFactor,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<RelationPlanning> {
-        Ok(match relation {
-            TableFactor::Derived { subquery, alias, .. }
+        let alias = match &mut relation {
+            TableFactor::Derived { alias, .. } | TableFactor::Table { alias, .. } => alias.take(),
+            _ => None,
+        };
+        let plan = match relation {
+            TableFactor::Derived { subquery, .. }
                 if matches!(*subquery.body, SetExpr::SetOperation { .. } | SetExpr::Values(_)) =>
             {
-                RelationPlanning::Planned(Box::new(PlannedRelation::new(
-                    self.rows(*subquery.body, context)?,
-                    alias,
-                )))
+                self.rows(*subquery.body, context)?
             }
-            other => RelationPlanning::Original(Box::new(other)),
-        })
+            // Each table of a `FROM` has an alias. Without it, it comes here once more and is the engine's.
+            table if alias.is_some() => context.plan(table)?,
+            other => return Ok(RelationPlanning::Original(Box::new(other))),
+        };
+        // The engine goes by keys already while it plans groups and windows.
+        let plan = match plan.schema().functional_dependencies().is_empty() {
+            true => plan,
+            false => plan.transform_up(optimizer::forget_keys)?.data,
+        };
+        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, alias))))
     }
 }
 

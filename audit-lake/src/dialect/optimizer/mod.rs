@@ -1,0 +1,143 @@
+//! Rules around those of the engine's optimizer, where these would change an answer. `deploy/answers_grammar.py` makes the statements that show it.
+
+pub(crate) mod physical;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality};
+use datafusion::error::Result;
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::conjunction;
+use datafusion::logical_expr::{Distinct, Expr, Limit, LogicalPlan, Operator, binary_expr};
+use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
+use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
+
+type Rewritten = Result<Transformed<LogicalPlan>>;
+type AnyRule = Arc<dyn OptimizerRule + Send + Sync>;
+
+/// Its name, and what it makes of each step of a plan.
+#[derive(Debug)]
+struct Rule<P>(&'static str, fn(P) -> Result<Transformed<P>>);
+
+impl OptimizerRule for Rule<LogicalPlan> {
+    fn name(&self) -> &str {
+        self.0
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Rewritten {
+        self.1(plan)
+    }
+}
+
+/// Those of one round of the optimizer.
+pub(crate) fn rules() -> Vec<AnyRule> {
+    let own = |name, rewrite| -> AnyRule { Arc::new(Rule(name, rewrite)) };
+    let spell = || own("spell_out_null_keys", spell_out_null_keys as fn(_) -> _);
+    let mut rules = vec![spell()];
+    for rule in Optimizer::new().rules {
+        match rule.name() {
+            "extract_equijoin_predicate" => rules.extend([rule, spell()]),
+            "push_down_filter" => {
+                rules.extend([own("fence", fence), rule, own("unfence", unfence)])
+            }
+            "replace_distinct_aggregate"
+            | "eliminate_join"
+            | "eliminate_duplicated_expr"
+            | "optimize_projections" => rules.extend([own("forget_keys", forget_keys), rule]),
+            _ => rules.push(rule),
+        }
+    }
+    rules.push(Arc::new(ExtractEquijoinPredicate::new()));
+    rules.push(own("order_by_each_key_once", order_by_each_key_once));
+    rules
+}
+
+/// The engine goes on believing that the keys of a group tell its rows apart after joins, `unnest` and further groups have made that false. It would
+/// leave other keys out of a sort or a group for that, so it knows of none.
+pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
+    if plan.schema().functional_dependencies().is_empty() {
+        return Ok(Transformed::no(plan));
+    }
+    let schema = match &mut plan {
+        LogicalPlan::Aggregate(it) => &mut it.schema,
+        LogicalPlan::Distinct(Distinct::On(it)) => &mut it.schema,
+        LogicalPlan::EmptyRelation(it) => &mut it.schema,
+        LogicalPlan::Join(it) => &mut it.schema,
+        LogicalPlan::Projection(it) => &mut it.schema,
+        LogicalPlan::RecursiveQuery(it) => &mut it.schema,
+        LogicalPlan::SubqueryAlias(it) => &mut it.schema,
+        LogicalPlan::Union(it) => &mut it.schema,
+        LogicalPlan::Unnest(it) => &mut it.schema,
+        LogicalPlan::Window(it) => &mut it.schema,
+        // The others have that of their input.
+        _ => return Ok(Transformed::no(plan)),
+    };
+    *schema = Arc::new(
+        DFSchema::clone(schema).with_functional_dependencies(FunctionalDependencies::empty())?,
+    );
+    Ok(Transformed::yes(plan))
+}
+
+/// The engine moves a condition that reads no column below anything but a limit: also below rows that others read too, and below a group that has a row
+/// for no rows. These get a limit that limits nothing, while it moves conditions.
+fn fence(plan: LogicalPlan) -> Rewritten {
+    let is_fenced = match &plan {
+        LogicalPlan::Aggregate(it) => matches!(it.group_expr[..], [] | [Expr::GroupingSet(_)]),
+        other => matches!(other, LogicalPlan::Extension(_)),
+    };
+    Ok(match is_fenced {
+        true => Transformed::yes(LogicalPlan::Limit(Limit {
+            skip: None,
+            fetch: None,
+            input: plan.into(),
+        })),
+        false => Transformed::no(plan),
+    })
+}
+
+fn unfence(plan: LogicalPlan) -> Rewritten {
+    Ok(match plan {
+        LogicalPlan::Limit(Limit { skip: None, fetch: None, input }) => {
+            Transformed::yes(Arc::unwrap_or_clone(input))
+        }
+        other => Transformed::no(other),
+    })
+}
+
+/// A join says for all its keys whether NULL meets NULL, and the engine moves keys between joins without a look at that. So keys for which it does
+/// are conditions while the engine's rules run, and become keys again at the end of each round.
+pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> Rewritten {
+    match plan {
+        LogicalPlan::Join(mut join) if join.null_equality == NullEquality::NullEqualsNull => {
+            let alike = |(left, right)| binary_expr(left, Operator::IsNotDistinctFrom, right);
+            join.filter = conjunction(join.on.drain(..).map(alike).chain(join.filter));
+            join.null_equality = NullEquality::NullEqualsNothing;
+            Ok(Transformed::yes(LogicalPlan::Join(join)))
+        }
+        other => Ok(Transformed::no(other)),
+    }
+}
+
+/// An aggregate that is ordered twice by one value fails in the engine, and `DISTINCT ON` is made of such aggregates.
+fn order_by_each_key_once(plan: LogicalPlan) -> Rewritten {
+    if !matches!(plan, LogicalPlan::Aggregate(_)) {
+        return Ok(Transformed::no(plan));
+    }
+    let once = |mut part: Expr| {
+        let Expr::AggregateFunction(call) = &mut part else { return Ok(Transformed::no(part)) };
+        let (count, mut known) = (call.params.order_by.len(), HashSet::new());
+        call.params.order_by.retain(|key| known.insert(key.expr.clone().unalias()));
+        Ok(Transformed::new_transformed(part, known.len() < count))
+    };
+    let names = NamePreserver::new(&plan);
+    plan.map_expressions(|expr| {
+        let name = names.save(&expr);
+        Ok(expr.transform_down(once)?.update_data(|expr| name.restore(expr)))
+    })
+}
