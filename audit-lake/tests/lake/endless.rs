@@ -285,3 +285,13 @@ async fn what_would_take_long_to_plan_or_much_to_hold_is_refused() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_join_waits_for_a_partition_that_is_never_begun() {
+    // Sides of unknown size are joined by partitions, of which one alone has the 5.
+    let sql = "SELECT a FROM unnest(ARRAY[5::int8]) a JOIN (SELECT b FROM (VALUES (5::int8), (7)) v(c) \
+         JOIN (SELECT b FROM (SELECT seq AS b FROM records UNION ALL SELECT unnest(ARRAY[5::int8])) s GROUP BY 1) g ON c = b) r ON a = b";
+    let service = filled().await;
+    let answer = tokio::time::timeout(IN_TIME, service.answer("user:erin", sql)).await;
+    assert_eq!(answer.expect("it ends"), Ok(vec!["5".to_owned()]));
+}
