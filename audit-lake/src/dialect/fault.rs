@@ -85,10 +85,6 @@ impl Fault {
                 let text = "the lake cannot run this subquery once for each row; write it as a join, or compare with = alone in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
             }
-            _ if is_about_names && text.contains("does not satisfy order requirements") => {
-                let text = "the lake cannot plan this order; leave out those of its keys that are the same in all rows";
-                Self { state: NOT_SUPPORTED, text: text.to_owned() }
-            }
             NOT_GROUPED => {
                 let said = text.split_once("aggregate function: ").map_or(&*text, |(_, rest)| rest);
                 let text = said.split(", currently only").next().unwrap_or(said).to_owned();

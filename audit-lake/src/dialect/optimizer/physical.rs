@@ -15,6 +15,7 @@ use datafusion::physical_plan::joins::{
     HashJoinExec, NestedLoopJoinExec, PartitionMode, SortMergeJoinExec,
 };
 use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 
 use super::Rule;
@@ -48,6 +49,8 @@ pub(crate) fn rules() -> Vec<AnyRule> {
                 rule,
                 Arc::new(Rule("unfence", unfence)),
             ]);
+        } else if rule.name() == "SanityCheckPlan" {
+            rules.extend([Arc::new(Rule("sort_again", sort_again)), rule]);
         } else {
             rules.push(rule);
         }
@@ -134,4 +137,22 @@ fn fence_waiting_joins(plan: Plan) -> Result<Transformed<Plan>> {
 fn unfence(plan: Plan) -> Result<Transformed<Plan>> {
     let inside = plan.children().pop().filter(|_| plan.name() == Fence::NAME).cloned();
     Ok(inside.map_or(Transformed::no(plan), Transformed::yes))
+}
+
+/// The engine leaves out a sort by a constant, forgets later that it is one, and would refuse its own plan. Such an input is sorted after all.
+fn sort_again(plan: Plan) -> Result<Transformed<Plan>> {
+    let mut needed = plan.required_input_ordering().into_iter();
+    plan.map_children(|input| match needed.next().flatten().map(|order| order.into_single()) {
+        Some(order)
+            if !input
+                .properties()
+                .equivalence_properties()
+                .ordering_satisfy_requirement(order.clone())? =>
+        {
+            Ok(Transformed::yes(Arc::new(
+                SortExec::new(order.into(), input).with_preserve_partitioning(true),
+            ) as Plan))
+        }
+        _ => Ok(Transformed::no(input)),
+    })
 }
