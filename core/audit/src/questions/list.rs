@@ -69,6 +69,8 @@ SELECT database, relation_name, column_name, tag, masked, actor_user AS through,
 FROM access
 WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL
   AND (actor_user = {person} OR {person} = ANY(string_to_array(on_behalf_of, ',')))
+  -- Says nothing new, and leaves few lists to be taken apart.
+  AND (actor_user = {person} OR strpos(on_behalf_of, {person}) > 0)
   AND time >= {since}
   AND time < {until}
 GROUP BY database, relation_name, column_name, tag, masked, actor_user
@@ -97,31 +99,35 @@ LIMIT {limit}",
         title: "Who saw much sensitive data at once?",
         parameters: &[Parameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
         sql: "
-SELECT min(time) AS time, actor_user, on_behalf_of, database, sum(rows) AS rows, sum(bytes) AS bytes,
-  max(relations_read) AS relations_read, first_value(statement_text ORDER BY time) AS statement_text
-FROM (
-  SELECT *, CASE WHEN statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' THEN session_id ELSE statement_id END AS read
+WITH answers AS NOT MATERIALIZED (
+  SELECT *, statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AS in_parts
   FROM statements
   WHERE time >= {since}
     AND time < {until}
-    -- What is read in one statement alone is much only if that is: few are left to be looked up.
-    AND (rows >= {rows} OR bytes >= 12 * {rows} OR statement_kinds ~ '(^|,)(cursor|prepare)(,|$)')
-    AND (EXISTS (
-      SELECT 1 FROM access
-      WHERE access.source = statements.source AND access.seq = statements.seq
-        AND operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
-        AND time >= {since}
-    ) OR statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AND session_id IN (
-      SELECT session_id FROM access
-      WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
-        AND time >= {since}
-    ))
-) reads
-GROUP BY actor_user, on_behalf_of, database, read
--- An answer that was cut short has no count: a row has 12 bytes at least.
-HAVING sum(rows) >= {rows} OR sum(bytes) FILTER (WHERE command_tag = '') >= 12 * {rows}
-ORDER BY bytes DESC
-LIMIT {limit}",
+), sensitive AS NOT MATERIALIZED (
+  SELECT * FROM access
+  WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
+    AND time >= {since}
+), much AS (
+  SELECT lake_index, rows, bytes, relations_read
+  FROM answers
+  -- An answer that was cut short has no count: a row has 12 bytes at least.
+  WHERE NOT in_parts AND (rows >= {rows} OR bytes >= 12 * {rows}) AND (rows >= {rows} OR command_tag = '')
+    AND EXISTS (SELECT 1 FROM sensitive WHERE source = answers.source AND seq = answers.seq)
+  UNION ALL
+  SELECT min(lake_index), sum(rows), sum(bytes), max(relations_read)
+  FROM answers
+  WHERE in_parts
+  GROUP BY session_id
+  HAVING (sum(rows) >= {rows} OR sum(bytes) FILTER (WHERE command_tag = '') >= 12 * {rows})
+    AND session_id IN (SELECT session_id FROM sensitive)
+  ORDER BY bytes DESC, lake_index DESC
+  LIMIT {limit}
+)
+-- Texts take longest to read, so they are looked up last.
+SELECT time, actor_user, on_behalf_of, database, much.rows, much.bytes, much.relations_read, statement_text
+FROM much JOIN answers USING (lake_index)
+ORDER BY much.bytes DESC, lake_index DESC",
     },
     Question {
         name: "changes",
@@ -129,25 +135,30 @@ LIMIT {limit}",
         title: "What changed in a table?",
         parameters: &[TABLE, SCHEMA, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
-SELECT time, actor_user, on_behalf_of, database, command_tag, sqlstate, approval_id, statement_text
-FROM statements
-WHERE effect = 'forwarded'
-  -- What was committed stays, also where something failed after it.
-  AND (sqlstate IS NULL OR statement_kinds ~ '(^|,)(transaction|do|call)(,|$)')
-  AND database = {database}
-  AND time >= {since}
-  AND time < {until}
-  -- Says nothing new, and leaves few statements to be looked up.
-  AND strpos(relations_written, {table}) > 0
-  AND statement_id IN (
-    SELECT statement_id FROM access
-    WHERE operation = 'write' AND relation_name = {table}
+WITH writes AS NOT MATERIALIZED (
+  SELECT * FROM statements
+  WHERE effect = 'forwarded' AND strpos(relations_written, {table}) > 0
+    -- What was committed stays, also where something failed after it.
+    AND (sqlstate IS NULL OR statement_kinds ~ '(^|,)(transaction|do|call)(,|$)')
+    AND database = {database}
+    AND time >= {since}
+    AND time < {until}
+), newest AS (
+  SELECT lake_index FROM writes
+  WHERE EXISTS (
+    SELECT 1 FROM access
+    WHERE source = writes.source AND seq = writes.seq AND operation = 'write' AND relation_name = {table}
       AND schema_name = {schema}
       AND time >= {since}
       AND time < {until}
   )
-ORDER BY time DESC
-LIMIT {limit}",
+  ORDER BY time DESC, lake_index DESC
+  LIMIT {limit}
+)
+-- Texts take longest to read, so they are looked up last.
+SELECT time, actor_user, on_behalf_of, database, command_tag, sqlstate, approval_id, statement_text
+FROM newest JOIN writes USING (lake_index)
+ORDER BY time DESC, lake_index DESC",
     },
     Question {
         name: "structure",
@@ -244,6 +255,8 @@ LIMIT {limit}",
 SELECT time, actor_user AS through, database, decision, effect, sqlstate, rows, statement_text
 FROM statements
 WHERE (actor_user = {person} OR {person} = ANY(string_to_array(on_behalf_of, ',')))
+  -- Says nothing new, and leaves few lists to be taken apart.
+  AND (actor_user = {person} OR strpos(on_behalf_of, {person}) > 0)
   AND database = {database}
   AND time >= {since}
   AND time < {until}
