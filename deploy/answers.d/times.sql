@@ -286,3 +286,6 @@ SELECT max(x) FROM @spans
 SELECT sum(x) FROM @spans
 SELECT avg(x) FROM @spans
 SELECT x FROM @spans ORDER BY x
+-- Hours of one day, in which the clocks are set, and of days between which they are set and set back.
+SELECT extract(hour FROM t AT TIME ZONE 'Europe/Berlin') FROM (VALUES ('2026-03-29 00:30Z'::timestamptz), ('2026-03-29 01:30Z'), (NULL)) v(t)
+SET TIME ZONE 'Europe/Berlin'; SELECT extract(hour FROM t), extract(dow FROM t) FROM (VALUES ('1969-01-01 22:30Z'::timestamptz), ('2026-07-01 22:30Z'), ('2026-12-01 22:30Z')) v(t)

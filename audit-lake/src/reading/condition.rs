@@ -132,7 +132,13 @@ impl Verdicts {
     fn of_rows(&self, rows: &Int32DictionaryArray) -> BooleanBuffer {
         let keys = rows.keys().values();
         let of_key = |key: &i32| self.holds.get(key.cast_unsigned() as usize) == Some(&true);
-        let holds = BooleanBuffer::collect_bool(keys.len(), |at| keys.get(at).is_some_and(of_key));
+        let word = |keys: &[i32]| match keys {
+            // In sorted files most neighbours are the same.
+            [first, rest @ ..] if keys.starts_with(rest) => u64::from(of_key(first)) * u64::MAX,
+            _ => keys.iter().rfold(0, |word, key| word << 1 | u64::from(of_key(key))).to_le(),
+        };
+        let holds =
+            BooleanBuffer::new(keys.chunks(u64::BITS as usize).map(word).collect(), 0, keys.len());
         match (rows.nulls(), self.holds.last()) {
             (None, _) => holds,
             (Some(known), Some(true)) => &holds | &!known.inner(),

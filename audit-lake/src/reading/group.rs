@@ -18,6 +18,7 @@ use parquet::arrow::arrow_reader::{
 use parquet::basic::Encoding;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
 
+use super::pages::Pages;
 use super::wanted::Wanted;
 
 /// A row group of a file of a table. Columns are named by their places in the table.
@@ -95,7 +96,7 @@ impl Group {
         let footer = ArrowReaderMetadata::try_new(Arc::clone(&self.footer), options)?;
         let there = columns.iter().copied().filter(|column| *column < self.columns);
         let mut reader =
-            ParquetRecordBatchReaderBuilder::new_with_metadata(file.try_clone()?, footer)
+            ParquetRecordBatchReaderBuilder::new_with_metadata(Pages::of(file)?, footer)
                 .with_row_groups(vec![self.number])
                 .with_projection(ProjectionMask::roots(
                     self.footer.file_metadata().schema_descr(),

@@ -3,6 +3,7 @@
 
 mod condition;
 mod group;
+mod pages;
 mod part;
 #[cfg(test)]
 mod tests;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use chrono::Datelike;
-use datafusion::arrow::array::{ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{Decimal128Type, TimestampMicrosecondType};
+use datafusion::arrow::array::{ArrayRef, AsArray, Decimal128Array, TimestampMicrosecondArray};
+use datafusion::arrow::compute::{max, min};
+use datafusion::arrow::datatypes::TimestampMicrosecondType;
 use datafusion::error::{DataFusionError, Result};
 
 use super::{Call, Described, Entry, ok, rows, times};
@@ -55,21 +56,28 @@ pub(super) const ALL: &[Entry] = &[
 pub(super) fn of_column(call: &Described, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
     let clocks = if times.timezone().is_some() { call.zone } else { Zone::UTC };
-    let part = |from: i64, unit: i64, count: i64| {
-        let part = |moment| {
-            clocks.local(moment).saturating_add(from).div_euclid(unit).rem_euclid(count).into()
-        };
-        Arc::new(times.unary::<_, Decimal128Type>(part).with_data_type(call.gives.arrow()))
-    };
-    Some(match (call.function.name.split('(').next()?, said, &call.gives) {
-        ("timezone", _, Kind::Timestamp) => {
-            let zone = Zone::read(said).ok()?;
-            Arc::new(times.unary::<_, TimestampMicrosecondType>(|moment| zone.local(moment)))
+    let local = |zone: Zone| -> TimestampMicrosecondArray {
+        match zone.ahead_throughout(|| min(times).zip(max(times))) {
+            Some(ahead) => times.unary(|moment| moment.saturating_add(ahead)),
+            None => times.unary(|moment| zone.local(moment)),
         }
-        ("extract", "hour", Kind::Numeric(0)) => part(0, HOUR, DAY / HOUR),
-        ("extract", "dow", Kind::Numeric(0)) => part(FIRST_WEEKDAY * DAY, DAY, 7),
+    };
+    let numbers = |all: Decimal128Array| Arc::new(all.with_data_type(call.gives.arrow()));
+    Some(match (call.function.name.split('(').next()?, said, &call.gives) {
+        ("timezone", _, Kind::Timestamp) => Arc::new(local(Zone::read(said).ok()?)),
+        ("extract", "hour", Kind::Numeric(0)) => {
+            numbers(local(clocks).unary(|time| (time.rem_euclid(DAY) / HOUR).into()))
+        }
+        ("extract", "dow", Kind::Numeric(0)) => {
+            numbers(local(clocks).unary(|time| weekday(time).into()))
+        }
         _ => return None,
     })
+}
+
+/// Sunday is 0.
+fn weekday(local: i64) -> i64 {
+    (local.div_euclid(DAY) + FIRST_WEEKDAY).rem_euclid(7)
 }
 
 /// Fields are in small letters when they get here.
@@ -122,7 +130,6 @@ fn of_time<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         return Ok(part);
     }
     let (date, has_zone) = (|| time::civil(local), *kind == Kind::Timestamptz);
-    let weekday = (local.div_euclid(DAY) + FIRST_WEEKDAY).rem_euclid(7);
     Ok(match (unit, a.text(0)) {
         (_, "epoch") => Decimal { digits: moment.into(), scale: 6 }.into(),
         _ if *kind == Kind::Time => return Err(no_unit(a)),
@@ -134,8 +141,8 @@ fn of_time<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         (Some(Unit::Decade), _) => (date()?.year() / 10).into(),
         (Some(Unit::Century), _) => ((date()?.year() + 99) / 100).into(),
         (Some(Unit::Millennium), _) => ((date()?.year() + 999) / 1_000).into(),
-        (_, "dow") => weekday.into(),
-        (_, "isodow") => ((weekday + 6) % 7 + 1).into(),
+        (_, "dow") => weekday(local).into(),
+        (_, "isodow") => ((weekday(local) + 6) % 7 + 1).into(),
         (_, "doy") => date()?.ordinal().into(),
         (_, "isoyear") => date()?.iso_week().year().into(),
         (_, "timezone") if has_zone => ((local - moment) / SECOND).into(),

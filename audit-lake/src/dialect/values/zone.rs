@@ -113,6 +113,15 @@ impl Zone {
         }
     }
 
+    /// The same for all moments between two `ends`, where that is sure: no place has set its clocks and set them back within a day.
+    pub(crate) fn ahead_throughout(self, ends: impl FnOnce() -> Option<(i64, i64)>) -> Option<i64> {
+        if let Self::Fixed(ahead) = self {
+            return Some(ahead);
+        }
+        let (first, last) = ends().filter(|(first, last)| last.saturating_sub(*first) < DAY)?;
+        Some(self.ahead(first)).filter(|ahead| *ahead == self.ahead(last))
+    }
+
     /// What its clocks show at a moment.
     pub(crate) fn local(self, moment: i64) -> i64 {
         moment.saturating_add(self.ahead(moment))
