@@ -123,6 +123,17 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
         {
             tokens.extend([Token::SingleQuotedString(" ".to_owned()), Token::Word(word)]);
         }
+        // `1>-1`: an operator ends in a sign only where it has a letter that none of the standard's has.
+        (Token::CustomBinaryOperator(all), _) if all.bytes().all(|it| b"<>=*/+-".contains(&it)) => {
+            let (operator, signs) = all.split_at(all.trim_end_matches(['+', '-']).len());
+            let operator = Tokenizer::new(&PostgreSqlDialect {}, operator).tokenize();
+            tokens.extend(
+                operator.unwrap_or_else(|_| vec![Token::CustomBinaryOperator(all.clone())]),
+            );
+            tokens.extend(
+                signs.bytes().map(|sign| if sign == b'+' { Token::Plus } else { Token::Minus }),
+            );
+        }
         (token, _) => tokens.push(token),
     }
 }

@@ -16,7 +16,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{
     Expr, Join, LogicalPlan, LogicalPlanBuilder as Builder, Operator, Subquery, binary_expr,
-    build_join_schema, lit, not, when,
+    build_join_schema, lit, not, scalar_subquery, when,
 };
 
 use super::fault::unsupported;
@@ -105,6 +105,11 @@ fn is_simple(plan: &LogicalPlan) -> Result<bool> {
     })
 }
 
+/// Whether it is one value of the rows right around it.
+fn is_key(value: &Expr) -> bool {
+    value.any_column_refs() && !value.contains_outer() && fields(value).is_none()
+}
+
 /// Whether the engine answers it as PostgreSQL does.
 fn is_for_engine(
     expr: &Expr,
@@ -120,11 +125,8 @@ fn is_for_engine(
         Expr::ScalarSubquery(_) => read.is_empty(),
         Expr::Exists(_) => is_near,
         Expr::InSubquery(it) if !it.expr.any_column_refs() || it.expr.contains_outer() => false,
-        // It minds the NULLs of `NOT IN` only here.
-        Expr::InSubquery(it) if it.negated => {
-            place == Place::Conjunct && read.is_empty() && fields(&it.expr).is_none()
-        }
-        Expr::InSubquery(_) => is_near,
+        // Where it minds the NULLs of `NOT IN`, it keeps all rows around it in memory.
+        Expr::InSubquery(it) => is_near && !it.negated,
         _ => false,
     })
 }
@@ -166,7 +168,7 @@ impl Joiner<'_> {
                 expr,
                 &rows,
                 &mut wider,
-                if is_filter { Place::Conjunct } else { Place::Value },
+                if is_filter { Place::Condition } else { Place::Value },
             )?));
         }
         if wider.schema().fields().len() == rows.schema().fields().len() {
@@ -188,12 +190,9 @@ impl Joiner<'_> {
         if !has(&expr, |part| of(part).is_some()) {
             return Ok(expr);
         }
-        let (expr, inner) = match expr {
-            Expr::BinaryExpr(ref both) if both.op == Operator::And => (expr, place),
-            Expr::BinaryExpr(ref both) if both.op == Operator::Or && place != Place::Value => {
-                (expr, Place::Alternative)
-            }
-            other => (other, Place::Value),
+        let inner = match &expr {
+            Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => place,
+            _ => Place::Value,
         };
         let expr = expr
             .map_children(|part| self.expr(part, rows, wider, inner).map(Transformed::yes))?
@@ -211,7 +210,37 @@ impl Joiner<'_> {
                 .map(|field| field.clone().is_not_null())
                 .fold(expr.clone(), Expr::and));
         }
-        self.answered(&expr, LogicalPlan::clone(&subquery.subquery), rows, wider)
+        let plan = LogicalPlan::clone(&subquery.subquery);
+        match &expr {
+            Expr::InSubquery(it) if is_key(&it.expr) && outer(&plan)?.is_empty() => {
+                let is_in = self.looked_up(Expr::clone(&it.expr), plan, wider)?;
+                Ok(if it.negated { not(is_in) } else { is_in })
+            }
+            _ => self.answered(&expr, plan, rows, wider),
+        }
+    }
+
+    /// `value IN (plan)`, by a join on `=`. What is not found may be there all the same, where it is NULL or one of the rows is.
+    fn looked_up(
+        &mut self,
+        value: Expr,
+        plan: LogicalPlan,
+        wider: &mut LogicalPlan,
+    ) -> Result<Expr> {
+        let (own, found, any_null) = (self.name(), self.name(), self.name());
+        let rows = Builder::from(steps::settled(plan, Once::default())?);
+        let item = columns(rows.plan()).into_iter().next().unwrap_or_default();
+        let any_null = [bool_or(item.clone().is_null()).alias(any_null.name)];
+        // NULL where there is no row.
+        let any_null =
+            scalar_subquery(rows.clone().aggregate(Vec::<Expr>::new(), any_null)?.build()?.into());
+        let items = rows.project([item.alias(&found.name)])?.distinct()?.build()?;
+        let with_value = columns(wider).into_iter().chain([value.alias(&own.name)]);
+        let (own, found) = (Expr::Column(own), Expr::Column(found));
+        let around = Builder::from(wider.clone()).project(with_value)?;
+        *wider = around.join_on(items, JoinType::Left, [own.clone().eq(found.clone())])?.build()?;
+        let may_be = any_null.clone().is_not_null().and(any_null.or(own.is_null()));
+        when(found.is_not_null(), lit(true)).when(may_be, Expr::default()).otherwise(lit(false))
     }
 
     /// One subquery, as one row of aggregates for each row of its domain.
@@ -389,9 +418,7 @@ impl Joiner<'_> {
 /// Where a subquery stands.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Place {
-    /// In a condition that keeps rows, with nothing but `AND` around it.
-    Conjunct,
-    /// There, with `OR` too.
-    Alternative,
+    /// In a condition that keeps rows, with nothing but `AND` and `OR` around it.
+    Condition,
     Value,
 }
