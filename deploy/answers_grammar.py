@@ -80,11 +80,21 @@ class Plans(random.Random):
         if depth and self.random() < 0.6:
             return self.choice([f"{negated}EXISTS", f"{left} {negated}IN", f"{left} {operator} {self.choice(['ANY', 'ALL'])}"]) + f" {rows()}"
         return self.choice([f"{left} {operator} {right}"] * 3 + [f"{left} IS {negated}DISTINCT FROM {right}", f"{left} IS {negated}NULL", f"{left} {operator} 1",
+                                                                 f"{left} {self.choice(['=', '<=', '>='])} 1 AND 1 {operator} {left}",
                                                                  f"{left} {negated}IN (0, {self.choice(['2', 'NULL'])})"])
 
     def subquery(self, around, depth, item):
         sql, own = self.table(depth)
         return f"(SELECT {item(own)} FROM {sql} WHERE {self.condition(own, self.choice([around, around, own]), depth)})"
+
+    def window(self, columns):
+        order, column = self.choice(columns), self.choice(columns)
+        call = self.choice(["rank() #", "count(*) #", f"count({column}) #", f"max({column}) #", f"min({column}) #", f"(array_agg({order}) #)[1]"])
+        frame = self.choice(["", "", " RANGE BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING", " GROUPS 1 PRECEDING"]) * ("_agg" not in call)
+        return call.replace("#", f"OVER ({self.choice(['', f'PARTITION BY {self.value(columns)} '])}ORDER BY {order}{self.direction()}{frame})")
+
+    def direction(self):
+        return self.choice(["", "", " DESC", " DESC", " NULLS FIRST", " DESC NULLS LAST"])
 
     def table(self, depth, sql=None):
         number = lambda: self.choice(["0", "1", "1", "2", "3", "NULL", "NULL"]) + "::int8"
@@ -115,10 +125,14 @@ class Plans(random.Random):
             lambda: f"SELECT {self.aggregate(columns)}, {self.aggregate(columns)} {rows}",
             lambda: f"SELECT DISTINCT ON ({key}) {key}, {other} {rows} ORDER BY {key}, {other} DESC",
             lambda: f"SELECT {key}, {self.choice(['rank()', 'count(*)', f'max({other})'])} OVER (PARTITION BY {value()} ORDER BY {other}) {rows}",
+            lambda: f"SELECT {self.window(columns)}, {self.window(columns)} {rows}",
+            lambda: f"SELECT 2::int8, {other} {rows} UNION ALL SELECT 1::int8, p FROM {self.table(0)[0]}",
+            lambda: f"SELECT {key}, ({self.condition(columns, [], depth)})::int::int8 {rows}",
             lambda: f"{plain()} {self.choice(['UNION', 'INTERSECT', 'EXCEPT'])} {self.choice(['', 'ALL '])}({self.query(0)})")
 
 
 def cases(seed, count):
     names, plans = Names(seed), Plans(seed)
-    ways = names.query, plans.query, lambda: f"SELECT * FROM ({plans.query()}) t ORDER BY 2 DESC, 1"
+    order = lambda: ", ".join(key + plans.direction() for key in plans.sample("12", k=2)) + plans.choice(["", " LIMIT 2"])
+    ways = names.query, plans.query, lambda: f"SELECT * FROM ({plans.query()}) t ORDER BY {order()}"
     return [f"SET TIME ZONE 'Europe/Berlin'; {ways[at % 3]()}" for at in range(count)]

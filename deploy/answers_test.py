@@ -194,6 +194,7 @@ def copy_tables(lake):
 
 def is_ordered(sql):
     """An ORDER BY in brackets, as of a window, says nothing of the rows."""
+    sql = sql.upper()
     if sql.startswith(("FETCH", "COPY")):
         return sql.startswith("FETCH") or "ORDER BY" in sql
     sql, found = re.sub(r"'[^']*'", "", sql), 1

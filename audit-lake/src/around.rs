@@ -9,7 +9,9 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
-use datafusion::physical_plan::filter_pushdown::{FilterDescription, FilterPushdownPhase};
+use datafusion::physical_plan::filter_pushdown::{
+    ChildFilterDescription, FilterDescription, FilterPushdownPhase,
+};
 use datafusion::physical_plan::{
     ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan,
     PlanProperties, ReplaceChildrenOptions, StatisticsArgs,
@@ -23,6 +25,11 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
     const IS_OPAQUE: bool = false;
     /// Whether filters go on to its input: by them, what a join learns of its keys while it runs reaches the files.
     const PASSES_FILTERS: bool = true;
+
+    /// Filters of its own that it offers to its input.
+    fn filters(&self) -> Vec<Arc<dyn PhysicalExpr>> {
+        Vec::new()
+    }
 
     /// The rows of one partition.
     fn run(
@@ -50,7 +57,7 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
 pub(crate) struct Around<W> {
     input: Arc<dyn ExecutionPlan>,
     properties: Arc<PlanProperties>,
-    way: W,
+    pub(crate) way: W,
 }
 
 impl<W: Way> DisplayAs for Around<W> {
@@ -100,10 +107,11 @@ impl<W: Way> ExecutionPlan for Around<W> {
         filters: Vec<Arc<dyn PhysicalExpr>>,
         _: &ConfigOptions,
     ) -> Result<FilterDescription> {
-        match W::PASSES_FILTERS {
-            true => FilterDescription::from_children(filters, &self.children()),
-            false => Ok(FilterDescription::all_unsupported(&filters, &self.children())),
-        }
+        let offered = match W::PASSES_FILTERS {
+            true => ChildFilterDescription::from_child(&filters, &self.input)?,
+            false => ChildFilterDescription::all_unsupported(&filters),
+        };
+        Ok(FilterDescription::new().with_child(offered.with_self_filters(self.way.filters())))
     }
 
     fn apply_expressions(

@@ -9,20 +9,32 @@ use async_trait::async_trait;
 use datafusion::arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use datafusion::catalog::view::ViewTable;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{TreeNodeIterator, TreeNodeRecursion};
 use datafusion::datasource::TableType;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::session_state::SessionState;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::expr::{Cast, InList};
+use datafusion::logical_expr::expr::{Cast, InList, Like};
 use datafusion::logical_expr::{
     Between, BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown,
 };
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
 use datafusion::physical_plan::execution_plan::reset_plan_states;
+use datafusion::physical_plan::filter_pushdown::{
+    ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation,
+};
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, ReplaceChildrenOptions,
 };
+
+use crate::dialect::optimizer::physical::hinted;
+
+/// Columns that list names, and are asked whether they have one.
+const LISTS: [&str; 4] = ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
+/// The longest pattern that is looked for in them, in bytes.
+const PATTERN_BYTES_MAX: usize = 256;
 
 /// A table that shows the rows of one plan, and nothing else of it.
 #[derive(Debug)]
@@ -77,16 +89,27 @@ impl TableProvider for Barrier {
         })?;
         // Times get the session's zone outside.
         state.config_mut().options_mut().execution.time_zone = None;
+        // Nobody outside has weighed the sides of these joins.
+        state.config_mut().options_mut().optimizer.join_reordering = true;
         let behind = self.0.scan(&state, projection, &filters, limit).await?;
-        Ok(Arc::new(BarrierExec(behind)))
+        Ok(Arc::new(BarrierExec { behind, hints: Vec::new() }))
     }
 }
 
-/// Whether an expression has a value for each row, whatever is in it: comparisons of columns with constants.
+/// Whether an expression has a value for each row, whatever is in it: comparisons of columns with constants, and searches for names in lists.
 fn tells_nothing(filter: &Expr, schema: &SchemaRef) -> bool {
     let all = |parts: &[&Expr]| parts.iter().all(|part| tells_nothing(part, schema));
     match filter {
         Expr::Column(_) | Expr::Literal(..) => true,
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op: Operator::RegexMatch | Operator::RegexNotMatch,
+            right,
+        }) => searches(left, right),
+        Expr::Like(Like { expr, pattern, escape_char: None, .. }) => searches(expr, pattern),
+        Expr::ScalarFunction(call) => {
+            matches!((call.name(), &call.args[..]), ("strpos", [list, name]) if searches(list, name))
+        }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => compares(*op) && all(&[left, right]),
         Expr::Not(part) | Expr::IsNull(part) | Expr::IsNotNull(part) => all(&[part]),
         Expr::InList(InList { expr, list, .. }) => {
@@ -103,6 +126,21 @@ fn tells_nothing(filter: &Expr, schema: &SchemaRef) -> bool {
     }
 }
 
+/// Whether a list is searched by a pattern that neither fails nor takes long: one without counts, classes and escapes. That it is well formed was
+/// seen when it was read.
+fn searches(list: &Expr, pattern: &Expr) -> bool {
+    let is_plain =
+        |pattern: &str| pattern.len() <= PATTERN_BYTES_MAX && !pattern.contains(['{', '[', '\\']);
+    list.try_as_col().is_some_and(|column| LISTS.contains(&column.name()))
+        && pattern.as_literal().and_then(|it| it.try_as_str()?).is_some_and(is_plain)
+}
+
+/// The same for what a sort or a join finds out while it runs: it compares its keys with values, and these keys are columns.
+fn is_hint_of_columns(filter: &Arc<dyn PhysicalExpr>) -> bool {
+    filter.is::<DynamicFilterPhysicalExpr>()
+        && filter.children().iter().all(|key| key.is::<Column>())
+}
+
 fn is_time(kind: &DataType) -> bool {
     matches!(kind, DataType::Timestamp(TimeUnit::Microsecond, Some(_)))
 }
@@ -114,7 +152,11 @@ fn compares(op: Operator) -> bool {
 
 /// Runs the plan behind a barrier. To the engine it is a source of rows like a file: without inputs, statistics or metrics.
 #[derive(Debug)]
-struct BarrierExec(Arc<dyn ExecutionPlan>);
+struct BarrierExec {
+    behind: Arc<dyn ExecutionPlan>,
+    /// Those that it has passed on: a join makes its hint only for somebody who has taken it.
+    hints: Vec<Arc<dyn PhysicalExpr>>,
+}
 
 impl DisplayAs for BarrierExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -128,7 +170,7 @@ impl ExecutionPlan for BarrierExec {
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.0.properties()
+        self.behind.properties()
     }
 
     fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
@@ -137,9 +179,25 @@ impl ExecutionPlan for BarrierExec {
 
     fn apply_expressions(
         &self,
-        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+        visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        Ok(TreeNodeRecursion::Continue)
+        self.hints.iter().apply_until_stop(visit)
+    }
+
+    fn handle_child_pushdown_result(
+        &self,
+        _: FilterPushdownPhase,
+        offered: ChildPushdownResult,
+        config: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
+        let filters = offered.parent_filters.iter().map(|it| Arc::clone(&it.filter));
+        let hints: Vec<_> = filters.filter(is_hint_of_columns).collect();
+        let mut taken = FilterPushdownPropagation::all_unsupported(offered);
+        if !hints.is_empty() {
+            let behind = hinted(Arc::clone(&self.behind), hints.clone(), config)?;
+            taken.updated_node = Some(Arc::new(Self { behind, hints }) as _);
+        }
+        Ok(taken)
     }
 
     fn replace_children(
@@ -158,7 +216,10 @@ impl ExecutionPlan for BarrierExec {
     }
 
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(Self(reset_plan_states(Arc::clone(&self.0))?)))
+        Ok(Arc::new(Self {
+            behind: reset_plan_states(Arc::clone(&self.behind))?,
+            hints: Vec::new(),
+        }))
     }
 
     fn execute(
@@ -166,6 +227,6 @@ impl ExecutionPlan for BarrierExec {
         partition: usize,
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
-        self.0.execute(partition, context)
+        self.behind.execute(partition, context)
     }
 }

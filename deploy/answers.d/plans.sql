@@ -204,3 +204,30 @@ SELECT (SELECT count(*) FROM @b WHERE z <> y AND z NOT IN (0, NULL)) FROM (SELEC
 SELECT (SELECT count(*) FROM @a, LATERAL (SELECT z + y) l) FROM @b
 SELECT sum(n * y) FROM (SELECT y, row_number() OVER () AS n FROM (SELECT y FROM @a ORDER BY y) s) t
 ((SELECT y FROM @a ORDER BY y) OFFSET 1) LIMIT 2
+-- The first rows of parts that each have a label.
+SELECT 'b', x FROM (VALUES (1), (2)) t(x) UNION ALL SELECT 'a', x FROM (VALUES (3), (4)) t(x) ORDER BY 1, 2 LIMIT 1
+SELECT 'a', x FROM (VALUES (3), (4)) t(x) UNION ALL SELECT 'b', x FROM (VALUES (1), (2)) t(x) ORDER BY 1, 2 LIMIT 1
+SELECT x, y FROM @a WHERE x = 1 UNION ALL SELECT x, z FROM @b WHERE x = 4 ORDER BY 1 DESC, 2 LIMIT 1
+SELECT 'statement', seq FROM statements UNION ALL SELECT 'session', seq FROM sessions ORDER BY 1, 2 DESC LIMIT 3
+-- Comparisons of one column, written in different ways.
+SELECT count(*) FROM statements WHERE decision = 'allow' AND 'allow' = decision
+SELECT count(*) FROM statements WHERE "rows" >= 1 AND 1 < "rows"
+SELECT count(*) FROM statements s JOIN sessions e USING (session_id, actor_user) WHERE s.actor_user = 'user:dana' AND 'user:dana' = e.actor_user
+SELECT y FROM (SELECT 1 AS one, x, y FROM @a) t WHERE one = x AND x = 1
+SELECT y FROM (SELECT NULL::int AS nothing, x, y FROM @a) t WHERE x > nothing AND x > 0
+SELECT 1>-1, 1>=-1, 1<>-1, 1>+1, 2*-1, 2/-1, 1<-+1, 1=-1, 1>-+-2, 8>>+1
+-- Windows beside others that run the other way, and sorts by what runs.
+SELECT array_agg(y) OVER (ORDER BY y), array_agg(y) OVER (ORDER BY y DESC) FROM @a
+SELECT string_agg(w, ',') OVER (ORDER BY x), json_agg(x) OVER (ORDER BY x) FROM (SELECT * FROM @c ORDER BY x DESC) t
+SELECT array_agg(y) OVER (ORDER BY y ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) FROM (SELECT * FROM @a ORDER BY y DESC) t
+SELECT row_number() OVER (PARTITION BY actor_user ORDER BY seq DESC), array_agg(seq) OVER (PARTITION BY actor_user ORDER BY seq) FROM sessions
+SELECT max(y) OVER (ORDER BY y NULLS FIRST) FROM @a ORDER BY 1
+SELECT min(y) OVER (ORDER BY y DESC) FROM @a ORDER BY 1 DESC NULLS LAST LIMIT 2
+SELECT count(y) OVER (ORDER BY y ROWS 1 PRECEDING) FROM @a ORDER BY 1
+SELECT y, sum(y) OVER (ROWS UNBOUNDED PRECEDING) FROM (SELECT y FROM @a ORDER BY y DESC) t
+SELECT y, sum(y) OVER (ORDER BY y DESC) FROM @a LIMIT 3
+-- `IN` as a value, with NULL on either side and with no rows.
+SELECT y, x IN (SELECT x FROM @b), x NOT IN (SELECT x FROM @b WHERE x > 0), x IN (SELECT x FROM @b WHERE z < 0) FROM @a
+SELECT x IN (SELECT x FROM @b WHERE x > 0), count(*) FILTER (WHERE y NOT IN (SELECT z FROM @b WHERE z > 5)) FROM @a GROUP BY 1
+SELECT y FROM @a WHERE (x IN (SELECT x FROM @b)) NOT IN (SELECT x > 9 FROM @c WHERE x > 0)
+SELECT count(*) FROM statements WHERE statement_id NOT IN (SELECT statement_id FROM access)

@@ -15,11 +15,12 @@ use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConve
 use serde::{Deserialize, Serialize};
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
-use crate::around::Way;
+use crate::around::{Around, Way};
 use crate::bounded::Bounds;
 use crate::dialect::fault::external;
-use crate::dialect::optimizer::physical::Padded;
+use crate::dialect::optimizer::physical::Opaque;
 use crate::paced::Paced;
+use crate::thinned::Thinned;
 use crate::windows::{Gathered, Turns};
 
 /// Has the [`Settings`] of a plan, as JSON.
@@ -68,7 +69,7 @@ impl Settings {
     }
 }
 
-/// Writes and reads the steps of plans that the library does not know. They have nothing but their name and their input.
+/// Writes and reads the steps of plans that the library does not know. Beside their input they have a name, and one has columns behind that.
 #[derive(Debug)]
 struct Codec;
 
@@ -82,10 +83,14 @@ impl PhysicalExtensionCodec for Codec {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let input =
             inputs.first().ok_or_else(|| internal_datafusion_err!("a step without input"))?;
+        if let Some(columns) = name.strip_prefix(Thinned::NAME.as_bytes()) {
+            return Ok(Thinned(serde_json::from_slice(columns).map_err(external)?)
+                .around(Arc::clone(input)));
+        }
         Ok(match std::str::from_utf8(name) {
             Ok(Gathered::NAME) => Gathered.around(Arc::clone(input)),
             Ok(Turns::NAME) => Turns.around(Arc::clone(input)),
-            Ok(Padded::NAME) => Padded.around(Arc::clone(input)),
+            Ok(Opaque::NAME) => Opaque.around(Arc::clone(input)),
             _ => Paced.around(Arc::clone(input)),
         })
     }
@@ -96,9 +101,12 @@ impl PhysicalExtensionCodec for Codec {
         name: &mut Vec<u8>,
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
-        if [Paced::NAME, Padded::NAME, Gathered::NAME, Turns::NAME].contains(&node.name()) {
+        if [Paced::NAME, Opaque::NAME, Gathered::NAME, Thinned::NAME, Turns::NAME]
+            .contains(&node.name())
+        {
             name.extend(node.name().bytes());
-            Ok(())
+            let thinned = node.downcast_ref::<Around<Thinned>>();
+            thinned.map_or(Ok(()), |it| serde_json::to_writer(name, &it.way.0).map_err(external))
         } else {
             not_impl_err!("{} on a worker", node.name())
         }

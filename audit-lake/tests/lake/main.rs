@@ -13,6 +13,7 @@ mod erasure;
 mod extents;
 mod files;
 mod ingest;
+mod joins;
 mod merges;
 mod node;
 mod questions;

@@ -83,7 +83,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Records of the ready questions and some thousand more, derived, and a few newer ones.
-async fn records() -> Files {
+pub async fn records() -> Files {
     let (files, clocks, mut edge) = (Files::new(), Clocks::default(), Source::new("edge-9"));
     let lake = open(&files, &clocks, None).await;
     crate::questions::fill(&lake).await;
@@ -176,6 +176,7 @@ async fn three_workers_give_the_answers_of_one_lake() {
         BY_PERSON,
         "SELECT seq, statement_text || '!' FROM statements WHERE source = 'edge-9' ORDER BY seq DESC LIMIT 900",
         "SELECT s.actor_user, count(DISTINCT a.column_name) FROM statements s JOIN access a USING (source, statement_id) GROUP BY 1",
+        "SELECT count(*) FROM statements WHERE statement_id NOT IN (SELECT statement_id FROM access WHERE tag IS NOT NULL)",
         "SELECT count(*) FROM statements WHERE \"rows\" > (SELECT avg(\"rows\") FROM statements)",
         "SELECT bind_values ->> 0, max(rank) FROM (SELECT *, rank() OVER (PARTITION BY actor_user ORDER BY seq) AS rank FROM statements) s GROUP BY 1",
         "SET TIME ZONE 'Asia/Tokyo'; SELECT to_char(\"time\", 'YYYY-MM-DD HH24'), date_trunc('day', \"time\"), count(*) FROM access GROUP BY 1, 2",

@@ -5,12 +5,14 @@ pub(crate) mod physical;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality};
 use datafusion::error::Result;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::conjunction;
-use datafusion::logical_expr::{Distinct, Expr, Limit, LogicalPlan, Operator, binary_expr};
+use datafusion::logical_expr::{
+    BinaryExpr, Distinct, Expr, Limit, LogicalPlan, Operator, binary_expr, lit,
+};
 use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
 use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 
@@ -43,9 +45,12 @@ pub(crate) fn rules() -> Vec<AnyRule> {
     for rule in Optimizer::new().rules {
         match rule.name() {
             "extract_equijoin_predicate" => rules.extend([rule, spell()]),
-            "push_down_filter" => {
-                rules.extend([own("fence", fence), rule, own("unfence", unfence)])
-            }
+            "push_down_filter" => rules.extend([
+                own("fence", fence),
+                own("turn_comparisons", turn_comparisons),
+                Arc::new(PushDown(rule)),
+                own("unfence", unfence),
+            ]),
             "replace_distinct_aggregate"
             | "eliminate_join"
             | "eliminate_duplicated_expr"
@@ -82,6 +87,59 @@ pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
         DFSchema::clone(schema).with_functional_dependencies(FunctionalDependencies::empty())?,
     );
     Ok(Transformed::yes(plan))
+}
+
+/// The engine's rule that moves conditions down. On their way columns turn out to be constants, so comparisons are turned at each step.
+#[derive(Debug)]
+struct PushDown(AnyRule);
+
+impl OptimizerRule for PushDown {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.0.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
+        turn_comparisons(plan)?.transform_data(|plan| self.0.rewrite(plan, config))
+    }
+}
+
+/// Of the comparisons of one column with constants the engine keeps the strictest, and finds that only where they are written alike: with a bare
+/// constant on the right that is not NULL. To it `x = 1 AND 1 = x` is false.
+fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
+    use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
+    let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
+    let turned = |part: &Expr| {
+        let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | Gt | GtEq | Lt | LtEq), right }) =
+            part
+        else {
+            return None;
+        };
+        let (column, op, value) = match (&**left, &**right) {
+            (column @ Expr::Column(_), Expr::Literal(value, _)) => (column, *op, value),
+            (Expr::Literal(value, _), column @ Expr::Column(_)) => (column, op.swap()?, value),
+            _ => return None,
+        };
+        Some(if value.is_null() {
+            lit(false)
+        } else {
+            binary_expr(column.clone(), op, lit(value.clone()))
+        })
+    };
+    let each = |part: Expr| {
+        if matches!(part, Expr::Alias(_) | Expr::BinaryExpr(BinaryExpr { op: And, .. })) {
+            return Ok(Transformed::no(part));
+        }
+        let other = turned(&part).filter(|other| *other != part);
+        let is_other = other.is_some();
+        Ok(Transformed::new(other.unwrap_or(part), is_other, TreeNodeRecursion::Jump))
+    };
+    let Transformed { data, transformed, .. } = filter.predicate.transform_down(each)?;
+    filter.predicate = data;
+    Ok(Transformed::new_transformed(LogicalPlan::Filter(filter), transformed))
 }
 
 /// The engine moves a condition that reads no column below anything but a limit: also below rows that others read too, and below a group that has a row

@@ -4,11 +4,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::JoinType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{JoinSide, JoinType};
 use datafusion::error::Result;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::window::StandardWindowExpr;
+use datafusion::physical_expr::{AcrossPartitions, ConstExpr, PhysicalExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_optimizer::filter_pushdown::FilterPushdown;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{
@@ -16,10 +20,13 @@ use datafusion::physical_plan::joins::{
 };
 use datafusion::physical_plan::repartition::RepartitionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ReplaceChildrenOptions};
 
 use super::Rule;
 use crate::around::Way;
+use crate::thinned::Thinned;
 
 type Plan = Arc<dyn ExecutionPlan>;
 type AnyRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
@@ -40,34 +47,70 @@ impl PhysicalOptimizerRule for Rule<Plan> {
 
 /// The engine's, with ours among them.
 pub(crate) fn rules() -> Vec<AnyRule> {
-    let mut rules: Vec<AnyRule> = vec![Arc::new(Rule("pad", pad))];
+    let mut rules: Vec<AnyRule> = vec![
+        Arc::new(Rule("pad", pad)),
+        Arc::new(Rule("hide_labels", hide_labels)),
+        Arc::new(Rule("hide_running_orders", hide_running_orders)),
+    ];
     for rule in PhysicalOptimizer::new().rules {
         if rule.name().starts_with("FilterPushdown") {
-            rules.extend([
-                Arc::new(Rule("fence", fence)),
-                Arc::new(Rule("fence_waiting_joins", fence_waiting_joins)),
-                rule,
-                Arc::new(Rule("unfence", unfence)),
-            ]);
+            rules.extend(fenced(rule));
         } else if rule.name() == "SanityCheckPlan" {
             rules.extend([Arc::new(Rule("sort_again", sort_again)), rule]);
         } else {
             rules.push(rule);
         }
     }
+    rules.push(Arc::new(Rule("thin", thin)));
     rules
 }
 
-/// Rows that an outer join or a grouping set pads with NULL. The engine believes that a column which has one value there has that value afterwards
-/// too, and would not sort by it. So it is told nothing of their values.
-#[derive(Debug, Clone)]
-pub(crate) struct Padded;
+/// The engine's rule that moves filters down, as far as that is right.
+fn fenced(rule: AnyRule) -> [AnyRule; 4] {
+    [
+        Arc::new(Rule("fence", fence)),
+        Arc::new(Rule("fence_waiting_joins", fence_waiting_joins)),
+        rule,
+        Arc::new(Rule("unfence", unfence)),
+    ]
+}
 
-impl Way for Padded {
-    const NAME: &'static str = "PaddedExec";
+/// Stands for the sorts and joins above a plan that was made by itself.
+#[derive(Debug, Clone)]
+struct Hints(Vec<Arc<dyn PhysicalExpr>>);
+
+impl Way for Hints {
+    const NAME: &'static str = "HintsExec";
+
+    fn filters(&self) -> Vec<Arc<dyn PhysicalExpr>> {
+        self.0.clone()
+    }
+}
+
+/// A finished plan again, whose files hear of these filters over its columns.
+pub(crate) fn hinted(
+    plan: Plan,
+    hints: Vec<Arc<dyn PhysicalExpr>>,
+    config: &ConfigOptions,
+) -> Result<Plan> {
+    let rules = fenced(Arc::new(FilterPushdown::new_post_optimization()));
+    let plan = rules
+        .iter()
+        .try_fold(Hints(hints).around(plan), |plan, rule| rule.optimize(plan, config))?;
+    Ok(plan.children().pop().cloned().unwrap_or(plan))
+}
+
+/// Rows of whose order and values the engine is told nothing, because it would conclude something false.
+#[derive(Debug, Clone)]
+pub(crate) struct Opaque;
+
+impl Way for Opaque {
+    const NAME: &'static str = "OpaqueExec";
     const IS_OPAQUE: bool = true;
 }
 
+/// An outer join or a grouping set pads rows with NULL. The engine believes that a column which has one value before has that value afterwards too,
+/// and would not sort by it.
 fn pad(plan: Plan) -> Result<Transformed<Plan>> {
     let kind = (plan.downcast_ref().map(HashJoinExec::join_type).copied())
         .or(plan.downcast_ref().map(NestedLoopJoinExec::join_type).copied())
@@ -79,10 +122,66 @@ fn pad(plan: Plan) -> Result<Transformed<Plan>> {
     }
     let sides = plan.children().into_iter().map(Arc::clone).zip([JoinType::Left, JoinType::Right]);
     let sides =
-        sides.map(|(side, whole)| if kind == Some(whole) { side } else { Padded.around(side) });
+        sides.map(|(side, whole)| if kind == Some(whole) { side } else { Opaque.around(side) });
     let (sides, anew) =
         (sides.collect(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute));
     plan.replace_children(sides, anew).map(Transformed::yes)
+}
+
+/// A column may have one value in each part of a union, and another in the next. The engine would sort the parts without it, and then let the first
+/// rows of one part drive out those of the others.
+fn hide_labels(plan: Plan) -> Result<Transformed<Plan>> {
+    let is_label =
+        |it: &ConstExpr| !matches!(it.across_partitions, AcrossPartitions::Uniform(Some(_)));
+    Ok(
+        match plan.is::<UnionExec>()
+            && plan.properties().eq_properties.constants().iter().any(is_label)
+        {
+            true => Transformed::yes(Opaque.around(plan)),
+            false => Transformed::no(plan),
+        },
+    )
+}
+
+/// The engine runs an aggregate over a window backwards where that saves a sort, which turns lists round. And it takes a running `max`, `min` or
+/// `count` for sorted, whatever NULLs and partitions there are.
+fn hide_running_orders(plan: Plan) -> Result<Transformed<Plan>> {
+    let calls = (plan.downcast_ref().map(BoundedWindowAggExec::window_expr))
+        .or(plan.downcast_ref().map(WindowAggExec::window_expr));
+    let (mut is_ordered, mut runs) = (false, false);
+    for call in calls.into_iter().flatten().filter(|it| !it.as_any().is::<StandardWindowExpr>()) {
+        let frame = call.get_window_frame();
+        is_ordered |= !call.order_by().is_empty();
+        runs |= !(frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded());
+    }
+    let hidden = |plan, is_hidden| {
+        Ok(Transformed::new_transformed(
+            if is_hidden { Opaque.around(plan) } else { plan },
+            is_hidden,
+        ))
+    };
+    plan.map_children(|input| hidden(input, is_ordered))?.transform_data(|plan| hidden(plan, runs))
+}
+
+fn thin(plan: Plan) -> Result<Transformed<Plan>> {
+    let Some(join) = plan.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(plan)) };
+    let read = |side, _: &Plan| {
+        let keys =
+            join.on().iter().map(|(left, right)| if side == JoinSide::Left { left } else { right });
+        let others = join
+            .filter()
+            .into_iter()
+            .flat_map(|it| it.column_indices())
+            .filter(|it| it.side == side);
+        keys.flat_map(collect_columns)
+            .map(|it| it.index())
+            .chain(others.map(|it| it.index))
+            .collect()
+    };
+    let sides =
+        Thinned::sides(*join.join_type(), [join.left(), join.right()].map(Arc::clone), read);
+    plan.replace_children(sides.into(), ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep))
+        .map(Transformed::yes)
 }
 
 /// Keeps filters from a step that has two columns of one name: the engine moves them down by names, and would filter by the wrong one. And from groups

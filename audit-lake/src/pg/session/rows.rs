@@ -10,8 +10,8 @@ use datafusion::execution::SendableRecordBatchStream;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::LogicalPlan;
-use datafusion::physical_plan::execute_stream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -22,10 +22,14 @@ use super::running::survive;
 use crate::dialect::fault::{Fault, OUT_OF_MEMORY, fault};
 use crate::dialect::unmarked;
 use crate::dialect::values::{Kind, Reader, Value, Zone, binary, text};
+use crate::join_sides::{self, Weighed};
 
-/// What wants the memory where a join does not fit, in the words of the engine.
-const QUICK_JOIN: &str = "HashJoinInput";
-/// How many rows the other joins work on at once: of each sorted run some are in memory, and they may be long.
+/// What wants the memory where a join does not fit, in the words of the engine: any, and one that could sort in its place.
+const JOIN: &str = "Join";
+const JOIN_ON_KEYS: &str = "HashJoinInput";
+/// A join that sorts works on about so many bytes at once: of each sorted run that much is in memory.
+const SORTED_BYTES_AT_ONCE: usize = 256 * 1024;
+/// And on so many rows where those are long.
 const SORTED_ROWS_AT_ONCE: usize = 64;
 
 /// The longest row, in bytes: the engine has a value once that stands in many columns, a message has it for each.
@@ -77,14 +81,21 @@ fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
 }
 
-/// Runs a plan up to its first rows.
+/// The first rows of an answer, and the others.
+type Begun = (Option<RecordBatch>, SendableRecordBatchStream);
+
+/// Runs a plan up to its first rows; as the engine likes, where it is not `planned` yet.
 fn begun<'p>(
     plan: &'p LogicalPlan,
+    planned: Option<Arc<dyn ExecutionPlan>>,
     state: &'p SessionState,
     caller: &'p mut Caller,
-) -> BoxFuture<'p, Result<(Option<RecordBatch>, SendableRecordBatchStream)>> {
+) -> BoxFuture<'p, Result<Begun>> {
     let run = async move {
-        let planned = state.create_physical_plan(plan).await?;
+        let planned = match planned {
+            Some(planned) => planned,
+            None => state.create_physical_plan(plan).await?,
+        };
         // That it reads the lake is sent now, where it does.
         caller.link().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
@@ -184,23 +195,35 @@ impl Rows {
     }
 }
 
-/// The engine's quick joins keep one side in memory and fail where it is too large, always before their first row. Those that sort both sides go
-/// on with the disk, so a statement that failed so runs again with them.
-async fn first(
-    plan: LogicalPlan,
-    mut state: SessionState,
-    caller: &mut Caller,
-) -> Result<(Option<RecordBatch>, SendableRecordBatchStream)> {
-    match begun(&plan, &state, caller).await {
-        Err(error)
-            if Fault::of(&error).state == OUT_OF_MEMORY
-                && error.to_string().contains(QUICK_JOIN) =>
-        {
-            let config = state.config_mut();
-            *config = config.clone().with_batch_size(config.batch_size().min(SORTED_ROWS_AT_ONCE));
-            config.options_mut().optimizer.prefer_hash_join = false;
-            begun(&plan, &state, caller).await
-        }
-        answer => answer,
+fn lacks_memory(answer: &Result<Begun>, wanted_by: &str) -> bool {
+    answer.as_ref().is_err_and(|error| {
+        Fault::of(error).state == OUT_OF_MEMORY && error.to_string().contains(wanted_by)
+    })
+}
+
+/// The engine's quick joins keep one side in memory and fail where it is too large, before their first row. A statement that failed so runs again
+/// with the sides that are in fact the smaller ones, and then with joins that sort both sides, which go on with the disk.
+async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut Caller) -> Result<Begun> {
+    let mut answer = begun(&plan, None, &state, caller).await;
+    if !lacks_memory(&answer, JOIN) {
+        return answer;
     }
+    let can_sort = lacks_memory(&answer, JOIN_ON_KEYS);
+    let Weighed { plan: weighed, row_bytes } =
+        survive(join_sides::weigh(&plan, &state)).boxed().await?;
+    if weighed.is_some() {
+        answer = begun(&plan, weighed, &state, caller).await;
+    }
+    let can_sort = can_sort || lacks_memory(&answer, JOIN_ON_KEYS);
+    // Rows that were not weighed may be longer.
+    let many = Some(SORTED_BYTES_AT_ONCE / row_bytes).filter(|rows| *rows > SORTED_ROWS_AT_ONCE);
+    for rows in many.into_iter().chain([SORTED_ROWS_AT_ONCE]) {
+        if can_sort && lacks_memory(&answer, "") {
+            let config = state.config_mut();
+            *config = config.clone().with_batch_size(config.batch_size().min(rows));
+            config.options_mut().optimizer.prefer_hash_join = false;
+            answer = begun(&plan, None, &state, caller).await;
+        }
+    }
+    answer
 }

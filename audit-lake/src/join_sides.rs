@@ -1,0 +1,113 @@
+//! Which side of a join is kept in memory. The engine guesses, and of `access`, of what a filter leaves and of a reader's part of a table it knows
+//! nothing. Where a guess did not fit, both sides are read in turn until one ends: that is the smaller one. Only the reader's own rows count.
+
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion::error::Result;
+use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::session_state::SessionState;
+use datafusion::logical_expr::{Join, LogicalPlan, Projection, build_join_schema};
+use datafusion::physical_plan::{ExecutionPlan, execute_stream};
+use futures::TryStreamExt;
+
+use crate::sql::QUERY_MEMORY_BYTES_MAX;
+use crate::thinned::Thinned;
+use crate::workers::Spread;
+
+/// What a join takes to find a row again, beside its values, in bytes.
+const INDEX_BYTES: usize = 32;
+
+/// What was found out about the joins of a statement.
+#[derive(Debug)]
+pub(crate) struct Weighed {
+    /// Keeps the smaller side of each; `None`: of some join neither fits.
+    pub(crate) plan: Option<Arc<dyn ExecutionPlan>>,
+    /// The size of a row where they were longest.
+    pub(crate) row_bytes: usize,
+}
+
+/// Weighs the sides of all joins, the inner ones first. One whose sides do not run by themselves, as in a recursion, stays as it is written.
+pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<Weighed> {
+    let mut plan = state.optimize(plan)?;
+    let mut scales = Scales { state: state.clone(), row_bytes: 1 };
+    scales.state.config_mut().options_mut().optimizer.join_reordering = false;
+    for place in 0.. {
+        let mut found = None;
+        plan = with_join(plan, place, |join| Ok(LogicalPlan::Join(found.insert(join).clone())))?;
+        let Some(join) = found else { break };
+        match scales.smaller(&join).await {
+            Ok(None) => return Ok(Weighed { plan: None, row_bytes: scales.row_bytes }),
+            Ok(Some(Side::Right)) if !join.null_aware => plan = with_join(plan, place, swapped)?,
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+    Ok(Weighed { plan: Some(scales.plan(&plan).await?), row_bytes: scales.row_bytes })
+}
+
+/// Replaces the join that has so many others before it, where those in its sides come before a join.
+fn with_join(
+    plan: LogicalPlan,
+    place: usize,
+    mut replace: impl FnMut(Join) -> Result<LogicalPlan>,
+) -> Result<LogicalPlan> {
+    let mut places = 0..;
+    let replaced = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Join(join) if places.next() == Some(place) => {
+            Ok(Transformed::new(replace(join)?, true, TreeNodeRecursion::Stop))
+        }
+        other => Ok(Transformed::no(other)),
+    });
+    Ok(replaced?.data)
+}
+
+/// The same rows and columns, from a join that has its sides the other way round.
+fn swapped(join: Join) -> Result<LogicalPlan> {
+    let (left, right, join_type) = (join.right, join.left, join.join_type.swap());
+    let schema = build_join_schema(left.schema(), right.schema(), &join_type)?.into();
+    let on = join.on.into_iter().map(|(left, right)| (right, left)).collect();
+    let swapped = LogicalPlan::Join(Join { left, right, join_type, schema, on, ..join });
+    Ok(LogicalPlan::Projection(Projection::new_from_schema(swapped.into(), join.schema)))
+}
+
+/// The engine keeps the left one.
+#[derive(Clone, Copy)]
+enum Side {
+    Left,
+    Right,
+}
+
+struct Scales {
+    /// Leaves the sides of joins where they are.
+    state: SessionState,
+    row_bytes: usize,
+}
+
+impl Scales {
+    /// Without workers, for whom it would be optimized anew.
+    async fn plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        Spread(Arc::default()).create_physical_plan(plan, &self.state).await
+    }
+
+    /// `None`: both have more than there is memory.
+    async fn smaller(&mut self, join: &Join) -> Result<Option<Side>> {
+        let sides = [self.plan(&join.left).await?, self.plan(&join.right).await?];
+        let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
+        let [left, right] = Thinned::sides(join.join_type, sides, whole)
+            .map(|side| execute_stream(side, self.state.task_ctx()));
+        let (mut left, mut right) = ((0, Side::Left, left?), (0, Side::Right, right?));
+        while left.0.min(right.0) <= QUERY_MEMORY_BYTES_MAX {
+            let (all, side, rows) = if left.0 <= right.0 { &mut left } else { &mut right };
+            let Some(batch) = rows.try_next().await? else { return Ok(Some(*side)) };
+            let values = batch.columns().iter().map(|it| it.to_data().get_slice_memory_size());
+            let bytes = values.sum::<Result<usize, _>>()? + INDEX_BYTES * batch.num_rows();
+            self.row_bytes = self.row_bytes.max(bytes.checked_div(batch.num_rows()).unwrap_or(0));
+            // A join without keys counts all that a batch is a part of.
+            *all +=
+                if join.on.is_empty() { bytes.max(batch.get_array_memory_size()) } else { bytes };
+            // Rows that are there at once would never let a request to cancel be heard.
+            tokio::task::yield_now().await;
+        }
+        Ok(None)
+    }
+}
