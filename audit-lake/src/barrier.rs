@@ -17,7 +17,7 @@ use datafusion::execution::session_state::SessionState;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::logical_expr::expr::{Cast, InList, Like};
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown,
+    Between, BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown, lit,
 };
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{Column, DynamicFilterPhysicalExpr};
@@ -34,7 +34,11 @@ use crate::dialect::optimizer::physical::hinted;
 /// Columns that list names, and are asked whether they have one.
 const LISTS: [&str; 4] = ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
 /// The longest pattern that is looked for in them, in bytes.
-const PATTERN_BYTES_MAX: usize = 256;
+const PATTERN_BYTES_MAX: usize = 128;
+/// How much a reader's conditions may do behind the barrier, in comparisons, and what a search counts as. With more, the time that they take
+/// where somebody else's row meets a guess would stand out.
+const WORK_MAX: usize = 64;
+const SEARCH_WORK: usize = 16;
 
 /// A table that shows the rows of one plan, and nothing else of it.
 #[derive(Debug)]
@@ -66,7 +70,7 @@ impl TableProvider for Barrier {
         filters: &[&Expr],
     ) -> Result<Vec<TableProviderFilterPushDown>> {
         let schema = self.schema();
-        let supported = |filter: &&Expr| match tells_nothing(filter, &schema) {
+        let supported = |filter: &&Expr| match work(filter, &schema).is_some() {
             true => TableProviderFilterPushDown::Inexact,
             false => TableProviderFilterPushDown::Unsupported,
         };
@@ -80,9 +84,7 @@ impl TableProvider for Barrier {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let schema = self.schema();
-        let filters: Vec<Expr> =
-            filters.iter().filter(|filter| tells_nothing(filter, &schema)).cloned().collect();
+        let filters = let_in(filters, &self.schema());
         let state = state.as_any().downcast_ref::<SessionState>();
         let mut state = state.cloned().ok_or_else(|| {
             DataFusionError::Internal("a session of another kind reads the lake".to_owned())
@@ -96,46 +98,61 @@ impl TableProvider for Barrier {
     }
 }
 
-/// Whether an expression has a value for each row, whatever is in it: comparisons of columns with constants, and searches for names in lists.
-fn tells_nothing(filter: &Expr, schema: &SchemaRef) -> bool {
-    let all = |parts: &[&Expr]| parts.iter().all(|part| tells_nothing(part, schema));
+/// The conditions that go behind the barrier, the cheapest first.
+fn let_in(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
+    let mut all: Vec<_> = filters.iter().filter_map(|it| Some((work(it, schema)?, it))).collect();
+    all.sort_by_key(|(work, _)| *work);
+    let within = all.into_iter().scan(WORK_MAX, |left, (work, filter)| {
+        *left = left.checked_sub(work)?;
+        Some(filter.clone())
+    });
+    within.collect()
+}
+
+/// What an expression takes that has a value for each row, whatever is in it: comparisons of columns with constants, and searches for names in
+/// lists. `None`: it is something else, and could tell of a row.
+fn work(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
+    use Operator::{RegexMatch, RegexNotMatch};
+    let all =
+        |parts: &[&Expr]| parts.iter().try_fold(1, |sum, part| Some(sum + work(part, schema)?));
     match filter {
-        Expr::Column(_) | Expr::Literal(..) => true,
-        Expr::BinaryExpr(BinaryExpr {
-            left,
-            op: Operator::RegexMatch | Operator::RegexNotMatch,
-            right,
-        }) => searches(left, right),
-        Expr::Like(Like { expr, pattern, escape_char: None, .. }) => searches(expr, pattern),
-        Expr::ScalarFunction(call) => {
-            matches!((call.name(), &call.args[..]), ("strpos", [list, name]) if searches(list, name))
+        Expr::Column(_) | Expr::Literal(..) => Some(0),
+        // That it is well formed was seen when it was read.
+        Expr::BinaryExpr(BinaryExpr { left, op: RegexMatch | RegexNotMatch, right }) => {
+            search(left, right, "_,|()^$")
         }
-        Expr::BinaryExpr(BinaryExpr { left, op, right }) => compares(*op) && all(&[left, right]),
+        Expr::Like(Like { expr, pattern, escape_char: None, case_insensitive: false, .. }) => {
+            let name = pattern.as_literal()?.try_as_str()??.strip_prefix('%')?.strip_suffix('%')?;
+            search(expr, &lit(name), ",.:@-")
+        }
+        Expr::ScalarFunction(call) if call.name() == "strpos" => {
+            search(call.args.first()?, call.args.last()?, "_,.:@- ")
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op, right }) if compares(*op) => all(&[left, right]),
         Expr::Not(part) | Expr::IsNull(part) | Expr::IsNotNull(part) => all(&[part]),
-        Expr::InList(InList { expr, list, .. }) => {
-            all(&[expr]) && list.iter().all(|item| matches!(item, Expr::Literal(..)))
+        Expr::InList(InList { expr, list, .. })
+            if list.iter().all(|item| item.as_literal().is_some()) =>
+        {
+            all(&[expr])
         }
         Expr::Between(Between { expr, low, high, .. }) => all(&[expr, low, high]),
         // A time in the session's zone.
         Expr::Cast(Cast { expr, field }) => {
-            let Expr::Column(column) = expr.as_ref() else { return false };
-            let of = schema.field_with_name(&column.name).map(|field| field.data_type());
-            of.is_ok_and(is_time) && is_time(field.data_type())
+            let of = schema.field_with_name(expr.try_as_col()?.name()).ok()?;
+            (is_time(of.data_type()) && is_time(field.data_type())).then_some(0)
         }
-        _ => false,
+        _ => None,
     }
 }
 
-/// Whether a list is searched by a pattern that neither fails nor takes long: one without counts, classes and escapes. That it is well formed was
-/// seen when it was read.
-fn searches(list: &Expr, pattern: &Expr) -> bool {
-    let is_plain =
-        |pattern: &str| pattern.len() <= PATTERN_BYTES_MAX && !pattern.contains(['{', '[', '\\']);
-    list.try_as_col().is_some_and(|column| LISTS.contains(&column.name()))
-        && pattern.as_literal().and_then(|it| it.try_as_str()?).is_some_and(is_plain)
+/// Of a list, by a short pattern of letters, digits and these `signs`: it neither fails nor takes long.
+fn search(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
+    let pattern = pattern.as_literal()?.try_as_str()?.filter(|it| it.len() <= PATTERN_BYTES_MAX)?;
+    let is_plain = pattern.chars().all(|it| it.is_alphanumeric() || signs.contains(it));
+    (is_plain && LISTS.contains(&list.try_as_col()?.name())).then_some(SEARCH_WORK)
 }
 
-/// The same for what a sort or a join finds out while it runs: it compares its keys with values, and these keys are columns.
+/// What a sort or a join finds out while it runs compares its keys with values. That tells nothing either, where these keys are columns.
 fn is_hint_of_columns(filter: &Arc<dyn PhysicalExpr>) -> bool {
     filter.is::<DynamicFilterPhysicalExpr>()
         && filter.children().iter().all(|key| key.is::<Column>())
@@ -228,5 +245,37 @@ impl ExecutionPlan for BarrierExec {
         context: Arc<TaskContext>,
     ) -> Result<SendableRecordBatchStream> {
         self.behind.execute(partition, context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::arrow::datatypes::Schema;
+    use datafusion::logical_expr::{binary_expr, col};
+
+    use super::*;
+
+    #[test]
+    fn little_work_is_done_on_the_rows_of_others() {
+        let passed = |filters: &[Expr]| let_in(filters, &Arc::new(Schema::empty())).len();
+        let matches = |name, pattern| binary_expr(col(name), Operator::RegexMatch, lit(pattern));
+        let (list, kinds) =
+            (col("on_behalf_of"), matches("statement_kinds", "(^|,)(drop|copy_in)(,|$)"));
+        assert_eq!(
+            passed(&[kinds.clone(), list.clone().like(lit("%user:lee%")), col("seq").gt(lit(1))]),
+            3
+        );
+        assert_eq!(passed(&vec![kinds.clone(); 200]), WORK_MAX / SEARCH_WORK);
+        let many = |one: Expr| vec![one; 50].into_iter().reduce(Expr::or).expect("some");
+        for slow in [
+            many(kinds),
+            many(col("seq").gt(lit(1))),
+            list.clone().ilike(lit("%lee%")),
+            list.like(lit("%l_e%")),
+            matches("on_behalf_of", "l.*e"),
+            matches("statement_text", "secret"),
+        ] {
+            assert_eq!(passed(std::slice::from_ref(&slow)), 0, "{slow}");
+        }
     }
 }
