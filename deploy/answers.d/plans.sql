@@ -215,6 +215,8 @@ SELECT count(*) FROM statements WHERE "rows" >= 1 AND 1 < "rows"
 SELECT count(*) FROM statements s JOIN sessions e USING (session_id, actor_user) WHERE s.actor_user = 'user:dana' AND 'user:dana' = e.actor_user
 SELECT y FROM (SELECT 1 AS one, x, y FROM @a) t WHERE one = x AND x = 1
 SELECT y FROM (SELECT NULL::int AS nothing, x, y FROM @a) t WHERE x > nothing AND x > 0
+SELECT * FROM (SELECT j.p, count(*) OVER (PARTITION BY j.p ORDER BY j.p) FROM (SELECT b.p, nullif(a.p, 1) FROM (VALUES (NULL::int8, 2::int8)) a(p, q) RIGHT JOIN (VALUES (NULL::int8, 1::int8), (1::int8, NULL::int8), (2::int8, NULL::int8)) b(p, q) ON b.q >= a.p RIGHT JOIN (VALUES (1, 1::int8), (2, 2)) c(p, q) ON c.q = b.p AND c.q >= 1 AND 1 = c.q) j(p, q) WHERE CASE WHEN j.p IS NULL THEN 2 ELSE j.q END IN (0, 2)) t ORDER BY 1 NULLS FIRST, 2
+SELECT x FROM (VALUES (0::float8), (1)) v(x) WHERE x = 0 AND x = '-0'::float8
 SELECT 1>-1, 1>=-1, 1<>-1, 1>+1, 2*-1, 2/-1, 1<-+1, 1=-1, 1>-+-2, 8>>+1
 -- Windows beside others that run the other way, and sorts by what runs.
 SELECT array_agg(y) OVER (ORDER BY y), array_agg(y) OVER (ORDER BY y DESC) FROM @a
@@ -231,3 +233,4 @@ SELECT y, x IN (SELECT x FROM @b), x NOT IN (SELECT x FROM @b WHERE x > 0), x IN
 SELECT x IN (SELECT x FROM @b WHERE x > 0), count(*) FILTER (WHERE y NOT IN (SELECT z FROM @b WHERE z > 5)) FROM @a GROUP BY 1
 SELECT y FROM @a WHERE (x IN (SELECT x FROM @b)) NOT IN (SELECT x > 9 FROM @c WHERE x > 0)
 SELECT count(*) FROM statements WHERE statement_id NOT IN (SELECT statement_id FROM access)
+SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT 1))))))))))))

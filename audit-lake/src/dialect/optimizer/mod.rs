@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality};
+use datafusion::common::{DFSchema, FunctionalDependencies, NullEquality, ScalarValue};
 use datafusion::error::Result;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::conjunction;
@@ -47,7 +47,6 @@ pub(crate) fn rules() -> Vec<AnyRule> {
             "extract_equijoin_predicate" => rules.extend([rule, spell()]),
             "push_down_filter" => rules.extend([
                 own("fence", fence),
-                own("turn_comparisons", turn_comparisons),
                 Arc::new(PushDown(rule)),
                 own("unfence", unfence),
             ]),
@@ -123,11 +122,14 @@ fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
             (Expr::Literal(value, _), column @ Expr::Column(_)) => (column, op.swap()?, value),
             _ => return None,
         };
-        Some(if value.is_null() {
-            lit(false)
-        } else {
-            binary_expr(column.clone(), op, lit(value.clone()))
-        })
+        let value = match value {
+            _ if value.is_null() => return Some(lit(false)),
+            // Also -0.
+            ScalarValue::Float64(Some(0.0)) => lit(0_f64),
+            ScalarValue::Float32(Some(0.0)) => lit(0_f32),
+            _ => lit(value.clone()),
+        };
+        Some(binary_expr(column.clone(), op, value))
     };
     let each = |part: Expr| {
         if matches!(part, Expr::Alias(_) | Expr::BinaryExpr(BinaryExpr { op: And, .. })) {
@@ -139,7 +141,9 @@ fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
     };
     let Transformed { data, transformed, .. } = filter.predicate.transform_down(each)?;
     filter.predicate = data;
-    Ok(Transformed::new_transformed(LogicalPlan::Filter(filter), transformed))
+    // Conditions right below it are taken together with it.
+    Transformed::new_transformed(LogicalPlan::Filter(filter), transformed)
+        .transform_data(|plan| plan.map_children(turn_comparisons))
 }
 
 /// The engine moves a condition that reads no column below anything but a limit: also below rows that others read too, and below a group that has a row

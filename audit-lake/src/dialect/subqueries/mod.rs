@@ -24,6 +24,9 @@ use super::typing::{Typing, fields};
 use super::{MARK, has};
 use crate::once::Once;
 
+/// How many subqueries a plan may have that is written out twice: nested ones double with each level.
+const DOUBLED_SUBQUERIES_MAX: usize = 6;
+
 /// That of an expression that is one.
 pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
     match expr {
@@ -108,6 +111,16 @@ fn is_simple(plan: &LogicalPlan) -> Result<bool> {
 /// Whether it is one value of the rows right around it.
 fn is_key(value: &Expr) -> bool {
     value.any_column_refs() && !value.contains_outer() && fields(value).is_none()
+}
+
+/// Whether a plan reads nothing from outside, and is small enough to stand in two places.
+fn can_be_doubled(plan: &LogicalPlan) -> Result<bool> {
+    let mut subqueries = 0;
+    plan.apply_with_subqueries(|node| {
+        subqueries += usize::from(matches!(node, LogicalPlan::Subquery(_)));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(subqueries <= DOUBLED_SUBQUERIES_MAX && outer(plan)?.is_empty())
 }
 
 /// Whether the engine answers it as PostgreSQL does.
@@ -212,7 +225,7 @@ impl Joiner<'_> {
         }
         let plan = LogicalPlan::clone(&subquery.subquery);
         match &expr {
-            Expr::InSubquery(it) if is_key(&it.expr) && outer(&plan)?.is_empty() => {
+            Expr::InSubquery(it) if is_key(&it.expr) && can_be_doubled(&plan)? => {
                 let is_in = self.looked_up(Expr::clone(&it.expr), plan, wider)?;
                 Ok(if it.negated { not(is_in) } else { is_in })
             }
