@@ -452,9 +452,28 @@ fn hidden() -> Vec<Ran> {
     ]
 }
 
+/// Reads through a driver's cursor, behind a harmless statement of the same text, and behind one of the same session.
+fn disguised() -> Vec<Ran> {
+    let ssn = Ran { uses: ("customers", "ssn", false), ..RAN };
+    let part = Ran { who: "user:kim", text: "SELECT ssn", rows: 600, tag: "", ..ssn };
+    vec![
+        part,
+        part,
+        Ran { text: "SELECT 1; SELECT ssn, 1/n", rows: 1, bytes: 50_000, sqlstate: "22012", ..ssn },
+        Ran {
+            who: "user:lee",
+            kind: StatementKind::Prepare,
+            text: "PREPARE harmless",
+            uses: ("products", "id", false),
+            rows: 0,
+            ..RAN
+        },
+    ]
+}
+
 #[tokio::test]
 async fn what_an_error_or_a_cursor_hides_is_found() {
-    let all = hidden();
+    let all = [disguised(), hidden()].concat();
     let files = Files::new();
     let lake = files.open().await;
     let mut edge = Source::new("edge-1");
@@ -478,7 +497,9 @@ async fn what_an_error_or_a_cursor_hides_is_found() {
     assert_eq!(texts(ask("deletions", &[]).await), changed[..1]);
     let expected = [
         "2026-03-03T09:00:00Z|user:dana||shop|0|3000000|public.customers|SELECT ssn FROM customers",
+        "2026-03-03T09:00:00Z|user:dana||shop|1|50000|public.customers|SELECT 1; SELECT ssn, 1/n",
         "2026-03-03T09:00:00Z|user:lee||shop|1800|18000|public.customers|DECLARE c CURSOR FOR SELECT ssn FROM customers",
+        "2026-03-03T09:00:00Z|user:kim||shop|1200|12000|public.customers|SELECT ssn",
     ];
     assert_eq!(ask("bulk", &[]).await, expected);
 }

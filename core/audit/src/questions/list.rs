@@ -69,7 +69,7 @@ SELECT database, relation_name, column_name, tag, masked, actor_user AS through,
 FROM access
 WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL
   AND (actor_user = {person} OR {person} = ANY(string_to_array(on_behalf_of, ',')))
-  -- Says nothing new, and leaves few lists to be taken apart.
+  -- The same more roughly, for speed.
   AND (actor_user = {person} OR strpos(on_behalf_of, {person}) > 0)
   AND time >= {since}
   AND time < {until}
@@ -100,7 +100,7 @@ LIMIT {limit}",
         parameters: &[Parameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
         sql: "
 WITH answers AS NOT MATERIALIZED (
-  SELECT *, statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AS in_parts
+  SELECT *, statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AS by_name
   FROM statements
   WHERE time >= {since}
     AND time < {until}
@@ -108,24 +108,32 @@ WITH answers AS NOT MATERIALIZED (
   SELECT * FROM access
   WHERE operation = 'read' AND effect = 'forwarded' AND tag IS NOT NULL AND NOT masked
     AND time >= {since}
-), much AS (
-  SELECT lake_index, rows, bytes, relations_read
+), in_parts AS (
+  -- What a session took by FETCH, EXECUTE or a driver's cursor, whose parts have no tag.
+  SELECT session_id, sum(rows) AS rows, sum(bytes) AS bytes
   FROM answers
-  -- An answer that was cut short has no count: a row has 12 bytes at least.
-  WHERE NOT in_parts AND (rows >= {rows} OR bytes >= 12 * {rows}) AND (rows >= {rows} OR command_tag = '')
-    AND EXISTS (SELECT 1 FROM sensitive WHERE source = answers.source AND seq = answers.seq)
-  UNION ALL
-  SELECT min(lake_index), sum(rows), sum(bytes), max(relations_read)
-  FROM answers
-  WHERE in_parts
+  WHERE (by_name OR command_tag = '') AND CASE WHEN by_name THEN true ELSE rows > 0 END
   GROUP BY session_id
-  HAVING (sum(rows) >= {rows} OR sum(bytes) FILTER (WHERE command_tag = '') >= 12 * {rows})
-    AND session_id IN (SELECT session_id FROM sensitive)
+  -- An answer that was cut short has no count: a row has 12 bytes at least.
+  HAVING sum(rows) >= {rows} OR sum(bytes) FILTER (WHERE command_tag = '' AND rows = 0 OR sqlstate <> '') >= 12::bigint * {rows}
+), much AS (
+  SELECT lake_index, rows, bytes
+  FROM answers
+  WHERE (rows >= {rows} OR bytes >= 12::bigint * {rows}) AND NOT by_name
+    AND CASE WHEN command_tag = '' THEN rows = 0 ELSE rows >= {rows} OR sqlstate <> '' END
+    AND EXISTS (SELECT 1 FROM sensitive WHERE source = answers.source AND seq = answers.seq)
+  UNION ALL (
+    -- Shown with a statement of the session that read something sensitive.
+    SELECT DISTINCT ON (session_id) lake_index, in_parts.rows, in_parts.bytes
+    FROM in_parts JOIN answers USING (session_id)
+    WHERE EXISTS (SELECT 1 FROM sensitive WHERE source = answers.source AND seq = answers.seq)
+    ORDER BY session_id, (by_name OR command_tag = '') DESC NULLS LAST, lake_index
+  )
   ORDER BY bytes DESC, lake_index DESC
   LIMIT {limit}
 )
 -- Texts take longest to read, so they are looked up last.
-SELECT time, actor_user, on_behalf_of, database, much.rows, much.bytes, much.relations_read, statement_text
+SELECT time, actor_user, on_behalf_of, database, much.rows, much.bytes, relations_read, statement_text
 FROM much JOIN answers USING (lake_index)
 ORDER BY much.bytes DESC, lake_index DESC",
     },
@@ -255,7 +263,7 @@ LIMIT {limit}",
 SELECT time, actor_user AS through, database, decision, effect, sqlstate, rows, statement_text
 FROM statements
 WHERE (actor_user = {person} OR {person} = ANY(string_to_array(on_behalf_of, ',')))
-  -- Says nothing new, and leaves few lists to be taken apart.
+  -- The same more roughly, for speed.
   AND (actor_user = {person} OR strpos(on_behalf_of, {person}) > 0)
   AND database = {database}
   AND time >= {since}
