@@ -17,7 +17,7 @@ asked = json.loads((lake / "asked.json").read_text())
 
 
 def connect():
-    # With the 1 GB that the lake has, DuckDB 2.0.1 gave up `bulk`.
+    # With the 1 GB that the lake has, DuckDB 2.0.1 gave up an earlier form of `bulk`.
     database = duckdb.connect(config={"memory_limit": "4GB", "temp_directory": str(lake / "spill")})
     database.execute("SET TimeZone = 'UTC'; SET parquet_metadata_cache = true")
     return database
