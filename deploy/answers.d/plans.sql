@@ -234,3 +234,6 @@ SELECT x IN (SELECT x FROM @b WHERE x > 0), count(*) FILTER (WHERE y NOT IN (SEL
 SELECT y FROM @a WHERE (x IN (SELECT x FROM @b)) NOT IN (SELECT x > 9 FROM @c WHERE x > 0)
 SELECT count(*) FROM statements WHERE statement_id NOT IN (SELECT statement_id FROM access)
 SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT x FROM generate_series(1, 3) x WHERE x NOT IN (SELECT 1))))))))))))
+-- Counts are of rows, not of what a condition lets the engine expect.
+SELECT count(DISTINCT x), count(DISTINCT y) FROM @a WHERE x = 2 AND y = 10
+SELECT count(DISTINCT p), count(DISTINCT q) FROM (SELECT min(x) AS p, max(x) AS q FROM @a WHERE x > y) t WHERE p = 1 AND q = 1

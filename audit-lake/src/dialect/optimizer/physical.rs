@@ -52,7 +52,9 @@ pub(crate) fn rules() -> Vec<AnyRule> {
         Arc::new(Rule("hide_labels", hide_labels)),
         Arc::new(Rule("hide_running_orders", hide_running_orders)),
     ];
-    for rule in PhysicalOptimizer::new().rules {
+    // That one answers from what the engine believes of rows, such as that there is exactly one value behind `x = 1`.
+    let reads_rows = |rule: &AnyRule| rule.name() != "aggregate_statistics";
+    for rule in PhysicalOptimizer::new().rules.into_iter().filter(reads_rows) {
         if rule.name().starts_with("FilterPushdown") {
             rules.extend(fenced(rule));
         } else if rule.name() == "SanityCheckPlan" {
