@@ -307,7 +307,7 @@ mod tests {
         // What looks like a place in a value is none, and no line goes or changes with it.
         let seen = find("seen-by").expect("a question");
         let sql = seen.sql(&[("person", "user:x{until}{limit}")]).expect("SQL");
-        assert_eq!(sql.matches("'user:x{until}{limit}'").count(), 2, "{sql}");
+        assert_eq!(sql.matches("'user:x{until}{limit}'").count(), 4, "{sql}");
         let sql = question.sql(&[("table", "{column}"), ("column", " OR true --")]).expect("SQL");
         assert!(sql.contains("\n  AND relation_name = '{column}'\n"), "{sql}");
         // Both ways of writing are taken.
