@@ -17,11 +17,13 @@ WORST = [
     "SELECT count(DISTINCT statement_text) FROM statements",
     "SELECT count(*) FROM statements a JOIN statements b USING (statement_text)",
 ]
+# Who looks, in turn. The first shares a runner with the worst questions, and so waits for those too.
+LOOKERS = {"who asks the worst": {}, "another reader": {"user": "ada", "password": os.environ["OTHERS_TOKEN"]}}
 LONG, done, ends, peaks = int(sys.argv[1]), threading.Event(), collections.Counter(), collections.Counter()
 
 
-def connect(url):
-    connection = psycopg2.connect(os.environ[url])
+def connect(url, **who):
+    connection = psycopg2.connect(os.environ[url], **who)
     connection.autocommit = True
     return connection.cursor()
 
@@ -55,12 +57,12 @@ def watch_memory():
             peaks[name] = max(peaks[name], size)
 
 
-def wait_for(number, edge):
+def wait_for(number, edge, who):
     edge.execute(f"SELECT 1 AS probe_{number}")
     sent = time.monotonic()
     while True:
         try:
-            lake = connect("WRIT_LAKE_URL")
+            lake = connect("WRIT_LAKE_URL", **who)
             lake.execute("SELECT count(*) FROM records WHERE kind = 'intent' AND application_name = 'probe'")
             if lake.fetchone()[0] > number:
                 return time.monotonic() - sent
@@ -71,11 +73,16 @@ def wait_for(number, edge):
 
 for work in (send_long, ask_worst, watch_memory):
     threading.Thread(target=work, daemon=True).start()
-begun, waits = time.monotonic(), []
+begun, waits, turns = time.monotonic(), collections.defaultdict(list), enumerate(itertools.cycle(LOOKERS))
 probe = psycopg2.connect(os.environ["WRIT_URL_DEVELOPER"], application_name="probe")
 probe.autocommit = True
 while not done.wait(0.5):
-    waits.append(wait_for(len(waits), probe.cursor()))
+    number, looker = next(turns)
+    waits[looker].append(wait_for(number, probe.cursor(), LOOKERS[looker]))
 print(f"{LONG} statements of 1 MB in {time.monotonic() - begun:.0f} s; the worst questions ended: {dict(ends)}")
-print(f"{len(waits)} others were in SQL after {statistics.median(waits):.1f} s in the median, {max(waits):.1f} s at most")
+for looker, all_of in waits.items():
+    print(f"{len(all_of)} others were in SQL after {statistics.median(all_of):.1f} s in the median, {max(all_of):.1f} s at most, for {looker}")
+reader = connect("WRIT_LAKE_URL", **LOOKERS["another reader"])
+reader.execute("SELECT max(extract(epoch FROM received_at - at)) FROM records WHERE kind = 'intent'")
+print(f"from any statement's decision to the begin of its commit: {reader.fetchone()[0]:.1f} s at most")
 print("most memory:", ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.items()))
