@@ -250,11 +250,15 @@ def cancels(connection):
 
 
 def cancel_inside(connection):
+    timer = threading.Timer(0.4, connection.cancel)
     try:
         with connection.transaction():
             connection.execute("INSERT INTO m (id, name) VALUES (60, 'sixty')")
-            threading.Timer(0.4, connection.cancel).start()
-            connection.execute("SELECT pg_sleep(30)")
+            timer.start()
+            try:
+                connection.execute("SELECT pg_sleep(30)")
+            finally:
+                timer.join()  # Until then it may hit the ROLLBACK too.
     except psycopg.Error as error:
         return [failure(error), connection.info.transaction_status.name, connection.execute("SELECT count(*) FROM m").fetchone()]
 

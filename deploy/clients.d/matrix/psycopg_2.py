@@ -147,7 +147,9 @@ def cancels(connection):
     def cancel_only():
         timer = threading.Timer(0.4, connection.cancel)
         timer.start()
-        found = attempt_all([lambda: rows(connection, "SELECT pg_sleep(30)"), lambda: rows(connection, "SELECT 1")])
+        found = attempt_all([lambda: rows(connection, "SELECT pg_sleep(30)")])
+        timer.join()
+        found += attempt_all([lambda: rows(connection, "SELECT 1")])
         return [found, connection.get_transaction_status()]
 
     check("cancel", "cancel()", cancel)

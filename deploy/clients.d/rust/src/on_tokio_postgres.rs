@@ -6,7 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{SinkExt, StreamExt, TryStreamExt, pin_mut};
 use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tokio_postgres::config::Host;
+use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::private::BytesMut;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{AsyncMessage, Client, Config, Error, SimpleQueryMessage};
@@ -63,6 +67,7 @@ fn or_failure<T: Into<Value>>(result: Result<T, Error>) -> Value {
 struct Session {
     client: Client,
     heard: mpsc::UnboundedReceiver<Value>,
+    server: (String, u16),
     tls: Option<MakeRustlsConnect>,
 }
 
@@ -98,7 +103,10 @@ async fn connect(url: &str) -> Result<Session, Failed> {
         tokio::spawn(listen(connection, sender));
         client
     };
-    Ok(Session { client, heard, tls })
+    let ([Host::Tcp(host)], [port]) = (config.get_hosts(), config.get_ports()) else {
+        return Err("the URL has to name one host and its port".into());
+    };
+    Ok(Session { client, heard, server: (host.clone(), *port), tls })
 }
 
 async fn listen<S, T>(
@@ -353,22 +361,33 @@ async fn copies(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns when the server has closed the request's connection, which the driver does not wait for. PostgreSQL signals the session's
+/// process and then its group: until then the second signal may hit a later statement.
+async fn cancel(session: &Session) -> Result<(), Failed> {
+    let ((host, port), token) = (&session.server, session.client.cancel_token());
+    let socket = std::net::TcpStream::connect((host.as_str(), *port))?;
+    socket.set_nonblocking(true)?;
+    let (mut same, stream) =
+        (TcpStream::from_std(socket.try_clone()?)?, TcpStream::from_std(socket)?);
+    match session.tls.clone() {
+        Some(mut tls) => {
+            let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut tls, host)?;
+            token.cancel_query_raw(stream, tls).await?;
+        }
+        None => token.cancel_query_raw(stream, tokio_postgres::NoTls).await?,
+    }
+    let _closed_or_reset = same.read_to_end(&mut Vec::new()).await;
+    Ok(())
+}
+
 async fn cancels(session: &Session) {
-    let token = session.client.cancel_token();
     let cancel = async {
         tokio::time::sleep(Duration::from_millis(400)).await;
-        match &session.tls {
-            Some(tls) => token.cancel_query(tls.clone()).await,
-            None => token.cancel_query(tokio_postgres::NoTls).await,
-        }
+        cancel(session).await.map_or_else(|error| error.to_string(), |()| "said".to_owned())
     };
     let (said, ended) = tokio::join!(cancel, session.client.query("SELECT pg_sleep(30)", &[]));
     let after = or_failure(numbers(&session.client, "SELECT 1::int8", &[]).await);
-    put(
-        "cancel",
-        "CancelToken",
-        json!([or_failure(said.map(|()| "said")), or_failure(ended.map(|r| r.len())), after]),
-    );
+    put("cancel", "CancelToken", json!([said, or_failure(ended.map(|r| r.len())), after]));
     let timeout = "SET statement_timeout = 100; SELECT pg_sleep(30)";
     put(
         "cancel",
