@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use crate::blank::with_addresses;
 use crate::columns;
+use crate::dirty::SteadyFile;
 use crate::error::StoreError;
 use crate::log::Listed;
 use crate::long::Long;
@@ -43,7 +44,7 @@ const UNORDERED: [&str; 5] =
 
 /// Counts and hashes what goes into a file.
 struct Hashing {
-    file: File,
+    file: SteadyFile,
     sha256: Sha256,
     bytes: u64,
 }
@@ -141,7 +142,7 @@ fn properties(is_few: bool) -> Result<WriterProperties, StoreError> {
 
 impl Hashing {
     fn create(path: &Path) -> Result<Self, StoreError> {
-        let file = File::create_new(path).map_err(file_error(path))?;
+        let file = SteadyFile::new(File::create_new(path).map_err(file_error(path))?);
         Ok(Self { file, sha256: Sha256::new(), bytes: 0 })
     }
 

@@ -1,7 +1,7 @@
 //! SQL over the lake: one DataFusion session per connection, all with the same catalog, which nobody can change.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
@@ -12,6 +12,7 @@ use datafusion::common::ScalarValue;
 use datafusion::common::cast::{as_string_array, as_timestamp_microsecond_array};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
+use datafusion::execution::disk_manager::DiskManager;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::physical_plan::SendableRecordBatchStream;
@@ -36,6 +37,7 @@ use crate::provider::{Files, Listed, Selection, register_stores};
 use crate::row::bigint;
 use crate::scope::Scope;
 use crate::shares::{Share, Shares};
+use crate::spill::Spill;
 use crate::views::{EVENTS, VIEWS};
 use crate::visible::Visible;
 use crate::windows::CountWindows;
@@ -47,8 +49,6 @@ pub const DATABASE: &str = "writ";
 /// The most memory that all queries together ask for, in bytes; beyond it they spill or fail. They take twice that: what a sort, a join or a
 /// window has gathered is copied into one piece without asking.
 pub const QUERY_MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The most that they spill to the disk, in bytes: what is taken in may need the same one.
-pub const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
 /// So many checkpoints are read at once.
 const CHECKPOINTS_AT_ONCE: usize = 1_024;
 /// Whose share the lake's own queries have.
@@ -64,6 +64,7 @@ pub struct SqlEngine {
     lake: Arc<dyn Visible>,
     runtime: Arc<RuntimeEnv>,
     shares: Arc<Shares>,
+    spill: Spill,
     /// For each scope that somebody has a session of. Each person has their own, so none is kept for long but that of all records.
     templates: Arc<Mutex<BTreeMap<Scope, Arc<OnceCell<Template>>>>>,
     workers: Arc<Workers>,
@@ -78,17 +79,11 @@ impl std::fmt::Debug for Template {
     }
 }
 
-/// What queries over the lake in `lake` run in; they spill into the directory for temporary files, where no other is given.
-pub(crate) fn runtime(
-    lake: &Path,
-    shares: &Arc<Shares>,
-    spill: Option<PathBuf>,
-) -> Result<Arc<RuntimeEnv>> {
-    let runtime = spill
-        .into_iter()
-        .fold(RuntimeEnvBuilder::new(), RuntimeEnvBuilder::with_temp_file_path)
+/// What queries over the lake in `lake` run in.
+pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>, spill: Spill) -> Result<Arc<RuntimeEnv>> {
+    let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(shares.of(OURSELVES))
-        .with_max_temp_directory_size(SPILL_BYTES_MAX)
+        .with_disk_manager_builder(DiskManager::builder().with_temp_file_factory(Arc::new(spill)))
         .build_arc()?;
     register_stores(&runtime, lake)?;
     Ok(runtime)
@@ -102,8 +97,9 @@ impl SqlEngine {
 
     /// The same, whose queries take their memory there.
     pub(crate) fn sharing(lake: Arc<dyn Visible>, shares: Arc<Shares>) -> Result<Self> {
-        let runtime = runtime(lake.directory(), &shares, None)?;
-        Ok(Self { lake, runtime, shares, templates: Arc::default(), workers: Arc::default() })
+        let (spill, (templates, workers)) = (Spill::new(None)?, Default::default());
+        let runtime = runtime(lake.directory(), &shares, spill.clone())?;
+        Ok(Self { lake, runtime, shares, spill, templates, workers })
     }
 
     /// The same with these workers; before it has any session.
@@ -116,12 +112,9 @@ impl SqlEngine {
         &self.workers
     }
 
-    /// Its queries have spilled so many bytes, which is returned, and may have three quarters of the room beside `of_others`.
-    pub(crate) fn spilled_beside(&self, of_others: u64) -> u64 {
-        let disk = &self.runtime.disk_manager;
-        let _has_a_disk =
-            disk.set_max_temp_directory_size(SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3);
-        disk.used_disk_space()
+    /// Where its queries spill.
+    pub(crate) fn spill(&self) -> &Spill {
+        &self.spill
     }
 
     /// The key by which the lake signs.
@@ -439,6 +432,7 @@ impl PartitionStream for Checkpoints {
 pub(crate) mod tests {
     use super::*;
     use crate::error::StoreError;
+    use crate::spill::SPILL_BYTES_MAX;
     use crate::table::DataFile;
 
     #[derive(Debug)]
@@ -497,7 +491,7 @@ pub(crate) mod tests {
         for (left, state) in [(SPILL_BYTES_MAX, None), (1024 * 1024, Some("53100"))] {
             let memory = Shares::new(16 * 1024 * 1024);
             let engine = SqlEngine::sharing(Arc::new(Empty), memory).expect("an engine");
-            engine.spilled_beside(SPILL_BYTES_MAX - left);
+            engine.spill.beside(SPILL_BYTES_MAX - left);
             let session = engine.session().await.expect("a session");
             let answer = session.sql(sorted).await.expect("planned").collect().await;
             let fault = answer.err().map(|error| dialect::fault::Fault::of(&error));

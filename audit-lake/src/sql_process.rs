@@ -112,9 +112,9 @@ async fn run_queries(
     let (follower, workers) = (Arc::new(follower), Arc::new(Workers::default()));
     let shares = Shares::beside_others(QUERY_MEMORY_BYTES_MAX, Some(Arc::clone(&account)));
     let engine = SqlEngine::sharing(Arc::<Follower>::clone(&follower), shares)?;
-    let (engine, spilling) = (engine.clone().with_workers(Arc::clone(&workers)), engine);
+    let (spill, engine) = (engine.spill().clone(), engine.with_workers(Arc::clone(&workers)));
     let share_the_disk =
-        move || account.set(Shared::Disk, spilling.spilled_beside(account.of_others(Shared::Disk)));
+        move || account.set(Shared::Disk, spill.beside(account.of_others(Shared::Disk)));
     watch(move |roster| workers.set(roster), share_the_disk).map_err(LakeError::SqlProcess)?;
     // The first session is the slow one.
     drop(engine.session().await?);

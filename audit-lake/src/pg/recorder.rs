@@ -17,7 +17,7 @@ use writ_model::{PrincipalId, Timestamp};
 use writ_proto::node::Clock;
 
 use crate::error::IngestError;
-use crate::ingest::{Ingest, IngestPort, Pending};
+use crate::ingest::{Ingest, IngestPort, Pending, blocking};
 use crate::kept_file;
 use crate::peer::LAKE_PREFIX;
 
@@ -173,7 +173,8 @@ impl Recorder {
         };
         match committed.await {
             Ok(state) => {
-                self.ends.keep(End::of(state));
+                // These threads hear the edges too.
+                blocking(|| self.ends.keep(End::of(state)));
                 Ok(())
             }
             Err(error) => {

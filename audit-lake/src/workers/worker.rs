@@ -25,6 +25,7 @@ use crate::around::Way;
 use crate::auth::TokenAuthenticator;
 use crate::error::LakeError;
 use crate::shares::Shares;
+use crate::spill::Spill;
 use crate::sql::{self, QUERY_MEMORY_BYTES_MAX};
 use crate::table::{self, file_error};
 use crate::{app, derived, functions, grpc, listen, tls};
@@ -115,7 +116,8 @@ fn worker(
     spill: PathBuf,
     others: Arc<Workers>,
 ) -> Result<Worker, LakeError> {
-    let runtime = sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX), Some(spill))?;
+    let runtime =
+        sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX), Spill::new(Some(spill))?)?;
     // A plan names its files itself: it finds none but the lake's.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
     let functions = functions::all();
