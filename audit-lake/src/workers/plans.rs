@@ -91,7 +91,8 @@ impl PhysicalExtensionCodec for Codec {
             Ok(Gathered::NAME) => Gathered.around(Arc::clone(input)),
             Ok(Turns::NAME) => Turns.around(Arc::clone(input)),
             Ok(Opaque::NAME) => Opaque.around(Arc::clone(input)),
-            _ => Paced.around(Arc::clone(input)),
+            Ok(Paced::NAME) => Paced.around(Arc::clone(input)),
+            _ => return not_impl_err!("a worker is older than its lake; upgrade the workers"),
         })
     }
 
