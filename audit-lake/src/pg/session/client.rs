@@ -3,6 +3,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use datafusion::error::DataFusionError;
 use pgwire::messages::data::{FieldDescription, RowDescription};
 use pgwire::messages::response::{CommandComplete, ErrorResponse};
 use pgwire::messages::startup::Startup;
@@ -19,6 +20,13 @@ use crate::pg::asked::Questions;
 
 /// How often the bytes of a message are there until it is answered: as they came, for the record, for the runner, and in hexadecimal.
 const COPIES: usize = 8;
+
+/// What a client has sent.
+pub(super) enum Next {
+    Message(PgWireFrontendMessage),
+    /// A message of this type that was ended while it waited for room, and why.
+    Ended(u8, DataFusionError),
+}
 
 pub(super) struct Client {
     link: Link,
@@ -46,18 +54,23 @@ impl Client {
         Ok(None)
     }
 
-    /// The next message; `None`: it has gone. All that was said is sent before it is waited for.
+    /// The next message; `None`: it has gone. All that was said is sent before it is waited for. A long one waits for room until `end`.
     pub(super) async fn next(
         &mut self,
         turns: &Turns,
-    ) -> io::Result<Option<PgWireFrontendMessage>> {
+        end: impl Future<Output = DataFusionError>,
+    ) -> io::Result<Option<Next>> {
         // The last question may be long, and the client may be silent for long.
         self.link();
         self.questions.end();
         self.room = None;
         self.link.drain().await?;
         self.room = match self.link.length().await {
-            Ok(bytes) if COPIES * bytes > LONG_BYTES => turns.heard.room(COPIES * bytes).await,
+            Ok(bytes) if COPIES * bytes > LONG_BYTES => tokio::select! {
+                biased;
+                room = turns.heard.room(COPIES * bytes) => room,
+                why = end => return Ok(Some(Next::Ended(self.link.skip().await?, why))),
+            },
             Ok(_) => None,
             Err(_) => return Ok(None),
         };
@@ -65,7 +78,7 @@ impl Client {
         // The library panics over a message that is shorter than its parts.
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
         if let Ok(Ok(Some(decoded))) = catch_unwind(AssertUnwindSafe(decode)) {
-            return Ok(Some(decoded));
+            return Ok(Some(Next::Message(decoded)));
         }
         let text = "invalid message format".to_owned();
         self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });

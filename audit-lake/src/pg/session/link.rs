@@ -76,6 +76,17 @@ impl Link {
         Ok(message)
     }
 
+    /// Lets the next message pass without keeping it, and returns its type. Whoever gives this up must not read on.
+    pub(super) async fn skip(&mut self) -> io::Result<u8> {
+        let (mut left, kind) = (self.length().await?, self.heard[0]);
+        while left > self.heard.len() {
+            left -= std::mem::take(&mut self.heard).len();
+            self.hear_more().await?;
+        }
+        self.heard.advance(left);
+        Ok(kind)
+    }
+
     /// The type and the content of the next message.
     pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
         let mut message = self.message().await?;

@@ -13,12 +13,14 @@ use pgwire::messages::extendedquery::{
     Bind, BindComplete, CloseComplete, Describe, Parse, ParseComplete, TARGET_TYPE_BYTE_STATEMENT,
 };
 use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
+use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Said, PgWireFrontendMessage as Heard};
 use writ_model::sqlstate::{
     FAILED_TRANSACTION, PROTOCOL_VIOLATION, SYNTAX_ERROR, SqlState, UNKNOWN_STATEMENT,
 };
 
+use super::client::Next;
 use super::commands::Command;
 use super::link::LONG_BYTES;
 use super::portals::{Prepared, no_portal};
@@ -38,30 +40,40 @@ impl Session {
         self.ready();
         // After an error in the extended protocol, nothing is heard before `Sync`.
         let mut is_skipping = false;
-        let gone = self.asker.gone.clone();
-        while let Some(next) = gone.run_until_cancelled(self.client.next(&self.asker.turns)).await
-            && let Some(message) = next?
-        {
-            match message {
-                Heard::Terminate(_) => break,
-                Heard::Sync(_) => {
+        while let Some(next) = self.next().await? {
+            match next {
+                Next::Message(Heard::Terminate(_)) => break,
+                Next::Message(Heard::Sync(_)) => {
                     is_skipping = false;
                     self.ready();
                 }
-                Heard::Flush(_) => self.client.flush().await?,
+                Next::Message(Heard::Flush(_)) => self.client.flush().await?,
                 _ if is_skipping => {}
-                Heard::Query(query) => {
+                Next::Message(Heard::Query(query)) => {
                     let done = self.text(query.query).await;
                     self.settle(done);
                     self.ready();
                 }
-                other => {
+                Next::Message(other) => {
                     let done = self.bounded(|session| session.extended(other).boxed()).await;
                     is_skipping = !self.settle(done);
                 }
+                Next::Ended(MESSAGE_TYPE_BYTE_QUERY, why) => {
+                    self.settle(Err(why));
+                    self.ready();
+                }
+                Next::Ended(_, why) => is_skipping = !self.settle(Err(why)),
             }
         }
         Ok(())
+    }
+
+    /// `None`: the client has gone.
+    async fn next(&mut self) -> io::Result<Option<Next>> {
+        let (cancel, given, gone) = (&self.cancel, self.settings.timeout(), &self.asker.gone);
+        let end = end_of_statement(cancel, given, gone.clone()).flatten();
+        let next = self.client.next(&self.asker.turns, end);
+        gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
     }
 
     /// That of the statement that begins now.
