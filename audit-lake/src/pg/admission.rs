@@ -17,6 +17,10 @@ pub const LOGINS_MAX: usize = 256;
 pub const SESSIONS_MAX: usize = 128;
 /// How many sessions one person has at once, with those of their agents.
 pub const SESSIONS_PER_PERSON_MAX: usize = 32;
+/// The last so many places are for those who have fewer than [`FEW_SESSIONS`]: some dashboards must not keep everybody else out.
+const SESSIONS_RESERVED: usize = 32;
+/// What a tool needs: one for its catalog and one for questions.
+const FEW_SESSIONS: usize = 2;
 
 /// Too many connections, as PostgreSQL says it.
 const TOO_MANY: SqlState = SqlState("53300");
@@ -101,9 +105,10 @@ impl Admission {
         let alike = sessions.iter().filter(|((is_auditor, _), _)| *is_auditor == audits);
         let all: usize = alike.map(|(_, count)| count).sum();
         let theirs = sessions.get(&whose).copied().unwrap_or(0);
-        if theirs >= SESSIONS_PER_PERSON_MAX {
+        let is_crowded = all + SESSIONS_RESERVED >= SESSIONS_MAX;
+        if theirs >= if is_crowded { FEW_SESSIONS } else { SESSIONS_PER_PERSON_MAX } {
             let text = format!(
-                "{person} has {theirs} sessions with the lake already; close some of them first"
+                "{person} has {theirs} sessions with the lake already, and {all} of {SESSIONS_MAX} are open; close some of them first"
             );
             return Err(Refusal::new(TOO_MANY, text));
         }
@@ -151,13 +156,28 @@ mod tests {
         assert_eq!(open("erin").expect_err("too many").state, TOO_MANY);
         places.push(open("root").expect("another's"));
         for n in places.len()..SESSIONS_MAX {
-            places.push(open(&format!("u{}", n / SESSIONS_PER_PERSON_MAX)).expect("a place"));
+            places.push(open(&format!("u{}", n / FEW_SESSIONS)).expect("a place"));
         }
         assert_eq!(open("last").expect_err("all are taken").state, TOO_MANY);
         admission.session(&person("last"), true).expect("auditors have places of their own");
         drop(places.remove(0));
-        open("erin").expect("one has ended");
+        open("last").expect("one has ended");
         drop(places);
         assert!(admission.sessions.lock().is_empty());
+    }
+
+    #[test]
+    fn nor_do_ten() {
+        let admission = Arc::new(Admission::default());
+        let all_of = |n| {
+            let open = || admission.session(&person(&format!("u{n}")), true).ok();
+            std::iter::from_fn(open).collect::<Vec<_>>()
+        };
+        let mut places: Vec<_> = (0..11).map(all_of).collect();
+        let counts: Vec<_> = places.iter().map(Vec::len).collect();
+        assert_eq!(counts, [32, 32, 32, 2, 2, 2, 2, 2, 2, 2, 2]);
+        places.truncate(1);
+        places[0].pop();
+        assert_eq!(all_of(0).len(), 1, "one of theirs has ended");
     }
 }
