@@ -9,7 +9,7 @@ import time
 
 import psycopg2
 
-from processes import below, resident
+from processes import below, proportional, resident
 
 WORST = [
     "SELECT count(*) FROM records a CROSS JOIN records b CROSS JOIN records c WHERE a.seq + b.seq + c.seq = 7",
@@ -19,6 +19,7 @@ WORST = [
 ]
 # Who looks, in turn. The first shares a runner with the worst questions, and so waits for those too.
 LOOKERS = {"who asks the worst": {}, "another reader": {"user": "ada", "password": os.environ["OTHERS_TOKEN"]}}
+ONCE = "with their program counted once"
 LONG, done, ends, peaks = int(sys.argv[1]), threading.Event(), collections.Counter(), collections.Counter()
 
 
@@ -51,9 +52,12 @@ def watch_memory():
     while not done.wait(0.1):
         try:
             now = {"ingest": resident(lake), "SQL": sum(map(resident, below(lake)))}
+            now["both"] = sum(now.values())
+            if now["both"] > peaks[ONCE]:
+                now[ONCE] = sum(map(proportional, [lake, *below(lake)]))
         except OSError:
             continue
-        for name, size in {**now, "both": sum(now.values())}.items():
+        for name, size in now.items():
             peaks[name] = max(peaks[name], size)
 
 
@@ -71,6 +75,7 @@ def wait_for(number, edge, who):
         time.sleep(0.1)
 
 
+since = time.time()
 for work in (send_long, ask_worst, watch_memory):
     threading.Thread(target=work, daemon=True).start()
 begun, waits, turns = time.monotonic(), collections.defaultdict(list), enumerate(itertools.cycle(LOOKERS))
@@ -83,6 +88,6 @@ print(f"{LONG} statements of 1 MB in {time.monotonic() - begun:.0f} s; the worst
 for looker, all_of in waits.items():
     print(f"{len(all_of)} others were in SQL after {statistics.median(all_of):.1f} s in the median, {max(all_of):.1f} s at most, for {looker}")
 reader = connect("WRIT_LAKE_URL", **LOOKERS["another reader"])
-reader.execute("SELECT max(extract(epoch FROM received_at - at)) FROM records WHERE kind = 'intent'")
+reader.execute("SELECT max(extract(epoch FROM received_at - at)) FROM records WHERE kind = 'intent' AND at >= to_timestamp(%s)", [since])
 print(f"from any statement's decision to the begin of its commit: {reader.fetchone()[0]:.1f} s at most")
 print("most memory:", ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.items()))

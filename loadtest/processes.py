@@ -19,6 +19,11 @@ def resident(pid):
     return int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
 
 
+def proportional(pid):
+    """The same with a page that several have shared out among them (PSS): these add up to what the machine gives. Takes milliseconds."""
+    return int(pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text().partition("\nPss:")[2].split()[0]) * 1024
+
+
 def busy(pid):
     """How long it has had the processors, in seconds."""
     return sum(map(int, pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
