@@ -49,6 +49,7 @@ mod proofs;
 mod provider;
 mod read_back;
 mod reading;
+mod remover;
 mod resident;
 pub mod retention;
 pub mod row;

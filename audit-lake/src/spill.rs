@@ -5,18 +5,21 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use datafusion::error::Result;
 use datafusion::execution::disk_manager::{DiskManager, DiskManagerMode};
 use datafusion::execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
-use futures::stream::BoxStream;
-use parking_lot::Mutex;
+use futures::stream::{BoxStream, Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::dirty::DIRTY_BYTES_MAX;
 use crate::ingest::blocking;
+use crate::remover::Remover;
 
 /// The most that all queries together spill, in bytes: what is taken in may need the same disk.
 pub(crate) const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
@@ -26,10 +29,11 @@ const QUICK: Duration = Duration::from_millis(1);
 /// Where the queries of one process spill.
 #[derive(Debug, Clone)]
 pub(crate) struct Spill {
-    /// Makes, counts and removes the files.
+    /// Makes the files, and counts them until they are removed.
     disk: Arc<DiskManager>,
-    /// Held while the disk is waited for: a process has one request there, however many of its threads spill.
+    /// Held while the disk is waited for: a process has one write there, however many of its threads spill.
     dirty: Arc<Mutex<Dirty>>,
+    remover: Arc<Remover>,
 }
 
 /// How many bytes of which files may not be on the disk yet, the oldest first.
@@ -54,11 +58,7 @@ impl Dirty {
             && let Some((oldest, its)) = self.files.pop_front()
         {
             self.bytes -= its;
-            match File::open(oldest) {
-                // Its writer has outlived it.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => file?.sync_data()?,
-            }
+            File::open(oldest)?.sync_data()?;
         }
         match self.place(path) {
             Some(at) => self.files[at].1 += bytes,
@@ -74,25 +74,17 @@ impl Dirty {
     }
 }
 
-/// Does `work` when no other thread is at the disk. Where that may take a while, the other tasks of this thread go on elsewhere.
-fn in_turn<T>(
-    dirty: &Mutex<Dirty>,
-    is_quick: impl FnOnce(&Dirty) -> bool,
-    work: impl FnOnce(&mut Dirty) -> T,
-) -> T {
-    match dirty.try_lock_for(QUICK).filter(|dirty| is_quick(dirty)) {
-        Some(mut dirty) => work(&mut dirty),
-        None => blocking(|| work(&mut dirty.lock())),
-    }
-}
-
 impl Spill {
     /// Below `directory`; `None`: below that for temporary files.
     pub(crate) fn new(directory: Option<PathBuf>) -> Result<Self> {
         let mode = directory.map(|it| DiskManagerMode::Directories(vec![it])).unwrap_or_default();
         let disk = DiskManager::builder().with_mode(mode);
         let disk = disk.with_max_temp_directory_size(SPILL_BYTES_MAX).build()?;
-        Ok(Self { disk: Arc::new(disk), dirty: Arc::default() })
+        Ok(Self {
+            disk: Arc::new(disk),
+            dirty: Arc::default(),
+            remover: Arc::new(Remover::start()?),
+        })
     }
 
     /// Returns how many bytes it has. From now on it may have three quarters of the room beside `of_others`.
@@ -101,74 +93,92 @@ impl Spill {
         let _has_a_disk = self.disk.set_max_temp_directory_size(room);
         self.disk.used_disk_space()
     }
+
+    /// Writes so many bytes when no other thread does, and no file that nobody needs is in their way. Where that may take a while, the
+    /// other tasks of this thread go on elsewhere.
+    fn in_turn<T>(&self, bytes: usize, write: impl FnOnce(&mut Dirty) -> T) -> T {
+        let is_full =
+            || self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size();
+        if let Some(mut dirty) =
+            self.dirty.try_lock_for(QUICK).filter(|it| it.has_room(bytes) && !is_full())
+        {
+            return write(&mut dirty);
+        }
+        blocking(|| {
+            let mut dirty = self.dirty.lock();
+            while self.remover.is_busy() && is_full() {
+                MutexGuard::unlocked(&mut dirty, || self.remover.wait_while(is_full));
+            }
+            write(&mut dirty)
+        })
+    }
 }
 
 impl TempFileFactory for Spill {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
         let file = self.disk.create_tmp_file(description)?;
         let path = file.path().ok_or_else(|| io::Error::other("a spill file without a path"))?;
-        Ok(Arc::new(Spilled {
-            path: path.into(),
-            file: Some(file),
-            dirty: Arc::clone(&self.dirty),
-        }))
+        let kept = Kept { path: path.into(), last: Some(Arc::clone(&file)), spill: self.clone() };
+        Ok(Arc::new(Open { file, kept: Arc::new(kept) }))
     }
 }
 
-struct Spilled {
-    /// `None`: it is being dropped.
-    file: Option<Arc<dyn SpillFile>>,
+/// Whoever closes a removed file last waits for the disk. With this behind everything that has it open, that is never a query.
+struct Kept {
     path: Arc<Path>,
-    dirty: Arc<Mutex<Dirty>>,
+    /// `None`: the remover has it.
+    last: Option<Arc<dyn SpillFile>>,
+    spill: Spill,
 }
 
-impl Spilled {
-    fn file(&self) -> io::Result<&dyn SpillFile> {
-        self.file.as_deref().ok_or_else(|| io::ErrorKind::NotFound.into())
+impl Drop for Kept {
+    fn drop(&mut self) {
+        let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.spill.dirty));
+        let last = self.last.take();
+        self.spill.remover.later(move || {
+            // What is small and soon gone never gets to the disk.
+            dirty.lock().forget(&path);
+            drop(last);
+        });
     }
 }
 
-impl SpillFile for Spilled {
+/// A file, a writer or a reader of it. The fields are dropped in this order.
+struct Open<T> {
+    file: T,
+    kept: Arc<Kept>,
+}
+
+impl SpillFile for Open<Arc<dyn SpillFile>> {
     fn size(&self) -> Option<u64> {
-        self.file().ok()?.size()
+        self.file.size()
     }
 
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
-        self.file()?.read_stream()
+        Ok(Box::pin(Open { file: self.file.read_stream()?, kept: Arc::clone(&self.kept) }))
     }
 
     fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
-        let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.dirty));
-        Ok(Box::new(Writer { file: self.file()?.open_writer()?, path, dirty }))
+        Ok(Box::new(Open { file: self.file.open_writer()?, kept: Arc::clone(&self.kept) }))
     }
 }
 
-impl Drop for Spilled {
-    /// What is small and soon gone never gets to the disk. To remove what is large is work for the disk, too.
-    fn drop(&mut self) {
-        let is_small = self.size().is_some_and(|bytes| bytes <= DIRTY_BYTES_MAX as u64);
-        let remove = |dirty: &mut Dirty| {
-            dirty.forget(&self.path);
-            self.file = None;
-        };
-        in_turn(&self.dirty, |_| is_small, remove);
+impl<T: Stream + Unpin> Stream for Open<T> {
+    type Item = T::Item;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T::Item>> {
+        self.file.poll_next_unpin(cx)
     }
 }
 
-struct Writer {
-    file: Box<dyn SpillWriter>,
-    path: Arc<Path>,
-    dirty: Arc<Mutex<Dirty>>,
-}
-
-impl Write for Writer {
+impl Write for Open<Box<dyn SpillWriter>> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let Kept { path, spill, .. } = &*self.kept;
         let bytes = &bytes[..bytes.len().min(DIRTY_BYTES_MAX)];
-        let write = |dirty: &mut Dirty| {
-            dirty.make_room(&self.path, bytes.len())?;
+        spill.in_turn(bytes.len(), |dirty| {
+            dirty.make_room(path, bytes.len())?;
             self.file.write(bytes)
-        };
-        in_turn(&self.dirty, |dirty| dirty.has_room(bytes.len()), write)
+        })
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -176,7 +186,7 @@ impl Write for Writer {
     }
 }
 
-impl SpillWriter for Writer {
+impl SpillWriter for Open<Box<dyn SpillWriter>> {
     fn finish(&mut self) -> Result<()> {
         self.file.finish()
     }
@@ -201,14 +211,72 @@ mod tests {
         Arc::clone(&runtime.expect("a runtime").disk_manager)
     }
 
+    fn files_below(directory: &Path) -> Vec<PathBuf> {
+        let list = |at: &Path| {
+            std::fs::read_dir(at).expect("listed").map(|it| it.expect("an entry").path())
+        };
+        list(directory).flat_map(|at| list(&at)).collect()
+    }
+
+    /// The kernel counts what was never written for the thread that closes a file last.
+    fn close_last(directory: &Path, files: Vec<Arc<dyn SpillFile>>) {
+        let open: Vec<_> = files_below(directory).iter().flat_map(File::open).collect();
+        assert_eq!(open.len(), files.len());
+        drop(files);
+        assert!(files_below(directory).is_empty());
+    }
+
+    #[test]
+    fn a_query_ends_while_the_disk_is_busy_and_its_files_count_until_they_are_gone() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let spill = Spill::new(Some(directory.path().into())).expect("a directory");
+        let file = written(&of_queries(Path::new(""), &spill), b"rows");
+        let left = || (spill.beside(0), files_below(directory.path()).len());
+        let (at_the_disk, (ended, has_ended)) = (spill.dirty.lock(), std::sync::mpsc::channel());
+        std::thread::spawn(move || {
+            drop(file);
+            ended.send(())
+        });
+        has_ended.recv_timeout(Duration::from_secs(60)).expect("it has not waited");
+        assert_eq!(left(), (4, 1));
+        drop(at_the_disk);
+        spill.remover.wait_while(|| true);
+        assert_eq!(left(), (0, 0));
+    }
+
+    #[test]
+    fn the_next_query_has_the_room_of_one_that_has_ended() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
+        let (runtime, spill) =
+            (runtime.expect("a runtime"), Spill::new(None).expect("a directory"));
+        spill.beside(SPILL_BYTES_MAX - 8);
+        let disk = of_queries(Path::new(""), &spill);
+        let (first, next) = (written(&disk, b"rows"), written(&disk, b""));
+        let mut next = next.open_writer().expect("a writer");
+        assert!(next.write(b"rows").is_err(), "the control: the first still runs");
+        let (go_on, slow) = std::sync::mpsc::channel();
+        spill.remover.later(move || slow.recv().expect("told"));
+        drop(first);
+        let done = runtime.spawn(async move {
+            // It runs when this one waits, or has failed.
+            tokio::spawn(async move { go_on.send(()) });
+            next.write_all(b"rows")
+        });
+        runtime.block_on(done).expect("no panic").expect("room");
+    }
+
     #[test]
     fn little_waits_for_the_disk_however_it_is_spread_over_files() {
         for files in [1, 7, 100] {
             let bytes = vec![7; MUCH_BYTES / files];
             let all = |disk| (0..files).map(|_| written(&disk, &bytes)).collect::<Vec<_>>();
             let spill = |at: &Path| Spill::new(Some(at.into())).expect("a directory");
-            assert!(is_bounded(|at| drop(all(of_queries(at, &spill(at))))), "{files} files");
-            assert!(piles_up(|at| drop(all(spill(at).disk))), "the control: the engine's own");
+            let ours = |at: &Path| of_queries(at, &spill(at));
+            assert!(is_bounded(|at| close_last(at, all(ours(at)))), "{files} files");
+            assert!(
+                piles_up(|at| close_last(at, all(spill(at).disk))),
+                "the control: the engine's own"
+            );
         }
     }
 
@@ -236,6 +304,7 @@ mod tests {
         assert!(read.concat() == bytes);
         assert_eq!((spill.beside(0), spill.dirty.lock().bytes), (bytes.len() as u64, 5));
         drop(file);
+        spill.remover.wait_while(|| true);
         assert_eq!((spill.beside(0), spill.dirty.lock().bytes), (0, 0));
     }
 }
