@@ -43,25 +43,25 @@ async fn for_how_long_records_stay_is_in_the_record() {
 }
 
 /// A client that says what it likes.
-struct Client(TlsStream<TcpStream>);
+pub struct Client(pub TlsStream<TcpStream>);
 
-fn message(kind: u8, body: &[u8]) -> Vec<u8> {
+pub fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len() + 4).expect("short").to_be_bytes();
     [&[kind], length.as_slice(), body].concat()
 }
 
-fn parse(name: &str, text: &str) -> Vec<u8> {
+pub fn parse(name: &str, text: &str) -> Vec<u8> {
     message(b'P', format!("{name}\0{text}\0\0\0").as_bytes())
 }
 
 /// Runs what is known by this name.
-fn run(name: &str) -> Vec<u8> {
+pub fn run(name: &str) -> Vec<u8> {
     let bind = message(b'B', format!("\0{name}\0\0\0\0\0\0\0").as_bytes());
     [bind, message(b'E', b"\0\0\0\0\0")].concat()
 }
 
 impl Client {
-    async fn log_in(service: &Service) -> Self {
+    pub async fn log_in(service: &Service) -> Self {
         let mut socket = service.tls().await;
         let startup = b"\0\x03\0\0user\0erin\0database\0writ\0\0";
         let length = u32::try_from(startup.len() + 4).expect("short").to_be_bytes();
@@ -73,19 +73,19 @@ impl Client {
         client
     }
 
-    /// The types of all messages up to the next ReadyForQuery.
-    async fn answers(&mut self) -> String {
+    /// The types of all messages up to the next ReadyForQuery, but for ParameterStatus, which may come at any time.
+    pub async fn answers(&mut self) -> String {
         let mut kinds = String::new();
         while !kinds.ends_with('Z') {
             kinds.push(self.0.read_u8().await.expect("a message").into());
             let length = self.0.read_u32().await.expect("its length") as usize;
             self.0.read_exact(&mut vec![0; length - 4]).await.expect("all of it");
         }
-        kinds
+        kinds.replace('S', "")
     }
 
     /// Says all of this at once, and Sync.
-    async fn say(&mut self, said: &[Vec<u8>]) -> String {
+    pub async fn say(&mut self, said: &[Vec<u8>]) -> String {
         self.0.write_all(&[said.concat(), message(b'S', b"")].concat()).await.expect("said");
         self.answers().await
     }

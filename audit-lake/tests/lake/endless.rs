@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use tokio::net::TcpStream;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, NoTls};
@@ -215,32 +214,6 @@ async fn a_long_answer_comes_whole_however_it_is_asked_for() {
     assert_eq!(client.query("FETCH 5 FROM c", &[]).await.expect("five").len(), 5);
     assert_eq!(client.query("FETCH ALL FROM c", &[]).await.expect("the rest").len(), 19_995);
     assert_eq!(client.query("FETCH ALL FROM c", &[]).await.expect("the end").len(), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_long_message_ends_while_it_waits_for_room() {
-    let service = filled().await;
-    let long = |sql: &str| format!("{sql} /* {} */", "x".repeat(1_000_000));
-    let mut holders = Vec::new();
-    for _ in 0..4 {
-        // Their answers are not read.
-        let (client, sql) = (erin(&service).await, "SELECT * FROM generate_series(1, 1000000000)");
-        let mut rows = Box::pin(client.simple_query_raw(&long(sql)).await.expect("sent"));
-        rows.try_next().await.expect("it has begun");
-        holders.push((client, rows));
-    }
-    let (client, one) = (erin(&service).await, long("SELECT 1"));
-    client.simple_query("SET statement_timeout = '2 s'").await.expect("short ones pass");
-    let simple = tokio::time::timeout(IN_TIME, client.simple_query(&one)).await.expect("ended");
-    assert_eq!(code(&simple.expect_err("no room")), Some("57014"));
-    let extended = tokio::time::timeout(IN_TIME, client.query(&one, &[])).await.expect("ended");
-    assert_eq!(code(&extended.expect_err("no room")), Some("57014"));
-    client.simple_query("RESET statement_timeout").await.expect("the session goes on");
-    let (holder, _) = holders.remove(0);
-    let socket = TcpStream::connect(service.running.sql_address()).await.expect("connected");
-    holder.cancel_token().cancel_query_raw(socket, NoTls).await.expect("asked");
-    let answer = tokio::time::timeout(IN_TIME, client.query(&one, &[])).await.expect("room");
-    assert_eq!(answer.expect("the control").len(), 1);
 }
 
 /// One call of a function, which looks at all of a long text for each of its letters.

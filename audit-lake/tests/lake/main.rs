@@ -15,6 +15,7 @@ mod files;
 mod ingest;
 mod joins;
 mod merges;
+mod messages;
 mod node;
 mod questions;
 mod read_back;

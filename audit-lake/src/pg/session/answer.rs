@@ -174,8 +174,8 @@ impl Call {
         talk::say(link, request);
         let reply = async {
             loop {
-                let long = match link.length().await {
-                    Ok(bytes) if bytes > LONG_BYTES && to.is_some() => {
+                let long = match link.head().await {
+                    Ok((_, bytes)) if bytes > LONG_BYTES && to.is_some() => {
                         self.asker.turns.sent.room(bytes).await
                     }
                     _ => None,

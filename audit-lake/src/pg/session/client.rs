@@ -20,12 +20,19 @@ use crate::pg::asked::Questions;
 
 /// How often the bytes of a message are there until it is answered: as they came, for the record, for the runner, and in hexadecimal.
 const COPIES: usize = 8;
+/// The types of Sync, Flush and Terminate.
+const WITHOUT_BODY: &[u8] = b"SHX";
 
 /// What a client has sent.
 pub(super) enum Next {
     Message(PgWireFrontendMessage),
-    /// A message of this type that was ended while it waited for room, and why.
-    Ended(u8, DataFusionError),
+    /// A long message of this type that was ended before all of it was heard.
+    Ended {
+        kind: u8,
+        is_unnamed: bool,
+        why: DataFusionError,
+    },
+    Skipped,
 }
 
 pub(super) struct Client {
@@ -54,10 +61,12 @@ impl Client {
         Ok(None)
     }
 
-    /// The next message; `None`: it has gone. All that was said is sent before it is waited for. A long one waits for room until `end`.
+    /// The next message; `None`: it has gone. All that was said is sent before it is waited for. A long one has until `end` to find room
+    /// and to arrive. While it `is_skipping`, those without a body are heard alone.
     pub(super) async fn next(
         &mut self,
         turns: &Turns,
+        is_skipping: bool,
         end: impl Future<Output = DataFusionError>,
     ) -> io::Result<Option<Next>> {
         // The last question may be long, and the client may be silent for long.
@@ -65,21 +74,39 @@ impl Client {
         self.questions.end();
         self.room = None;
         self.link.drain().await?;
-        self.room = match self.link.length().await {
-            Ok(bytes) if COPIES * bytes > LONG_BYTES => tokio::select! {
-                biased;
-                room = turns.heard.room(COPIES * bytes) => room,
-                why = end => return Ok(Some(Next::Ended(self.link.skip().await?, why))),
-            },
-            Ok(_) => None,
-            Err(_) => return Ok(None),
+        let Ok((kind, bytes)) = self.link.head().await else { return Ok(None) };
+        let mut message = match (WITHOUT_BODY.contains(&kind), COPIES * bytes > LONG_BYTES) {
+            (true, true) => return self.refuse_format().await,
+            (false, _) if is_skipping => {
+                return self.link.skip().await.map(|_| Some(Next::Skipped));
+            }
+            (_, false) => self.link.message().await?,
+            (false, true) => {
+                self.flush().await?;
+                let whole =
+                    async { (turns.heard.room(COPIES * bytes).await, self.link.message().await) };
+                tokio::select! {
+                    biased;
+                    (room, message) = whole => {
+                        self.room = room;
+                        message?
+                    }
+                    why = end => {
+                        let is_unnamed = self.link.skip().await? == Some(0);
+                        return Ok(Some(Next::Ended { kind, is_unnamed, why }));
+                    }
+                }
+            }
         };
-        let mut message = self.link.message().await?;
         // The library panics over a message that is shorter than its parts.
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
-        if let Ok(Ok(Some(decoded))) = catch_unwind(AssertUnwindSafe(decode)) {
-            return Ok(Some(Next::Message(decoded)));
+        match catch_unwind(AssertUnwindSafe(decode)) {
+            Ok(Ok(Some(decoded))) => Ok(Some(Next::Message(decoded))),
+            _ => self.refuse_format().await,
         }
+    }
+
+    async fn refuse_format(&mut self) -> io::Result<Option<Next>> {
         let text = "invalid message format".to_owned();
         self.refuse("FATAL", Fault { state: PROTOCOL_VIOLATION, text });
         self.flush().await.map(|()| None)

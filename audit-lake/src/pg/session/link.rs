@@ -49,12 +49,12 @@ impl Link {
         if self.hear().await? { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    /// Of the next message, in bytes.
-    pub(super) async fn length(&mut self) -> io::Result<usize> {
+    /// The type of the next message, and its length in bytes.
+    pub(super) async fn head(&mut self) -> io::Result<(u8, usize)> {
         loop {
             match self.heard.first_chunk::<HEAD_BYTES>() {
-                Some(&[_, ref length @ ..]) => {
-                    return Ok((1 + u32::from_be_bytes(*length) as usize).max(HEAD_BYTES));
+                Some(&[kind, ref length @ ..]) => {
+                    return Ok((kind, (1 + u32::from_be_bytes(*length) as usize).max(HEAD_BYTES)));
                 }
                 None => self.hear_more().await?,
             }
@@ -63,7 +63,7 @@ impl Link {
 
     /// All of the next message.
     pub(super) async fn message(&mut self) -> io::Result<BytesMut> {
-        let bytes = self.length().await?;
+        let (_, bytes) = self.head().await?;
         while self.heard.len() < bytes {
             self.heard.reserve(bytes - self.heard.len() + BUFFER_BYTES);
             self.hear_more().await?;
@@ -76,15 +76,19 @@ impl Link {
         Ok(message)
     }
 
-    /// Lets the next message pass without keeping it, and returns its type. Whoever gives this up must not read on.
-    pub(super) async fn skip(&mut self) -> io::Result<u8> {
-        let (mut left, kind) = (self.length().await?, self.heard[0]);
+    /// Lets the next message pass without keeping it, and returns the first byte of its body. Whoever gives this up must not read on.
+    pub(super) async fn skip(&mut self) -> io::Result<Option<u8>> {
+        let (_, mut left) = self.head().await?;
+        while self.heard.len() < left.min(HEAD_BYTES + 1) {
+            self.hear_more().await?;
+        }
+        let first = (left > HEAD_BYTES).then(|| self.heard[HEAD_BYTES]);
         while left > self.heard.len() {
             left -= std::mem::take(&mut self.heard).len();
             self.hear_more().await?;
         }
         self.heard.advance(left);
-        Ok(kind)
+        Ok(first)
     }
 
     /// The type and the content of the next message.

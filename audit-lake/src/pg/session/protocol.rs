@@ -10,7 +10,8 @@ use futures::future::BoxFuture;
 use pgwire::api::Type;
 use pgwire::messages::data::{NoData, ParameterDescription};
 use pgwire::messages::extendedquery::{
-    Bind, BindComplete, CloseComplete, Describe, Parse, ParseComplete, TARGET_TYPE_BYTE_STATEMENT,
+    Bind, BindComplete, CloseComplete, Describe, MESSAGE_TYPE_BYTE_PARSE, Parse, ParseComplete,
+    TARGET_TYPE_BYTE_STATEMENT,
 };
 use pgwire::messages::response::{ReadyForQuery, TransactionStatus};
 use pgwire::messages::simplequery::MESSAGE_TYPE_BYTE_QUERY;
@@ -40,7 +41,7 @@ impl Session {
         self.ready();
         // After an error in the extended protocol, nothing is heard before `Sync`.
         let mut is_skipping = false;
-        while let Some(next) = self.next().await? {
+        while let Some(next) = self.next(is_skipping).await? {
             match next {
                 Next::Message(Heard::Terminate(_)) => break,
                 Next::Message(Heard::Sync(_)) => {
@@ -48,7 +49,7 @@ impl Session {
                     self.ready();
                 }
                 Next::Message(Heard::Flush(_)) => self.client.flush().await?,
-                _ if is_skipping => {}
+                Next::Skipped => {}
                 Next::Message(Heard::Query(query)) => {
                     let done = self.text(query.query).await;
                     self.settle(done);
@@ -58,21 +59,27 @@ impl Session {
                     let done = self.bounded(|session| session.extended(other).boxed()).await;
                     is_skipping = !self.settle(done);
                 }
-                Next::Ended(MESSAGE_TYPE_BYTE_QUERY, why) => {
+                Next::Ended { kind: MESSAGE_TYPE_BYTE_QUERY, why, .. } => {
+                    self.statements.remove("");
                     self.settle(Err(why));
                     self.ready();
                 }
-                Next::Ended(_, why) => is_skipping = !self.settle(Err(why)),
+                Next::Ended { kind, is_unnamed, why } => {
+                    if kind == MESSAGE_TYPE_BYTE_PARSE && is_unnamed {
+                        self.statements.remove("");
+                    }
+                    is_skipping = !self.settle(Err(why));
+                }
             }
         }
         Ok(())
     }
 
     /// `None`: the client has gone.
-    async fn next(&mut self) -> io::Result<Option<Next>> {
+    async fn next(&mut self, is_skipping: bool) -> io::Result<Option<Next>> {
         let (cancel, given, gone) = (&self.cancel, self.settings.timeout(), &self.asker.gone);
         let end = end_of_statement(cancel, given, gone.clone()).flatten();
-        let next = self.client.next(&self.asker.turns, end);
+        let next = self.client.next(&self.asker.turns, is_skipping, end);
         gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
     }
 
@@ -223,15 +230,17 @@ impl Session {
     }
 
     async fn parse(&mut self, parse: Parse) -> Result<()> {
-        let (name, mut all) =
-            (parse.name.unwrap_or_default(), self.asker.read(&parse.query).await?);
+        let name = parse.name.unwrap_or_default();
+        // Whatever becomes of this one, the earlier must not run in its place.
+        if name.is_empty() {
+            self.statements.remove("");
+        }
+        let mut all = self.asker.read(&parse.query).await?;
         let mut statement =
             all.pop().filter(|_| all.is_empty()).map(Prepared::new).ok_or_else(|| {
                 fault(SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement")
             })?;
-        if name.is_empty() {
-            self.statements.remove("");
-        } else if self.statements.contains_key(&name) {
+        if self.statements.contains_key(&name) {
             return Err(fault(
                 SqlState("42P05"),
                 format!("prepared statement {} already exists", quoted(&name)),

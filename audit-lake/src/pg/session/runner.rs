@@ -106,7 +106,7 @@ impl Runner {
         let mut reply = survive(first).await.unwrap_or_else(|error| Reply::of(&error));
         loop {
             reply.say(caller.link());
-            if tokio::time::timeout(AHEAD_MAX, caller.link.length()).await.is_err() {
+            if tokio::time::timeout(AHEAD_MAX, caller.link.head()).await.is_err() {
                 work.pause();
             }
             let fetch = talk::hear(&mut caller.link).await?;
