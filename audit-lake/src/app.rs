@@ -131,7 +131,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let tables = config.data_dir.join(TABLES_DIRECTORY);
     let (connector, supervisor) =
         ports.sql.clone().open(&lake.engine(), &config.data_dir, &tables)?;
-    let (clock, rule) = (Arc::clone(&ports.clock), config.retention.as_recorded());
+    let (clock, rule) = (Arc::clone(&ports.clock), lake.retention().as_recorded());
     let ends = Ends::read(&config.data_dir.join(KEYS_DIRECTORY));
     let recorder = Recorder::new(lake.ingest(), (&config.name, &ends), clock, rule);
     let begun = recorder.begin().await;

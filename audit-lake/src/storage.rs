@@ -129,6 +129,7 @@ pub struct Lake {
     shared: Arc<Shared>,
     engine: SqlEngine,
     public_key: PublicKey,
+    retention: Retention,
     writer: JoinHandle<Result<(), StoreError>>,
     beside: Beside,
     mirror: Option<Arc<Mirror>>,
@@ -165,6 +166,7 @@ impl Lake {
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = Calendar::open(private, uptime.now(), now, sealed);
+        let retention = config.retention.in_force(private)?;
         let derive_clock = config.derives.then(|| Arc::clone(&clock));
         let (ingest, writer, queue) = writer(WriterParts {
             sealing: Sealing::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),
@@ -175,11 +177,21 @@ impl Lake {
             clock,
             cadence: config.cadence,
             received: received.unwrap_or(now),
-            retiring: Retiring::new(config.retention.clone(), calendar, uptime),
+            retiring: Retiring::new(retention.clone(), calendar, uptime),
         });
         let writer = tokio::spawn(writer.run(queue));
         let beside = Beside::begin(&shared, key, derive_clock, mirror.clone());
-        Ok(Self { ingest, shared, engine, public_key, writer, beside, mirror, _lock: lock })
+        Ok(Self {
+            ingest,
+            shared,
+            engine,
+            public_key,
+            retention,
+            writer,
+            beside,
+            mirror,
+            _lock: lock,
+        })
     }
 
     /// The way in.
@@ -198,6 +210,12 @@ impl Lake {
     #[must_use]
     pub fn public_key(&self) -> PublicKey {
         self.public_key
+    }
+
+    /// How long its records stay, with a hold that was never lifted.
+    #[must_use]
+    pub fn retention(&self) -> &Retention {
+        &self.retention
     }
 
     /// What its parts share.

@@ -153,6 +153,9 @@ pub(crate) struct LakeFile {
     /// Why nothing goes, whatever the rule says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) legal_hold: Option<String>,
+    /// The text of a hold that has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) legal_hold_lifted: Option<String>,
     /// `host:port` of the workers that large questions are spread over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) workers: Vec<String>,
@@ -301,6 +304,7 @@ impl Options for LakeFile {
         "metrics_listen",
         "retention_days",
         "legal_hold",
+        "legal_hold_lifted",
         "workers",
         "worker_share_bytes",
         "host_names",

@@ -13,6 +13,7 @@ use crate::error::{LakeError, StoreError};
 use crate::ingest::blocking;
 use crate::lake::Shared;
 use crate::log::{Listed, sha256};
+use crate::retention::until_lifted;
 use crate::row::Row;
 use crate::storage::{Held, StorageConfig};
 use crate::table::{self, Change, file_error};
@@ -83,7 +84,7 @@ impl Eraser {
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
         if let Some(hold) = &config.retention.legal_hold {
-            return refused(format!("the lake is under a legal hold ({hold})"));
+            return refused(until_lifted(hold));
         }
         if !config.directory.join(table::DIRECTORY).is_dir() {
             return refused(format!("{} holds no lake", config.directory.display()));
@@ -111,12 +112,17 @@ impl Eraser {
 
     fn look(&mut self, progress: Progress<'_>) -> Result<(), StoreError> {
         let Held { opened, directory, key, .. } = &self.held;
+        // Whatever options this command has: a hold ends in the record before anything is erased.
+        let mut hold = None;
         for listed in opened.table.listed() {
             let before = self.tally.erasable;
             let file = std::slice::from_ref(&listed.file);
             for part in data_files::read(opened.table.directory(), file) {
                 for row in rows(&part?) {
                     let Stored { index, bytes, record, .. } = row?;
+                    if let Body::Retention(rule) = &record.body {
+                        hold.clone_from(&rule.legal_hold);
+                    }
                     if !self.of.has(&record) || record.without_quotes() == record {
                         continue;
                     }
@@ -132,6 +138,9 @@ impl Eraser {
             }
             self.files.extend((self.tally.erasable > before).then(|| listed.clone()));
             progress(listed.file.end(), opened.position.frontier.size());
+        }
+        if let Some(hold) = hold {
+            return Err(StoreError::NotErased(until_lifted(&hold)));
         }
         // What was running when older records went by rule is in the derived tables alone.
         for part in derived::open_at_begin(directory, key.public())? {

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use writ_audit::{Body, DecisionKind, Framed};
+use writ_audit::{Body, DecisionKind, Framed, RetentionRule};
 use writ_audit_lake::erasure::{Eraser, Selection, Tally};
 use writ_audit_lake::storage::StorageConfig;
 use writ_audit_lake::verify::{Finding, verify};
@@ -136,6 +136,21 @@ async fn an_order_stands_for_what_it_says_and_only_with_the_lakes_signature() {
             "{new}: {report}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_ends_in_the_record_before_anything_is_erased() {
+    let ((files, _), mut own) = (used(&Clocks::default()).await, Source::new("lake:one"));
+    let mut after_a_start = async |hold: Option<&str>| {
+        let (lake, rule) =
+            (files.open().await, RetentionRule { days: None, legal_hold: hold.map(Into::into) });
+        append(&lake, "lake:one", own.all([Body::Retention(rule)])).await.expect("appended");
+        lake.close().await.expect("closed");
+        erase(&files.config(QUICK), of_lee()).await
+    };
+    let said = after_a_start(Some("case 2")).await.expect_err("held");
+    assert!(said.contains("legal_hold_lifted = \"case 2\""), "{said}");
+    assert_eq!(after_a_start(None).await.expect("the control").erasable, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -48,7 +48,11 @@ pub async fn open_with(
     hold: Option<&str>,
     cadence: Cadence,
 ) -> Lake {
-    let retention = Retention { days: Some(400), legal_hold: hold.map(str::to_owned) };
+    let retention = Retention {
+        days: Some(400),
+        legal_hold: hold.map(str::to_owned),
+        legal_hold_lifted: Some("case 17".to_owned()),
+    };
     let Clocks { shown, lived } = clocks.clone();
     let lived = move || Duration::from_micros(lived.load(Ordering::SeqCst).unsigned_abs());
     let uptime = Uptime::new(lived);
@@ -134,6 +138,28 @@ async fn old_records_go_with_a_proof_and_a_legal_hold_is_above_the_rule() {
     assert_eq!(count(&lake).await, "11", "also after a start");
     assert_eq!(proven(&lake, &files).await, [rule]);
     lake.close().await.expect("closed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hold_stays_until_it_is_lifted_by_its_text() {
+    let (files, clock) = (Files::new(), Clocks::default());
+    let (mut lake, mut edge) = aged(&files, &clock).await;
+    append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+    // Each of these starts lifts case 17 alone.
+    for (said, holds) in
+        [(Some("case 18"), "case 18"), (None, "case 18"), (Some("case 17"), "case 17")]
+    {
+        lake.close().await.expect("closed");
+        lake = open(&files, &clock, said).await;
+        append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
+        assert_eq!(lake.retention().legal_hold.as_deref(), Some(holds));
+    }
+    lake.close().await.expect("closed");
+    assert_eq!(check(&files).retired, None);
+    let lake = open(&files, &clock, None).await;
+    until("the control", async || count(&lake).await == "13").await;
+    lake.close().await.expect("closed");
+    assert_eq!(files.open().await.retention().legal_hold, None, "it stays lifted");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -203,6 +203,7 @@ fn lake_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> LakeF
         metrics_listen: None,
         retention_days: None,
         legal_hold: None,
+        legal_hold_lifted: None,
         bucket: None,
         workers: Vec::new(),
         worker_share_bytes: None,

@@ -42,7 +42,11 @@ fn config(file: LakeFile) -> Result<Config> {
         ca_file: file.ca_file,
         join_token: file.join_token,
         cadence: Cadence::default(),
-        retention: Retention { days: file.retention_days, legal_hold: file.legal_hold },
+        retention: Retention {
+            days: file.retention_days,
+            legal_hold: file.legal_hold,
+            legal_hold_lifted: file.legal_hold_lifted,
+        },
         workers: Team { addresses: file.workers, share_bytes },
     })
 }
