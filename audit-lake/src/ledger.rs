@@ -52,11 +52,22 @@ impl Ledger {
         format!("{place} {}", reach(&self.0).display())
     }
 
+    /// What the runner of this place has.
+    pub(crate) fn of(&self, place: usize, what: Shared) -> u64 {
+        read(&self.0, what)[place]
+    }
+
     /// The runner of this place has ended.
     pub(crate) fn clear(&self, place: usize) {
         write(&self.0, place, Shared::Memory, 0);
         write(&self.0, place, Shared::Disk, 0);
     }
+}
+
+fn read(file: &File, what: Shared) -> [u64; RUNNERS_MAX] {
+    let mut row = [[0; NUMBER_BYTES]; RUNNERS_MAX];
+    let _read = file.read_exact_at(row.as_flattened_mut(), (what as usize * ROW_BYTES) as u64);
+    row.map(u64::from_ne_bytes)
 }
 
 fn write(file: &File, place: usize, what: Shared, bytes: u64) {
@@ -82,12 +93,7 @@ impl Account {
 
     /// What all others have together.
     pub(crate) fn of_others(&self, what: Shared) -> u64 {
-        let mut row = [0; ROW_BYTES];
-        let _read = self.file.read_exact_at(&mut row, (what as usize * ROW_BYTES) as u64);
-        let places = row.as_chunks::<NUMBER_BYTES>().0.iter().enumerate();
-        places
-            .filter(|(place, _)| *place != self.place)
-            .map(|(_, has)| u64::from_ne_bytes(*has))
-            .sum()
+        let places = read(&self.file, what).into_iter().enumerate();
+        places.filter(|(place, _)| *place != self.place).map(|(_, has)| has).sum()
     }
 }

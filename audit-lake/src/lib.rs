@@ -22,6 +22,7 @@ mod delta_checkpoints;
 mod derived;
 mod dialect;
 mod dirty;
+mod disk;
 pub mod erasure;
 pub mod error;
 mod follower;

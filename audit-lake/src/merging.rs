@@ -7,6 +7,7 @@ use tokio::task::JoinHandle;
 
 use crate::compaction::next_merge;
 use crate::data_files;
+use crate::disk::has_free;
 use crate::error::StoreError;
 use crate::retention::Old;
 use crate::table::{Change, DataFile};
@@ -84,7 +85,5 @@ fn merge(directory: &Path, run: Vec<DataFile>) -> Result<Change, StoreError> {
 
 fn has_room(directory: &Path, run: &[DataFile]) -> bool {
     let needed: u64 = run.iter().map(|file| file.size_bytes).sum();
-    // Where nobody can tell, the disk itself will.
-    rustix::fs::statvfs(directory)
-        .map_or(true, |disk| disk.f_bavail.saturating_mul(disk.f_frsize) > needed * TIMES_ROOM)
+    has_free(directory, needed * TIMES_ROOM)
 }

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use writ_proto::node::private_directory;
 
+use crate::disk::{SHORT_BYTES, has_free};
 use crate::launch::{Launch, Process, Socket};
 use crate::ledger::{Account, LEDGER_VARIABLE, Ledger, OF_AUDITORS, Shared};
 use crate::resident::{self, GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, Sizes};
@@ -80,6 +81,8 @@ pub(crate) enum Cause {
     /// A statement went on after its end.
     Stubborn,
     TooLarge,
+    /// Records need the room that its spills have.
+    DiskFull,
 }
 
 /// A runner, as long as one statement needs it.
@@ -104,6 +107,7 @@ impl Place {
             let why = match cause {
                 Cause::Stubborn => "a statement went on after its end",
                 Cause::TooLarge => "statements take more memory than they may",
+                Cause::DiskFull => "records need the room of its spills",
             };
             tracing::warn!(process = self.runner.id, statements = ?self.people, "{why}; the runner is killed");
         }
@@ -202,12 +206,27 @@ impl Runners {
     pub(crate) async fn look_after(self: &Arc<Self>, account: &Account) {
         let mut had_room = Instant::now();
         loop {
+            self.keep_disk_free();
             let all = self.keep_small(account, &mut had_room);
             if !self.keep_enough(all) {
                 let _either = tokio::time::timeout(LOOK_AT_REST_EVERY, self.taken.notified()).await;
                 had_room = Instant::now();
             }
             tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// A cursor may rest for hours on what it has spilled, while the disk fills.
+    fn keep_disk_free(&self) {
+        if has_free(&self.spill, SHORT_BYTES) {
+            return;
+        }
+        for (at, place) in self.places.lock().iter().enumerate() {
+            if let Some(place) = place
+                && self.ledger.of(at, Shared::Disk) > 0
+            {
+                place.kill(Cause::DiskFull);
+            }
         }
     }
 

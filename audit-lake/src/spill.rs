@@ -18,6 +18,7 @@ use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::dirty::DIRTY_BYTES_MAX;
+use crate::disk::{NEARLY_FULL, RESERVE_BYTES, has_free};
 use crate::ingest::blocking;
 use crate::remover::Remover;
 
@@ -96,9 +97,17 @@ impl Spill {
 
     /// Writes so many bytes when no other thread does, and no file that nobody needs is in their way. Where that may take a while, the
     /// other tasks of this thread go on elsewhere.
-    fn in_turn<T>(&self, bytes: usize, write: impl FnOnce(&mut Dirty) -> T) -> T {
-        let is_full =
-            || self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size();
+    fn in_turn<T>(
+        &self,
+        path: &Path,
+        bytes: usize,
+        write: impl FnOnce(&mut Dirty) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let is_reserved = || !has_free(path, RESERVE_BYTES + bytes as u64);
+        let is_full = || {
+            self.disk.used_disk_space() + bytes as u64 > self.disk.max_temp_directory_size()
+                || is_reserved()
+        };
         if let Some(mut dirty) =
             self.dirty.try_lock_for(QUICK).filter(|it| it.has_room(bytes) && !is_full())
         {
@@ -109,7 +118,7 @@ impl Spill {
             while self.remover.is_busy() && is_full() {
                 MutexGuard::unlocked(&mut dirty, || self.remover.wait_while(is_full));
             }
-            write(&mut dirty)
+            if is_reserved() { Err(io::Error::other(NEARLY_FULL)) } else { write(&mut dirty) }
         })
     }
 }
@@ -175,7 +184,7 @@ impl Write for Open<Box<dyn SpillWriter>> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Kept { path, spill, .. } = &*self.kept;
         let bytes = &bytes[..bytes.len().min(DIRTY_BYTES_MAX)];
-        spill.in_turn(bytes.len(), |dirty| {
+        spill.in_turn(path, bytes.len(), |dirty| {
             dirty.make_room(path, bytes.len())?;
             self.file.write(bytes)
         })

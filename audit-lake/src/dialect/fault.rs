@@ -7,6 +7,8 @@ use writ_model::sqlstate::{
     NOT_SUPPORTED, SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_FUNCTION,
 };
 
+use crate::disk::NEARLY_FULL;
+
 pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
 pub(crate) const OUT_OF_RANGE: SqlState = SqlState("22003");
 pub(crate) const INVALID_TIME: SqlState = SqlState("22007");
@@ -25,6 +27,7 @@ pub(crate) const WRONG_TYPE: SqlState = SqlState("42804");
 pub(crate) const INVALID_REFERENCE: SqlState = SqlState("42P10");
 pub(crate) const OUT_OF_MEMORY: SqlState = SqlState("53200");
 pub(crate) const ENDED: SqlState = SqlState("57014");
+pub(crate) const DISK_FULL: SqlState = SqlState("53100");
 const FILE_ERROR: SqlState = SqlState("58030");
 pub(crate) const INTERNAL: SqlState = SqlState("XX000");
 
@@ -72,7 +75,11 @@ impl Fault {
         let text = super::unmarked(&root.message());
         if text.contains("used disk space during the spilling") {
             let text = "your statements and cursors take more of the disk than there is for them; ask for a shorter period or for fewer columns";
-            return Self { state: SqlState("53100"), text: text.to_owned() };
+            return Self { state: DISK_FULL, text: text.to_owned() };
+        }
+        // The engine keeps no more of an error of a spill than its text.
+        if [NEARLY_FULL, "No space left on device"].iter().any(|said| text.contains(said)) {
+            return Self { state: DISK_FULL, text: NEARLY_FULL.to_owned() };
         }
         let is_about_names =
             matches!(root, DataFusionError::Plan(_) | DataFusionError::SchemaError(..));

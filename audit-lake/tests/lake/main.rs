@@ -8,6 +8,7 @@ mod believed;
 mod bucket;
 mod clocks;
 mod derived;
+mod disk;
 mod endless;
 mod erasure;
 mod extents;

@@ -18,7 +18,8 @@ use super::runner::Runner;
 use super::talk::{self, Fetch, OURS, Outline, Question, Reply, Request, Sees};
 use super::turns::{Kept, Turns};
 use crate::asking::Asking;
-use crate::dialect::fault::{OUT_OF_MEMORY, fault};
+use crate::dialect::fault::{DISK_FULL, OUT_OF_MEMORY, fault};
+use crate::disk::NEARLY_FULL;
 use crate::resident::{RESIDENT_BYTES_MAX, Sizes, outgrown};
 use crate::runners::{Cause, Lease, Runners};
 
@@ -121,6 +122,7 @@ fn unreachable(error: io::Error) -> Break {
 async fn lost(lease: Option<&Lease>) -> Break {
     let Some(lease) = lease else { return Break::Lost };
     match lease.lost().await {
+        Some(Cause::DiskFull) => Break::Failed(fault(DISK_FULL, NEARLY_FULL)),
         Some(Cause::Stubborn) => Break::Bystander,
         Some(Cause::TooLarge) => too_large(),
         None => Break::Lost,
