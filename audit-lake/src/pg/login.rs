@@ -2,6 +2,7 @@
 //! and no message may be long.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use writ_audit::ConnectionRefused;
 use writ_model::sqlstate::{AUTHENTICATION, BAD_PASSWORD, NOT_SUPPORTED, PROTOCOL_VIOLATION};
 
 use super::wire::{Refusal, message};
@@ -36,6 +38,8 @@ const PROTOCOL_OPTION: &str = "_pq_.";
 pub(super) enum Opened {
     /// Someone has proven who they are.
     Session(Box<LoggedIn>),
+    /// A token was refused, which the client has been told.
+    Refused(ConnectionRefused),
     /// A running query is to be cancelled: the whole packet, and where it came over TLS, the connection that has to be closed in order.
     Cancel(Vec<u8>, Option<Box<TlsStream<TcpStream>>>),
 }
@@ -52,15 +56,19 @@ pub(super) struct LoggedIn {
     pub(super) application: String,
 }
 
-/// Talks with a client until it has logged in. What is refused is said to the client, and returned as an error.
-pub(super) async fn log_in(mut socket: TcpStream, ports: &PgPorts) -> io::Result<Opened> {
+/// Talks with a client until it has logged in. What is refused is said to the client.
+pub(super) async fn log_in(
+    mut socket: TcpStream,
+    peer: SocketAddr,
+    ports: &PgPorts,
+) -> io::Result<Opened> {
     loop {
         let packet = packet(&mut socket).await?;
         match packet.code {
             SSL_REQUEST => {
                 socket.write_all(b"S").await?;
                 let acceptor = TlsAcceptor::from(Arc::clone(&ports.tls.borrow()));
-                return over_tls(acceptor.accept(socket).await?, ports).await;
+                return over_tls(acceptor.accept(socket).await?, peer, ports).await;
             }
             GSS_REQUEST => socket.write_all(b"N").await?,
             CANCEL_REQUEST => return Ok(Opened::Cancel(packet.bytes, None)),
@@ -73,7 +81,11 @@ pub(super) async fn log_in(mut socket: TcpStream, ports: &PgPorts) -> io::Result
     }
 }
 
-async fn over_tls(mut client: TlsStream<TcpStream>, ports: &PgPorts) -> io::Result<Opened> {
+async fn over_tls(
+    mut client: TlsStream<TcpStream>,
+    peer: SocketAddr,
+    ports: &PgPorts,
+) -> io::Result<Opened> {
     let packet = packet(&mut client).await?;
     if packet.code == CANCEL_REQUEST {
         return Ok(Opened::Cancel(packet.bytes, Some(Box::new(client))));
@@ -104,7 +116,14 @@ async fn over_tls(mut client: TlsStream<TcpStream>, ports: &PgPorts) -> io::Resu
                 AuthError::BadToken(_) => BAD_PASSWORD,
                 AuthError::NotAllowed(_) => AUTHENTICATION,
             };
-            Err(refuse(&mut client, &Refusal::new(state, error.to_string()), ports).await)
+            let told = refuse(&mut client, &Refusal::new(state, error.to_string()), ports).await;
+            Ok(Opened::Refused(ConnectionRefused {
+                client_address: peer.to_string(),
+                user: user.to_owned(),
+                database: startup.parameter("database").unwrap_or("").to_owned(),
+                sqlstate: state.0.to_owned(),
+                reason: format!("at the lake: {told}"),
+            }))
         }
     }
 }

@@ -5,6 +5,7 @@ mod asked;
 mod auditor;
 mod login;
 pub(crate) mod recorder;
+mod refusals;
 mod relay;
 pub(crate) mod session;
 mod watcher;
@@ -168,7 +169,7 @@ async fn connection(
     login: Login,
 ) -> io::Result<()> {
     let opened = tokio::select! {
-        opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, ports)) => opened??,
+        opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, peer, ports)) => opened??,
         () = login.given_up.cancelled() => return Err(io::Error::other("newer connections took its place")),
     };
     match opened {
@@ -180,6 +181,11 @@ async fn connection(
                 client.shutdown().await?;
             }
             heard.unwrap_or(Ok(()))
+        }
+        Opened::Refused(refused) => {
+            drop(login);
+            tracing::info!(%peer, reason = ?refused.reason, "login refused");
+            ports.recorder.refused(refused).await.map_err(io::Error::other)
         }
         Opened::Session(logged_in) => {
             drop(login);

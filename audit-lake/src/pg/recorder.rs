@@ -1,4 +1,4 @@
-//! What the lake itself writes down: what auditors ask, and for how long records stay. Nobody gets an answer before the record is
+//! What the lake itself writes down: what auditors ask, who is refused, and for how long records stay. Nobody gets an answer before the record is
 //! committed.
 //!
 //! Edges know what the lake has acknowledged, and notice where it goes back. Of its own records nobody else knows: so where they end is
@@ -12,10 +12,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex as Lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-use writ_audit::{Body, ChainState, Framed, Gap, Question, Record, RetentionRule, SourceStarted};
+use writ_audit::{
+    Body, ChainState, ConnectionRefused, Framed, Gap, Question, Record, RetentionRule,
+    SourceStarted,
+};
 use writ_model::{PrincipalId, Timestamp};
 use writ_proto::node::Clock;
 
+use super::refusals::Refusals;
 use crate::error::IngestError;
 use crate::ingest::{Ingest, IngestPort, Pending, blocking};
 use crate::kept_file;
@@ -113,6 +117,7 @@ pub(crate) struct Recorder {
     ends: Arc<Ends>,
     /// Since when each asks, and how many bytes that were.
     shares: Lock<HashMap<PrincipalId, (Instant, usize)>>,
+    refusals: Lock<Refusals>,
 }
 
 impl Recorder {
@@ -135,6 +140,7 @@ impl Recorder {
             began: OnceLock::new(),
             ends,
             shares,
+            refusals: Lock::default(),
         })
     }
 
@@ -162,6 +168,14 @@ impl Recorder {
     pub(super) async fn write(&self, question: Question) -> Result<(), IngestError> {
         let written = self.put(Some(Body::Question(question))).await;
         self.settle(written).await
+    }
+
+    /// Records a login that was refused, or counts it.
+    pub(super) async fn refused(&self, refused: ConnectionRefused) -> Result<(), IngestError> {
+        let Some(refused) = self.refusals.lock().count(refused, Instant::now()) else {
+            return Ok(());
+        };
+        self.settle(self.put(Some(Body::ConnectionRefused(refused))).await).await
     }
 
     /// Waits until what was written is committed.

@@ -16,6 +16,10 @@ use super::{Identity, PgPorts};
 
 /// How often the right to read is asked for while nothing passes: it ends with time too, which nobody announces.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// So much is recorded of the name that a client gives itself, in bytes: what PostgreSQL keeps.
+const NAME_BYTES_MAX: usize = 63;
+/// What the rest of a question's record counts as, in bytes: names, address and hashes.
+const BESIDE_QUESTION_BYTES: usize = 512;
 
 /// The watch over one session.
 pub(super) struct Watcher<'a> {
@@ -49,7 +53,9 @@ impl Watcher<'_> {
             principal: actor.principal.id.clone(),
             on_behalf_of: actor.chain_ids().cloned().collect(),
             client_address: self.peer.to_string(),
-            application_name: self.application.clone(),
+            application_name: self.application
+                [..self.application.floor_char_boundary(NAME_BYTES_MAX)]
+                .to_owned(),
             binds: asked.binds(),
             text: TextValue::Clear(asked.text()),
         }
@@ -88,7 +94,10 @@ impl Watch for Watcher<'_> {
         };
         let asked = Asked::read(question).ok_or_else(|| refusal("it cannot be read"))?;
         let recorder = &self.ports.recorder;
-        if !recorder.has_room(&self.identity.token.actor().principal.id, question.len()) {
+        if !recorder.has_room(
+            &self.identity.token.actor().principal.id,
+            question.len() + BESIDE_QUESTION_BYTES,
+        ) {
             let text = "what you asked in the last hour takes too much room in the record; ask shorter questions, or go on in an hour";
             return Err(Refusal::new(LIMIT_REACHED, text.to_owned()));
         }

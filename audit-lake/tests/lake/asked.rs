@@ -7,6 +7,7 @@ use tokio_rustls::client::TlsStream;
 use writ_audit::questions::QUESTIONS;
 use writ_audit::{Body, DecisionKind};
 
+use crate::retention::until;
 use crate::service::{Service, batch, ship};
 use crate::source::{Source, intent, opened, outcome};
 
@@ -42,6 +43,26 @@ async fn for_how_long_records_stay_is_in_the_record() {
     assert_eq!(service.psql_ok(&[said]).await.trim(), "records stay for ever");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_the_lake_refuses_is_a_record() {
+    let service = Service::start().await;
+    let token = service.authority.token("user:erin", 60);
+    let refused =
+        async || service.psql_ok(&["SELECT claimed_user, sqlstate FROM connections_refused"]).await;
+    assert_eq!(refused().await.trim(), "", "the control: a login that succeeds");
+    service.driver("mallory", &token).await.expect_err("not hers");
+    until("recorded", async || refused().await.trim() == "mallory|28P01").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_name_takes_no_room_in_the_record() {
+    let service = Service::start().await;
+    let mut client = Client::named(&service, &"é".repeat(4_000)).await;
+    client.say(&[parse("", "SELECT count(*) FROM access"), run("")]).await;
+    let first = "SELECT application_name FROM questions ORDER BY seq LIMIT 1";
+    assert_eq!(service.psql_ok(&[first]).await.trim(), "é".repeat(31));
+}
+
 /// A client that says what it likes.
 pub struct Client(pub TlsStream<TcpStream>);
 
@@ -62,10 +83,14 @@ pub fn run(name: &str) -> Vec<u8> {
 
 impl Client {
     pub async fn log_in(service: &Service) -> Self {
+        Self::named(service, "").await
+    }
+
+    async fn named(service: &Service, name: &str) -> Self {
         let mut socket = service.tls().await;
-        let startup = b"\0\x03\0\0user\0erin\0database\0writ\0\0";
+        let startup = format!("\0\x03\0\0user\0erin\0database\0writ\0application_name\0{name}\0\0");
         let length = u32::try_from(startup.len() + 4).expect("short").to_be_bytes();
-        socket.write_all(&[length.as_slice(), startup].concat()).await.expect("started");
+        socket.write_all(&[length.as_slice(), startup.as_bytes()].concat()).await.expect("started");
         let token = service.authority.token("user:erin", 60);
         socket.write_all(&message(b'p', format!("{token}\0").as_bytes())).await.expect("proven");
         let mut client = Self(socket);
