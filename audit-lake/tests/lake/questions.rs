@@ -2,6 +2,7 @@
 
 use writ_audit::questions::{self, QUESTIONS};
 use writ_audit::*;
+use writ_audit_lake::storage::Lake;
 use writ_model::{Epoch, StatementKind};
 
 use crate::files::{Files, append, query};
@@ -197,7 +198,7 @@ fn events() -> Vec<(i64, &'static str, String)> {
     ]
 }
 
-async fn lake() -> (Files, writ_audit_lake::storage::Lake) {
+async fn lake() -> (Files, Lake) {
     let files = Files::new();
     let lake = files.open().await;
     fill(&lake).await;
@@ -205,7 +206,7 @@ async fn lake() -> (Files, writ_audit_lake::storage::Lake) {
 }
 
 /// Gives a lake the records that the answers are known of.
-pub async fn fill(lake: &writ_audit_lake::storage::Lake) {
+pub async fn fill(lake: &Lake) {
     let mut edge = Source::new("edge-1");
     let started = SourceStarted { version: "1.0".into(), environment: "prod".into(), clean: false };
     let refused = ConnectionRefused {
@@ -471,20 +472,24 @@ fn disguised() -> Vec<Ran> {
     ]
 }
 
-#[tokio::test]
-async fn what_an_error_or_a_cursor_hides_is_found() {
-    let all = [disguised(), hidden()].concat();
-    let files = Files::new();
+async fn lake_of(all: &[Ran]) -> (Files, Lake) {
+    let (files, mut edge) = (Files::new(), Source::new("edge-1"));
     let lake = files.open().await;
-    let mut edge = Source::new("edge-1");
     let bodies = all.iter().enumerate().flat_map(|(n, ran)| statement(n, ran));
     let framed = bodies.map(|(at, body)| edge.next_at(at, body)).collect();
     append(&lake, "edge-1", framed).await.expect("appended");
-    let ask = async |name: &str, more: &[(&str, &str)]| {
-        let values = [&[("since", "2026-03-01")], more].concat();
-        let sql = questions::find(name).and_then(|question| question.sql(&values)).expect("SQL");
-        query(&lake, &sql).await
-    };
+    (files, lake)
+}
+
+async fn ask(lake: &Lake, name: &str, more: &[(&str, &str)]) -> Vec<String> {
+    let values = [&[("since", "2026-03-01")], more].concat();
+    let sql = questions::find(name).and_then(|question| question.sql(&values)).expect("SQL");
+    query(lake, &sql).await
+}
+
+#[tokio::test]
+async fn what_an_error_or_a_cursor_hides_is_found() {
+    let (_files, lake) = lake_of(&[disguised(), hidden()].concat()).await;
     let texts = |rows: Vec<String>| -> Vec<String> {
         let mut texts: Vec<String> =
             rows.iter().filter_map(|row| row.rsplit('|').next()).map(str::to_owned).collect();
@@ -492,14 +497,55 @@ async fn what_an_error_or_a_cursor_hides_is_found() {
         texts
     };
     let changed = ["BEGIN; DELETE FROM orders; COMMIT; x", "UPDATE orders; COMMIT; SELECT 1/0"];
-    assert_eq!(texts(ask("changes", &[("table", "orders")]).await), changed);
-    assert_eq!(texts(ask("unapproved", &[]).await), changed);
-    assert_eq!(texts(ask("deletions", &[]).await), changed[..1]);
+    assert_eq!(texts(ask(&lake, "changes", &[("table", "orders")]).await), changed);
+    assert_eq!(texts(ask(&lake, "unapproved", &[]).await), changed);
+    assert_eq!(texts(ask(&lake, "deletions", &[]).await), changed[..1]);
     let expected = [
         "2026-03-03T09:00:00Z|user:dana||shop|0|3000000|public.customers|SELECT ssn FROM customers",
         "2026-03-03T09:00:00Z|user:dana||shop|1|50000|public.customers|SELECT 1; SELECT ssn, 1/n",
         "2026-03-03T09:00:00Z|user:lee||shop|1800|18000|public.customers|DECLARE c CURSOR FOR SELECT ssn FROM customers",
         "2026-03-03T09:00:00Z|user:kim||shop|1200|12000|public.customers|SELECT ssn",
     ];
-    assert_eq!(ask("bulk", &[]).await, expected);
+    assert_eq!(ask(&lake, "bulk", &[]).await, expected);
+}
+
+#[tokio::test]
+async fn a_deletion_has_its_own_count_or_none() {
+    use StatementKind::{Delete, Merge, Select};
+    let (_files, lake) = lake_of(&[
+        Ran { kind: Delete, text: "DELETE", rows: 40, ..RAN },
+        Ran { kind: Select, also: &[Delete], text: "WITH d AS (DELETE) SELECT", rows: 1, ..RAN },
+        Ran { kind: Merge, text: "MERGE THEN DELETE", rows: 7, ..RAN },
+        Ran { kind: Merge, text: "(redacted)", ..RAN },
+        Ran { kind: Merge, text: "MERGE THEN UPDATE", ..RAN },
+    ])
+    .await;
+    let expected =
+        ["|||WITH d AS (DELETE) SELECT", "40|||DELETE", "7|||MERGE THEN DELETE", "3|||(redacted)"];
+    let expected = expected.map(|rest| format!("2026-03-03T09:00:00Z|user:dana||shop|DONE|{rest}"));
+    assert_eq!(ask(&lake, "deletions", &[]).await, expected);
+}
+
+#[tokio::test]
+async fn what_happened_beside_the_databases_counts() {
+    let (_files, lake) = lake().await;
+    let mut control = Source::new("control-plane:2");
+    let mut idle_after = async |seq, kind, payload| {
+        let Body::ControlEvent(event) = event(seq, kind, payload) else { unreachable!() };
+        let body = Body::ControlEvent(ControlEvent { actor: "user:idle".into(), ..event });
+        append(&lake, "control-plane:2", vec![control.next_at(TUESDAY, body)])
+            .await
+            .expect("appended");
+        ask(&lake, "dormant", &[]).await.len()
+    };
+    assert_eq!(idle_after(20, "token_issued", "{}").await, 1);
+    assert_eq!(idle_after(21, "group_added", "{}").await, 0);
+    idle_after(22, "records_diverged", r#"{"name":"edge-1","reason":"rolled back"}"#).await;
+    assert_eq!(
+        ask(&lake, "gaps", &[]).await[1],
+        "2026-03-03T00:00:00Z|edge-1|records_diverged|rolled back"
+    );
+    // Her own session is from before, her agent's is not.
+    let dormant = ask(&lake, "dormant", &[("since", "2026-03-03 09:30")]).await;
+    assert!(dormant.len() == 1 && dormant[0].starts_with("user:idle|"), "{dormant:?}");
 }

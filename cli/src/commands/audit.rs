@@ -352,11 +352,12 @@ fn print_statement(format: Format, row: &Value) {
     }
     let word = |key: &str| crate::output::word(row.get(key));
     let shown = format!(
-        "{}  {:<16} {:<10} {:<6} {}",
+        "{}  {:<16} {:<10} {:<5} {:<9}  {}",
         word("time"),
         word("actor_user"),
         word("database"),
         word("decision"),
+        word("effect"),
         word("statement_text")
     );
     crate::output::line(&crate::output::cut(&shown));

@@ -104,7 +104,7 @@ fn text() -> String {
     lines.join("\n").trim_start().to_owned()
 }
 
-/// What a question can be narrowed by beside the usual: `table=… [column, schema]`.
+/// What a question can be narrowed by beside the usual: `table=… [column, schema, database]`.
 fn written(parameters: &[Parameter]) -> String {
     let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
     let (needed, others): (Vec<&Parameter>, Vec<&Parameter>) = own.partition(|one| one.is_needed);
@@ -128,7 +128,7 @@ mod tests {
         assert!(text.starts_with("Who saw what\n   1  readers "), "{text}");
         let first = text.lines().nth(1).unwrap_or_default();
         assert!(first.contains("Who read a table, or a column of it?"), "{first}");
-        assert!(first.ends_with("  table=… [column, schema]"), "{first}");
+        assert!(first.ends_with("  table=… [column, schema, database]"), "{first}");
         assert!(text.lines().all(|line| line.chars().count() <= 120), "{text}");
     }
 

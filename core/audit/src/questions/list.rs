@@ -26,7 +26,7 @@ pub const QUESTIONS: &[Question] = &[
         name: "readers",
         group: SEEN,
         title: "Who read a table, or a column of it?",
-        parameters: &[TABLE, COLUMN, SCHEMA, SINCE, UNTIL, LIMIT],
+        parameters: &[TABLE, COLUMN, SCHEMA, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT actor_user, on_behalf_of, column_name, masked, count(*) AS statements, max(time) AS last
 FROM access
@@ -34,6 +34,7 @@ WHERE operation = 'read' AND effect = 'forwarded'
   AND relation_name = {table}
   AND column_name = {column}
   AND schema_name = {schema}
+  AND database = {database}
   AND time >= {since}
   AND time < {until}
 GROUP BY actor_user, on_behalf_of, column_name, masked
@@ -85,7 +86,7 @@ LIMIT {limit}",
         sql: "
 SELECT time, actor_user, on_behalf_of, database, application_name, rows, bytes, statement_text
 FROM statements
-WHERE bytes > 0
+WHERE bytes > 0 AND effect = 'forwarded'
   AND actor_user = {person}
   AND database = {database}
   AND time >= {since}
@@ -190,16 +191,21 @@ LIMIT {limit}",
         title: "What deleted the most rows, or whole tables?",
         parameters: &[ENVIRONMENT, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
-SELECT time, actor_user, on_behalf_of, database, command_tag, rows, sqlstate, approval_id, statement_text
+SELECT time, actor_user, on_behalf_of, database, command_tag,
+  -- Beside other statements, or inside one, the count is not that of what was deleted.
+  CASE WHEN statement_kinds ~ '^((delete|merge|transaction|set),?)+$' THEN rows END AS rows,
+  sqlstate, approval_id, statement_text
 FROM statements
-WHERE statement_kinds ~ '(^|,)(delete|truncate|drop)(,|$)' AND effect = 'forwarded'
+WHERE statement_kinds ~ '(^|,)(delete|merge|truncate|drop)(,|$)' AND effect = 'forwarded'
+  -- A MERGE is left out where its text shows that it deletes nothing.
+  AND (statement_kinds <> 'merge' OR (lower(statement_text) ~ 'delete|^[(]|^execute') IS NOT FALSE)
   -- What was committed stays, also where something failed after it.
   AND (sqlstate IS NULL OR statement_kinds ~ '(^|,)(transaction|do|call)(,|$)')
   AND environment = {environment}
   AND database = {database}
   AND time >= {since}
   AND time < {until}
-ORDER BY statement_kinds ~ 'truncate|drop' DESC, rows DESC, time DESC
+ORDER BY statement_kinds ~ 'truncate|drop' DESC, rows DESC NULLS FIRST, time DESC
 LIMIT {limit}",
     },
     Question {
@@ -314,8 +320,18 @@ FROM (
   WHERE kind IN ('principal_added', 'principal_groups_set', 'principal_disabled', 'principal_enabled')
   GROUP BY 1
 ) people
-LEFT JOIN (SELECT actor_user, max(time) AS last FROM sessions GROUP BY actor_user) used
-  ON used.actor_user = people.person
+LEFT JOIN (
+  SELECT person, max(last) AS last
+  FROM (
+    SELECT unnest(string_to_array(concat_ws(',', actor_user, on_behalf_of), ',')) AS person, last
+    FROM (
+      SELECT actor_user, on_behalf_of, max(time) AS last FROM sessions GROUP BY 1, 2
+      UNION ALL SELECT actor_user, on_behalf_of, max(time) FROM questions GROUP BY 1, 2
+      UNION ALL SELECT actor, NULL, max(time) FROM control_events WHERE kind <> 'token_issued' GROUP BY 1
+    ) actors
+  ) involved
+  GROUP BY person
+) used ON used.person = people.person
 WHERE people.state <> 'principal_disabled' AND people.groups <> '[]'
   AND people.added < {since}
   AND (used.last IS NULL OR used.last < {since})
@@ -471,8 +487,12 @@ LIMIT {limit}",
         parameters: &[SINCE, UNTIL, LIMIT],
         sql: "
 SELECT time, source, kind, reason
-FROM gaps
-WHERE (kind = 'gap' OR reason LIKE '%after a crash')
+FROM (
+  SELECT time, source, kind, reason FROM gaps WHERE kind = 'gap' OR reason LIKE '%after a crash'
+  UNION
+  SELECT time, payload::json ->> 'name', kind, payload::json ->> 'reason' FROM control_events WHERE kind = 'records_diverged'
+) losses
+WHERE true
   AND time >= {since}
   AND time < {until}
 ORDER BY kind, time DESC

@@ -288,7 +288,7 @@ mod tests {
             (vec![], "say which table: writ audit ask readers table=…"),
             (
                 vec![("tabel", "x")],
-                "`readers` knows no `tabel`, only table, column, schema, since, until, limit",
+                "`readers` knows no `tabel`, only table, column, schema, database, since, until, limit",
             ),
             (
                 vec![("table", "x"), ("limit", "1; SELECT 2")],
