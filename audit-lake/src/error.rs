@@ -118,6 +118,11 @@ pub enum StoreError {
     /// What the table's last commit says of itself is not usable.
     #[error("the lake's last commit is damaged ({0}); run `writ audit verify`")]
     State(String),
+    /// The options say both of one legal hold.
+    #[error(
+        "`{0}` is in legal_hold and in legal_hold_lifted; take it out of one, in the file or the variables"
+    )]
+    HeldAndLifted(String),
     /// Somebody else has written the commit that was due.
     #[error(
         "_delta_log/{0} was written by another program; nothing is taken in until that program is stopped and this file is moved \

@@ -28,6 +28,7 @@ pub mod error;
 mod follower;
 mod functions;
 mod grpc;
+mod hold;
 pub mod ingest;
 mod join_sides;
 mod kept_file;

@@ -1,7 +1,6 @@
 //! Records go when the rule says so, the oldest first. A legal hold is above the rule. What goes leaves a signed proof, from which
 //! everything after it is verified as before.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +15,8 @@ use crate::columns::{self, RECORD_COLUMN};
 use crate::data_files;
 use crate::derived;
 use crate::error::StoreError;
-use crate::kept_file;
-use crate::table::{Change, DataFile, Position, file_error};
+use crate::table::{Change, DataFile, Position};
 
-/// The file beside the keys that has the text of the hold, while there is one.
-const HOLD_FILE: &str = "legal_hold.txt";
 /// How often it is looked for what is too old.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
 /// So many checkpoints are asked whether records are old.
@@ -39,29 +35,6 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// What holds for a lake that starts with these options and has its keys in `private`. What goes does not come back, so an option
-    /// that was forgotten ends no hold: it stays until it is lifted by its text.
-    pub(crate) fn in_force(&self, private: &Path) -> Result<Self, StoreError> {
-        let file = private.join(HOLD_FILE);
-        let settle = || {
-            let kept = match std::fs::read_to_string(&file) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-                read => Some(read?),
-            };
-            match (&self.legal_hold, &kept) {
-                (said, _) if *said == kept => return Ok(kept),
-                (Some(hold), _) => kept_file::replace(&file, hold.as_bytes())?,
-                (None, Some(hold)) if self.legal_hold_lifted != kept => {
-                    tracing::warn!("{}", until_lifted(hold));
-                    return Ok(kept);
-                }
-                (None, _) => std::fs::remove_file(&file)?,
-            }
-            std::fs::File::open(private)?.sync_all().map(|()| self.legal_hold.clone())
-        };
-        Ok(Self { legal_hold: settle().map_err(file_error(&file))?, ..self.clone() })
-    }
-
     /// What the record says of it.
     pub(crate) fn as_recorded(&self) -> RetentionRule {
         RetentionRule { days: self.days, legal_hold: self.legal_hold.clone() }
@@ -73,13 +46,6 @@ impl Retention {
         let kept_us = i64::from(days).saturating_mul(DAY_US);
         Some((Timestamp(past.0.saturating_sub(kept_us)), format!("records stay for {days} days")))
     }
-}
-
-/// Says that there is this hold, and how it ends.
-pub(crate) fn until_lifted(hold: &str) -> String {
-    format!(
-        "the lake is under a legal hold ({hold}), until it is started with legal_hold_lifted = {hold:?} in the place of legal_hold"
-    )
 }
 
 /// Looks for what is too old.

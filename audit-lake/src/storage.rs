@@ -16,6 +16,7 @@ use crate::calendar::{Calendar, Uptime};
 use crate::checkpoints;
 use crate::derived;
 use crate::error::{LakeError, StoreError};
+use crate::hold;
 use crate::ingest::{Cadence, Ingest, WriterParts, blocking, writer};
 use crate::known::Known;
 use crate::lake::{LakeStatus, Shared};
@@ -166,7 +167,9 @@ impl Lake {
         let sealed = shared.checkpoint().map(|last| last.at);
         let private = config.key_file.parent().unwrap_or(&shared.directory);
         let calendar = Calendar::open(private, uptime.now(), now, sealed);
-        let retention = config.retention.in_force(private)?;
+        let retention =
+            hold::in_force(&config.retention, private, (status.records > 0).then_some(&engine))
+                .await?;
         let derive_clock = config.derives.then(|| Arc::clone(&clock));
         let (ingest, writer, queue) = writer(WriterParts {
             sealing: Sealing::new(opened.table.id().to_owned(), Arc::clone(&key), mirror.clone()),

@@ -10,10 +10,10 @@ use writ_model::Timestamp;
 
 use super::{Order, Selection};
 use crate::error::{LakeError, StoreError};
+use crate::hold::until_lifted;
 use crate::ingest::blocking;
 use crate::lake::Shared;
 use crate::log::{Listed, sha256};
-use crate::retention::until_lifted;
 use crate::row::Row;
 use crate::storage::{Held, StorageConfig};
 use crate::table::{self, Change, file_error};
@@ -83,7 +83,7 @@ impl Eraser {
         progress: Progress<'_>,
     ) -> Result<Self, LakeError> {
         let refused = |why: String| Err(StoreError::NotErased(why).into());
-        if let Some(hold) = &config.retention.legal_hold {
+        if let Some(hold) = config.retention.legal_hold.as_ref().filter(|it| !it.is_empty()) {
             return refused(until_lifted(hold));
         }
         if !config.directory.join(table::DIRECTORY).is_dir() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use writ_audit::SignedRetirement;
+use writ_audit::{Body, RetentionRule, SignedRetirement};
 use writ_audit_lake::retention::Retention;
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, Report, verify};
@@ -51,7 +51,7 @@ pub async fn open_with(
     let retention = Retention {
         days: Some(400),
         legal_hold: hold.map(str::to_owned),
-        legal_hold_lifted: Some("case 17".to_owned()),
+        legal_hold_lifted: hold.is_none().then(|| "case 17".to_owned()),
     };
     let Clocks { shown, lived } = clocks.clone();
     let lived = move || Duration::from_micros(lived.load(Ordering::SeqCst).unsigned_abs());
@@ -145,21 +145,38 @@ async fn a_hold_stays_until_it_is_lifted_by_its_text() {
     let (files, clock) = (Files::new(), Clocks::default());
     let (mut lake, mut edge) = aged(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
-    // Each of these starts lifts case 17 alone.
-    for (said, holds) in
-        [(Some("case 18"), "case 18"), (None, "case 18"), (Some("case 17"), "case 17")]
-    {
+    let rule = RetentionRule { days: None, legal_hold: Some("case 17; case 18".into()) };
+    append(&lake, "lake:one", Source::new("lake:one").all([Body::Retention(rule)]))
+        .await
+        .expect("appended");
+    let mut config = files.config(QUICK);
+    // A start without a hold lifts case 17 alone.
+    for (said, is_kept, holds) in [
+        (Some("case 18"), true, "case 17; case 18"),
+        (None, true, "case 18"),
+        (None, false, "case 18"),
+    ] {
         lake.close().await.expect("closed");
+        if !is_kept {
+            std::fs::remove_file(config.key_file.with_file_name("legal_hold.txt"))
+                .expect("removed");
+        }
         lake = open(&files, &clock, said).await;
         append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
         assert_eq!(lake.retention().legal_hold.as_deref(), Some(holds));
     }
     lake.close().await.expect("closed");
     assert_eq!(check(&files).retired, None);
+    config.retention.legal_hold_lifted = Some("case 18".into());
+    let now = Timestamp(NOW.0 + clock.shown.load(Ordering::SeqCst));
+    Lake::open(&config, Arc::new(move || now))
+        .await
+        .expect("lifted")
+        .close()
+        .await
+        .expect("closed");
     let lake = open(&files, &clock, None).await;
-    until("the control", async || count(&lake).await == "13").await;
-    lake.close().await.expect("closed");
-    assert_eq!(files.open().await.retention().legal_hold, None, "it stays lifted");
+    until("the control", async || count(&lake).await == "14").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

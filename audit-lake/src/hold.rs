@@ -1,0 +1,105 @@
+//! Legal holds. What goes does not come back, so no option that was forgotten or replaced ends one: each stays until it is lifted by its text.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use arrow::array::AsArray;
+use arrow::datatypes::DataType;
+use writ_audit::{Body, Record};
+
+use crate::error::{LakeError, StoreError};
+use crate::kept_file;
+use crate::retention::Retention;
+use crate::sql::SqlEngine;
+use crate::table::file_error;
+
+/// Beside the keys: the holds of the last start. The record has them too, but a start reads no history.
+const FILE: &str = "legal_hold.txt";
+
+/// What holds for a lake that starts with these options and has its keys in `private`. `records`: `None` where it has none.
+pub(crate) async fn in_force(
+    options: &Retention,
+    private: &Path,
+    records: Option<&SqlEngine>,
+) -> Result<Retention, LakeError> {
+    let file = private.join(FILE);
+    let kept = match std::fs::read_to_string(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => Some(read.map_err(file_error(&file))?),
+    };
+    let before = match (&kept, records) {
+        (None, Some(records)) => recorded(records).await?,
+        _ => kept.clone(),
+    };
+    let holds = after(before.as_deref(), options)?;
+    if kept.as_ref() != Some(&holds) {
+        let written = kept_file::replace(&file, holds.as_bytes());
+        written
+            .and_then(|()| std::fs::File::open(private)?.sync_all())
+            .map_err(file_error(&file))?;
+    }
+    let legal_hold = Some(holds).filter(|holds| !holds.is_empty());
+    legal_hold.as_ref().inspect(|holds| tracing::info!("{}", until_lifted(holds)));
+    Ok(Retention { legal_hold, ..options.clone() })
+}
+
+async fn recorded(records: &SqlEngine) -> Result<Option<String>, LakeError> {
+    let last =
+        "SELECT record FROM records WHERE kind = 'retention' ORDER BY lake_index DESC LIMIT 1";
+    let found = records.session().await?.sql(last).await?.collect().await?;
+    let Some(found) = found.iter().find(|rows| rows.num_rows() > 0) else { return Ok(None) };
+    let bytes =
+        arrow::compute::cast(found.column(0), &DataType::Binary).map_err(StoreError::from)?;
+    match Record::decode(bytes.as_binary::<i32>().value(0)) {
+        Ok(Record { body: Body::Retention(rule), .. }) => Ok(rule.legal_hold),
+        _ => Err(StoreError::State("the record of legal holds cannot be read".to_owned()).into()),
+    }
+}
+
+/// Several are one text, with semicolons between them.
+fn each(holds: Option<&str>) -> BTreeSet<&str> {
+    holds.unwrap_or_default().split(';').map(str::trim).filter(|hold| !hold.is_empty()).collect()
+}
+
+fn after(before: Option<&str>, options: &Retention) -> Result<String, StoreError> {
+    let (set, lifted) =
+        (each(options.legal_hold.as_deref()), each(options.legal_hold_lifted.as_deref()));
+    match set.intersection(&lifted).next() {
+        Some(both) => Err(StoreError::HeldAndLifted((*both).to_owned())),
+        None => Ok(Vec::from_iter(&(&each(before) - &lifted) | &set).join("; ")),
+    }
+}
+
+/// Says that there are these holds, and how they end.
+pub(crate) fn until_lifted(holds: &str) -> String {
+    // TOML reads a text of JSON.
+    let quoted = serde_json::Value::from(holds);
+    format!(
+        "the lake is under a legal hold ({holds}), until it is started with legal_hold_lifted = {quoted} in the place of legal_hold"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_but_its_own_text_ends_a_hold() {
+        for (before, set, lifted, left) in [
+            ("a", "", "", Some("a")),
+            ("a", "b", "", Some("a; b")),
+            ("a; b", "", "b", Some("a")),
+            ("ab", "", "a", Some("ab")),
+            ("a; b", "", "b;a", Some("")),
+            ("", "a", "a", None),
+        ] {
+            let options = Retention {
+                days: None,
+                legal_hold: Some(set.into()),
+                legal_hold_lifted: Some(lifted.into()),
+            };
+            assert_eq!(after(Some(before), &options).ok().as_deref(), left, "{options:?}");
+        }
+    }
+}
