@@ -69,8 +69,9 @@ impl Authenticator for TokenAuthenticator {
         let token = token.map_err(refused)?;
         let id = token.principal();
         if user != id.to_string() && user != id.name() {
+            // It may be the token, given in the wrong place.
             let text =
-                format!("this token is {id}'s; connect as {} or {id}, not `{user}`", id.name());
+                format!("this token is {id}'s; connect as {} or {id}, not `{user:.63}`", id.name());
             return Err(AuthError::BadToken(text));
         }
         let scope = scope(token.actor(), &config)?;

@@ -135,6 +135,17 @@ impl Usage {
 
 /// Serves auditors until the lake stops, which they are told.
 pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
+    let sum_up = async {
+        while tokio::time::timeout(refusals::PERIOD, ports.stop.cancelled()).await.is_err() {
+            ports.stop.run_until_cancelled(ports.recorder.sum_up_refusals()).await;
+        }
+    };
+    tokio::join!(connections(listener, &ports), sum_up);
+    // What is in the queue by then is committed when the lake closes.
+    let _slow_disk = tokio::time::timeout(STOP_MAX, ports.recorder.sum_up_refusals()).await;
+}
+
+async fn connections(listener: TcpListener, ports: &PgPorts) {
     let tasks = TaskTracker::new();
     loop {
         let (socket, peer) = tokio::select! {
@@ -184,8 +195,8 @@ async fn connection(
         }
         Opened::Refused(refused) => {
             drop(login);
-            tracing::info!(%peer, reason = ?refused.reason, "login refused");
-            ports.recorder.refused(refused).await.map_err(io::Error::other)
+            ports.recorder.refused(refused).await;
+            Ok(())
         }
         Opened::Session(logged_in) => {
             drop(login);

@@ -171,11 +171,25 @@ impl Recorder {
     }
 
     /// Records a login that was refused, or counts it.
-    pub(super) async fn refused(&self, refused: ConnectionRefused) -> Result<(), IngestError> {
-        let Some(refused) = self.refusals.lock().count(refused, Instant::now()) else {
-            return Ok(());
-        };
-        self.settle(self.put(Some(Body::ConnectionRefused(refused))).await).await
+    pub(super) async fn refused(&self, refused: ConnectionRefused) {
+        let recorded = self.refusals.lock().count(refused);
+        self.write_refused(recorded).await;
+    }
+
+    /// Records how many were only counted, and begins another period.
+    pub(super) async fn sum_up_refusals(&self) {
+        let rest = std::mem::take(&mut *self.refusals.lock()).rest();
+        self.write_refused(rest).await;
+    }
+
+    async fn write_refused(&self, refused: Option<ConnectionRefused>) {
+        let Some(refused) = refused else { return };
+        tracing::info!(peer = %refused.client_address, reason = ?refused.reason, "login refused");
+        if let Err(error) =
+            self.settle(self.put(Some(Body::ConnectionRefused(refused))).await).await
+        {
+            tracing::warn!(%error, "a refused login could not be recorded");
+        }
     }
 
     /// Waits until what was written is committed.

@@ -1,60 +1,44 @@
 //! Which refused logins are recorded. Anybody on the network can make one, and nobody may fill the lake with them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use writ_audit::ConnectionRefused;
 
-/// So many are recorded in a [`PERIOD`]; the next record says how many others there were.
-const RECORDED_MAX: u32 = 60;
-const PERIOD: Duration = Duration::from_secs(60);
-/// So much stays of each text, in bytes: strangers choose them.
-const TEXT_BYTES_MAX: usize = 256;
+/// So many are recorded in a [`PERIOD`], and at its end the last one, with the number of the others.
+const RECORDED_MAX: u64 = 60;
+pub(super) const PERIOD: Duration = Duration::from_secs(60);
+/// So much stays of a name that a client gives, in bytes: what PostgreSQL keeps, and less than any token.
+pub(super) const NAME_BYTES_MAX: usize = 63;
+/// And of the reason, which may quote the client.
+const REASON_BYTES_MAX: usize = 256;
 
+/// Those of one period.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    /// When the period began, and how many were recorded in it.
-    period: Option<(Instant, u32)>,
-    unrecorded: u64,
+    count: u64,
+    /// Of those that are not recorded.
+    last: Option<ConnectionRefused>,
 }
 
 impl Refusals {
-    /// What is to be recorded of one that happens `now`.
-    pub(super) fn count(
-        &mut self,
-        mut refused: ConnectionRefused,
-        now: Instant,
-    ) -> Option<ConnectionRefused> {
-        self.period.take_if(|(began, _)| now - *began >= PERIOD);
-        let (_, recorded) = self.period.get_or_insert((now, 0));
-        if *recorded == RECORDED_MAX {
-            self.unrecorded += 1;
-            return None;
+    /// What is to be recorded of one more.
+    pub(super) fn count(&mut self, mut refused: ConnectionRefused) -> Option<ConnectionRefused> {
+        let ConnectionRefused { user, database, reason, .. } = &mut refused;
+        for (text, most) in
+            [(user, NAME_BYTES_MAX), (database, NAME_BYTES_MAX), (reason, REASON_BYTES_MAX)]
+        {
+            text.truncate(text.floor_char_boundary(most));
         }
-        *recorded += 1;
-        for text in [&mut refused.user, &mut refused.database, &mut refused.reason] {
-            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-        }
-        if let more @ 1.. = std::mem::take(&mut self.unrecorded) {
-            refused.reason += &format!("; before it {more} others were refused");
-        }
-        Some(refused)
+        self.count += 1;
+        self.last = Some(refused);
+        self.last.take_if(|_| self.count <= RECORDED_MAX)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flood_is_counted_and_not_kept() {
-        let (mut refusals, now) = (Refusals::default(), Instant::now());
-        let (client_address, database, sqlstate) = Default::default();
-        let (user, reason) = ("€".repeat(3_000), "no token".to_owned());
-        let one = ConnectionRefused { client_address, user, database, sqlstate, reason };
-        assert_eq!((0..1_000).filter_map(|_| refusals.count(one.clone(), now)).count(), 60);
-        for reason in ["no token; before it 940 others were refused", "no token"] {
-            let next = refusals.count(one.clone(), now + PERIOD).expect("recorded");
-            assert_eq!((next.user.len(), &*next.reason), (255, reason));
-        }
+    /// What is to be recorded at the end of the period. The number stands first, where no client can put one.
+    pub(super) fn rest(self) -> Option<ConnectionRefused> {
+        let last = self.last?;
+        let reason =
+            format!("the last of {} more in a minute, {}", self.count - RECORDED_MAX, last.reason);
+        Some(ConnectionRefused { reason, ..last })
     }
 }

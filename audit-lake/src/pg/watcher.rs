@@ -10,14 +10,13 @@ use writ_model::PrincipalId;
 use writ_model::sqlstate::{ADMIN_SHUTDOWN, AUTHENTICATION, LIMIT_REACHED, UNAVAILABLE};
 
 use super::asked::Asked;
+use super::refusals::NAME_BYTES_MAX;
 use super::relay::Watch;
 use super::wire::Refusal;
 use super::{Identity, PgPorts};
 
 /// How often the right to read is asked for while nothing passes: it ends with time too, which nobody announces.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// So much is recorded of the name that a client gives itself, in bytes: what PostgreSQL keeps.
-const NAME_BYTES_MAX: usize = 63;
 /// What the rest of a question's record counts as, in bytes: names, address and hashes.
 const BESIDE_QUESTION_BYTES: usize = 512;
 

@@ -55,6 +55,21 @@ async fn a_login_that_the_lake_refuses_is_a_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_refused_logins_is_counted_and_keeps_no_token() {
+    let service = Service::start().await;
+    let token = service.authority.token("user:erin", 60);
+    for _ in 0..150 {
+        service.driver(&token, &token).await.expect_err("no name");
+    }
+    let service = service.restarted(|| ()).await;
+    let sql = format!(
+        "SELECT count(*) < 150, sum(coalesce(substring(reason FROM '^the last of ([0-9]+)')::int, 1)), \
+         max(strpos(claimed_user || reason, '{token:.80}')) FROM connections_refused"
+    );
+    assert_eq!(service.psql_ok(&[&sql]).await.trim(), "t|150|0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_long_name_takes_no_room_in_the_record() {
     let service = Service::start().await;
     let mut client = Client::named(&service, &"é".repeat(4_000)).await;
