@@ -25,8 +25,8 @@ const SINCE: &str = "2026-01-01";
 const STEP_RECORDS_MAX: u64 = 250_000;
 
 /// Tables that have no files of their own.
-const SMALL: [&str; 5] =
-    ["approvals", "connections_refused", "control_events", "gaps", "questions"];
+const SMALL: [&str; 6] =
+    ["approvals", "connections_refused", "control_events", "facts", "gaps", "questions"];
 
 /// The allocator of `writ`.
 #[global_allocator]

@@ -511,17 +511,23 @@ async fn what_an_error_or_a_cursor_hides_is_found() {
 
 #[tokio::test]
 async fn a_deletion_has_its_own_count_or_none() {
-    use StatementKind::{Delete, Merge, Select};
+    use StatementKind::{Delete, Merge, Prepare, Select};
     let (_files, lake) = lake_of(&[
         Ran { kind: Delete, text: "DELETE", rows: 40, ..RAN },
         Ran { kind: Select, also: &[Delete], text: "WITH d AS (DELETE) SELECT", rows: 1, ..RAN },
         Ran { kind: Merge, text: "MERGE THEN DELETE", rows: 7, ..RAN },
+        Ran { kind: Delete, also: &[Prepare], text: "PREPARE", rows: 0, ..RAN },
         Ran { kind: Merge, text: "(redacted)", ..RAN },
         Ran { kind: Merge, text: "MERGE THEN UPDATE", ..RAN },
     ])
     .await;
-    let expected =
-        ["|||WITH d AS (DELETE) SELECT", "40|||DELETE", "7|||MERGE THEN DELETE", "3|||(redacted)"];
+    let expected = [
+        "|||WITH d AS (DELETE) SELECT",
+        "40|||DELETE",
+        "7|||MERGE THEN DELETE",
+        "3|||(redacted)",
+        "0|||PREPARE",
+    ];
     let expected = expected.map(|rest| format!("2026-03-03T09:00:00Z|user:dana||shop|DONE|{rest}"));
     assert_eq!(ask(&lake, "deletions", &[]).await, expected);
 }

@@ -193,9 +193,10 @@ LIMIT {limit}",
         sql: "
 SELECT time, actor_user, on_behalf_of, database, command_tag,
   -- Beside other statements, or inside one, the count is not that of what was deleted.
-  CASE WHEN statement_kinds ~ '^((delete|merge|transaction|set),?)+$' THEN rows END AS rows,
+  CASE WHEN statement_kinds ~ '^((delete|merge|prepare|transaction|set),?)+$' AND uncounted IS NOT TRUE THEN rows END AS rows,
   sqlstate, approval_id, statement_text
 FROM statements
+LEFT JOIN (SELECT facts, true AS uncounted FROM facts WHERE (content::json ->> 'uncounted_changes') = 'true') known USING (facts)
 WHERE statement_kinds ~ '(^|,)(delete|merge|truncate|drop)(,|$)' AND effect = 'forwarded'
   -- A MERGE is left out where its text shows that it deletes nothing.
   AND (statement_kinds <> 'merge' OR (lower(statement_text) ~ 'delete|^[(]|^execute') IS NOT FALSE)
@@ -325,7 +326,7 @@ LEFT JOIN (
   FROM (
     SELECT unnest(string_to_array(concat_ws(',', actor_user, on_behalf_of), ',')) AS person, last
     FROM (
-      SELECT actor_user, on_behalf_of, max(time) AS last FROM sessions GROUP BY 1, 2
+      SELECT actor_user, on_behalf_of, greatest(max(time), max(ended_at)) AS last FROM sessions GROUP BY 1, 2
       UNION ALL SELECT actor_user, on_behalf_of, max(time) FROM questions GROUP BY 1, 2
       UNION ALL SELECT actor, NULL, max(time) FROM control_events WHERE kind <> 'token_issued' GROUP BY 1
     ) actors
