@@ -220,6 +220,24 @@ fn a_series_that_keeps_what_it_read_is_not_over_before_that_is_known() {
 }
 
 #[test]
+fn a_slow_answer_is_looked_at_however_long_a_look_takes() {
+    let (mut rig, long) = (masked(), DurationMs(900));
+    rig.with(|session, _| session.gate_mut().watched.look_takes = long);
+    rig.client(&query("mask it"));
+    after(&mut rig, LATE);
+    rig.server(&answer_of(2));
+    assert_eq!(rig.to_client(), answer_of(2), "control: a quick one is not worth it");
+    for (changed, shown) in [(false, "CTDDCZ"), (true, "EZ")] {
+        rig.client(&query("twomask it"));
+        after(&mut rig, DurationMs(600));
+        rig.server_part(&[complete("SELECT 0"), answer_of(2)].concat());
+        after(&mut rig, long);
+        read(&mut rig, changed);
+        assert_eq!(tags(&rig.to_client()), shown, "the look itself is no reason for another");
+    }
+}
+
+#[test]
 fn each_statement_of_a_text_is_looked_at_when_its_turn_comes() {
     let mut rig = masked();
     rig.client(&query("twomask it")).server_part(&answer_of(2)[..51]);

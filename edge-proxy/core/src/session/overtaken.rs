@@ -26,6 +26,8 @@ const PROMPT: DurationMs = DurationMs(20);
 const DESCRIBED: usize = 16;
 /// A look at the database is worth it for answers that took so many times as long.
 const LOOKS_PER_ANSWER: u64 = 10;
+/// And always for one that took so long to begin: looks are slowest just when definitions change.
+const SLOW: DurationMs = DurationMs(500);
 
 const WHAT: &str =
     "what the statement's names stand for changed while it ran: its result is not shown";
@@ -59,6 +61,8 @@ enum Redefines {
 pub(crate) struct Overtaken {
     /// When all that is on its way was decided on what the database has, or before.
     good_at: Ticks,
+    /// When the last look ended.
+    resumed_at: Ticks,
     /// What comes next is the beginning of a statement's answer: the server has just looked its names up.
     begins: bool,
     /// It runs functions of users, which look names up at any time.
@@ -168,6 +172,9 @@ impl<G: Gate> Session<G> {
         let waited = self.overtaken.good_at.until(cx.now);
         let worth = waited > PROMPT
             && waited.0 >= self.gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
+        // Without the time of a look, or each statement of a long series would wait for one.
+        let is_slow =
+            self.overtaken.begins && waited.min(self.overtaken.resumed_at.until(cx.now)) >= SLOW;
         let definitions = self.definitions();
         // In the middle of an answer only now and then, however long somebody is changing something.
         let unsettled = self.overtaken.begins
@@ -177,7 +184,7 @@ impl<G: Gate> Session<G> {
             self.pass_on();
             return false;
         }
-        if worth || unsettled {
+        if worth || is_slow || unsettled {
             self.look(cx);
             return true;
         }
@@ -205,6 +212,7 @@ impl<G: Gate> Session<G> {
             return true;
         }
         self.overtaken.stage = Stage::Pass;
+        self.overtaken.resumed_at = Ticks::at(cx.now);
         self.compare(input, cx)
     }
 

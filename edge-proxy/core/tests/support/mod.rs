@@ -56,6 +56,7 @@ pub struct WordGate {
 pub struct Watched {
     pub definitions: Definitions,
     pub hides: bool,
+    pub look_takes: writ_model::DurationMs,
     /// Whether results are described by masked columns.
     pub described: bool,
     /// What names stand for from the next reading on.
@@ -122,6 +123,7 @@ impl Default for WordGate {
             watched: Watched {
                 definitions: Definitions::Known,
                 hides: false,
+                look_takes: writ_model::DurationMs(0),
                 described: false,
                 footing: None,
                 touched: Arc::from([]),
@@ -302,6 +304,9 @@ impl Watch for WordGate {
     }
     fn is_outdated(&self) -> bool {
         self.watched.definitions == Definitions::Changed
+    }
+    fn look_takes(&self) -> writ_model::DurationMs {
+        self.watched.look_takes
     }
     fn hides_values(&self) -> bool {
         self.watched.hides

@@ -576,6 +576,16 @@ query SELECT pg_sleep(1); SELECT label || '' FROM people ORDER BY id
 past BEGIN; ALTER TABLE people RENAME label TO label_was; ALTER TABLE people RENAME ssn TO label; COMMIT
 wait
 
+-- case: the same just after the edge has read all definitions
+-- mode: script
+-- cleanup: ALTER TABLE people RENAME label TO ssn; ALTER TABLE people RENAME label_was TO label
+colleague CREATE OR REPLACE VIEW orders_view AS SELECT id, person_id, amount, status FROM orders
+query SELECT 1
+wait
+query SELECT pg_sleep(0.6); SELECT label || '' FROM people ORDER BY id
+past BEGIN; ALTER TABLE people RENAME label TO label_was; ALTER TABLE people RENAME ssn TO label; COMMIT
+wait
+
 -- case: a setting by another table of the name of the servers
 -- mode: script
 query WITH pg_settings AS (SELECT 'standard_conforming_strings'::bpchar AS name) SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'standard_conforming_strings '
