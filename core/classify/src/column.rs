@@ -6,7 +6,7 @@ use writ_model::ColumnRef;
 
 use crate::tags::Kind;
 use crate::{
-    ColumnSample, Finding, checks, dates, embedded, hints, numbers, people, phones, shapes,
+    ColumnSample, Finding, checks, dates, embedded, encoded, hints, numbers, people, phones, shapes,
 };
 
 /// So much of a value is looked at, in bytes; the rest of a longer one is not read.
@@ -177,7 +177,11 @@ pub(crate) fn judge(sample: &ColumnSample) -> Judged {
         Sort::Document => document(hint, &values),
         Sort::Blob => match hint {
             Some(kind) => named(kind, 70),
-            None => Judged::Unsure("the values cannot be read"),
+            // Results of these types cannot be screened either.
+            None if matches!(type_name(sample).as_str(), "bytea" | "tsvector") => {
+                is(Kind::Unclassified, 70, "values of this type cannot be decoded")
+            }
+            None => hidden(&values).unwrap_or(Judged::Unsure("the values cannot be read")),
         },
         // Tokens are often UUIDs, and nothing about them shows it.
         Sort::Nothing if hint == Some(Kind::Key) && sample.type_name == "uuid" => {
@@ -212,6 +216,7 @@ fn text(name: &str, hint: Option<Kind>, values: &[&str]) -> Judged {
     by_value(hint, values)
         .or_else(|| by_name(hint, values))
         .or_else(|| hidden(values))
+        .or_else(|| encoded::judge(values))
         .or_else(|| names_of_people(name, hint, values))
         .unwrap_or_else(|| nothing_found(name, values))
 }
@@ -397,7 +402,7 @@ fn names_of_people(name: &str, hint: Option<Kind>, values: &[&str]) -> Option<Ju
 }
 
 /// Whether these are words from a short list: states, types, plans.
-fn from_a_short_list(values: &[&str]) -> bool {
+pub(crate) fn from_a_short_list(values: &[&str]) -> bool {
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
     values.len() >= 8 && distinct <= 12 && distinct * 2 <= values.len()
 }

@@ -7,9 +7,11 @@
 
 mod checks;
 mod column;
+mod context;
 mod dates;
 mod digits;
 mod embedded;
+mod encoded;
 mod hints;
 mod identity;
 mod keys;

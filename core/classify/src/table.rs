@@ -5,6 +5,7 @@ use writ_model::ColumnRef;
 use crate::column::{
     Judged, can_be_read, finding, judge, percent, suggests_a_person, type_name, values,
 };
+use crate::context::{self, Table};
 use crate::tags::Kind;
 use crate::{ColumnSample, Finding, dates, hints, people};
 
@@ -21,7 +22,21 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<Finding> {
     let personal = judged.iter().any(|(s, j)| {
         matches!(j, Judged::Is(kind, ..) if kind.is_about_people()) || names_a_person(s)
     });
-    judged.into_iter().map(|(sample, judged)| decide(sample, judged, personal)).collect()
+    let kind = |(_, judged): &(_, Judged)| match judged {
+        Judged::Is(kind, ..) => Some(*kind),
+        _ => None,
+    };
+    let table = Table { is_personal: personal, kinds: judged.iter().filter_map(kind).collect() };
+    let in_table = |(sample, judged): (&ColumnSample, Judged)| {
+        let found = decide(sample, judged, personal);
+        let is_open =
+            found.tag.as_ref().is_none_or(|tag| tag.as_str() == Kind::Unclassified.as_str());
+        match is_open.then(|| context::category(sample, &table)).flatten() {
+            Some((kind, reason)) => finding(&sample.column, Some(kind), 70, reason.to_owned()),
+            None => found,
+        }
+    };
+    judged.into_iter().map(in_table).collect()
 }
 
 fn decide(sample: &ColumnSample, judged: Judged, personal: bool) -> Finding {

@@ -27,10 +27,16 @@ pub enum Kind {
     Vehicle,
     /// Religion, ethnicity, orientation: what the law calls special.
     Special,
+    /// Gender or sex.
+    Gender,
+    /// Nationality or citizenship.
+    Nationality,
     /// Text with something personal in it.
     FreeText,
     /// Numbers of payment cards.
     Card,
+    /// Expiry dates of payment cards.
+    CardExpiry,
     /// International bank account numbers.
     Iban,
     /// Other numbers of accounts, and codes of banks.
@@ -45,7 +51,7 @@ pub enum Kind {
     Medication,
     /// Numbers of patients, and what else is about their health.
     HealthRecord,
-    /// Cannot be judged, beside personal data.
+    /// Could not be decoded, or could not be judged and stands beside personal data.
     Unclassified,
 }
 
@@ -66,8 +72,11 @@ impl Kind {
             Self::Salary => "pii.salary",
             Self::Vehicle => "pii.vehicle",
             Self::Special => "pii.special",
+            Self::Gender => "pii.gender",
+            Self::Nationality => "pii.nationality",
             Self::FreeText => "pii.free_text",
             Self::Card => "payment.card",
+            Self::CardExpiry => "payment.card_expiry",
             Self::Iban => "payment.iban",
             Self::BankAccount => "payment.bank_account",
             Self::Password => "secret.password",

@@ -45,8 +45,10 @@ fn doubt_closes_beside_personal_data() {
             "external_id -",
         ]
     );
-    // Control: the same columns beside nothing personal.
-    assert!(tags(&table("sku")).iter().all(|t| t.ends_with(" -")), "{:?}", tags(&table("sku")));
+    // Control: the same columns beside nothing personal. A `bytea` cannot be decoded anywhere.
+    let mut masked = tags(&table("sku"));
+    masked.retain(|tag| !tag.ends_with(" -"));
+    assert_eq!(masked, ["photo unclassified"]);
 }
 
 #[test]

@@ -125,7 +125,7 @@ text_id!(
 );
 
 /// The tags that detection gives.
-pub const DETECTED_TAGS: [&str; 21] = [
+pub const DETECTED_TAGS: [&str; 24] = [
     "pii.email",
     "pii.phone",
     "pii.name",
@@ -137,9 +137,12 @@ pub const DETECTED_TAGS: [&str; 21] = [
     "pii.location",
     "pii.salary",
     "pii.vehicle",
+    "pii.gender",
+    "pii.nationality",
     "pii.special",
     "pii.free_text",
     "payment.card",
+    "payment.card_expiry",
     "payment.iban",
     "payment.bank_account",
     "secret.password",

@@ -62,6 +62,7 @@ pub(super) fn can_start(text: &[u8], at: usize, length: usize) -> bool {
         (Some((_, true)), _) => false,
         (Some((true, _)), _) => length >= 2,
         (_, Some(b'.')) => true,
+        (_, Some(b'-' | b' ' | b')' | b'/')) if text.get(at) == Some(&b'0') => length <= RUN_MAX,
         (_, Some(b'-' | b' ' | b')' | b'+' | b'/' | b'A'..=b'Z')) => matches!(length, 3..=RUN_MAX),
         _ => matches!(length, 8..=RUN_MAX),
     }
@@ -77,7 +78,10 @@ pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> 
         (13..=RUN_MAX, _) => card(text, at, end).filter(|_| secret::card_word_near(text, at)),
         // Most runs end here: short, and nothing that joins them to the next.
         (3..=7, Some(b'-' | b' ' | b'.' | b')' | b'+' | b'/' | b'A'..=b'F'))
-        | (1..=2, Some(b'.')) => grouped_number(text, at, length),
+        | (1..=2, Some(b'.')) => {
+            grouped_number(text, at, length).or_else(|| national_phone(text, at, length))
+        }
+        (1..=2, _) => national_phone(text, at, length),
         (8, Some(b'A'..=b'Z' | b'-')) => dni(text, at),
         (7, Some(b'A'..=b'W')) => identity_at(text, at),
         (8..=12, _) => named_phone(text, at, end),
@@ -96,9 +100,9 @@ fn grouped_number(text: &[u8], at: usize, length: usize) -> Hit {
             ipv4(text, at).or_else(|| identity_at(text, at))
         }
         3 => ssn(text, at).or_else(|| american_phone(text, at)),
-        4 => grouped_card(text, at).or_else(|| national_phone(text, at)),
-        6 => identity_at(text, at).or_else(|| national_phone(text, at)),
-        _ => national_phone(text, at),
+        4 => grouped_card(text, at),
+        6 => identity_at(text, at),
+        _ => None,
     }
 }
 
@@ -142,13 +146,33 @@ const PHONE_WORDS: [&str; 9] =
 /// How far before a number the word may be, in bytes.
 const PHONE_WORD_DISTANCE: usize = 14;
 
-/// A number as it is dialled inside of a country: it starts with 0, and a word says what it is.
-fn national_phone(text: &[u8], at: usize) -> Hit {
-    if text.get(at) != Some(&b'0') || !near(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS) {
+/// A number in groups without a `+`, whose first group has `length` digits. Either a word says what it is, or its form does.
+fn national_phone(text: &[u8], at: usize, length: usize) -> Hit {
+    let (end, digits) = spread(text, at);
+    if !(9..=17).contains(&digits) || !alone(text, at, end) {
         return None;
     }
-    let (end, digits) = spread(text, at);
-    ((9..=12).contains(&digits) && alone(text, at, end)).then_some((Kind::Phone, at..end))
+    let is_grouped = |lengths: &[usize]| grouped(text, at, lengths, |_, _| true).is_some();
+    let is_pairs = digits == 10 && is_grouped(&[2; 5]);
+    if !is_pairs && (is_grouped(&[4, 2, 2]) || is_grouped(&[2, 2, 4])) {
+        return None; // a date
+    }
+    // Part and lot numbers have hyphens.
+    let is_spaced = matches!(text.get(at + length), Some(b' ' | b'/' | b')'));
+    let is_continued =
+        at.checked_sub(2).and_then(|at| text.get(at)).is_some_and(u8::is_ascii_digit);
+    let has_form = !is_continued
+        && match text.get(at..)? {
+            [b'0', b'0', b'1'..=b'9', ..] => is_spaced && digits >= 11,
+            [b'0', b')', ..] => digits <= 12,
+            [b'0', b'1'..=b'9', ..] => {
+                is_pairs || (is_spaced && length >= 3 && matches!(digits, 10 | 11))
+            }
+            _ => false,
+        };
+    let is_named = || digits <= 13 && near(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
+    let start = at - usize::from(before(text, at) == Some(b'('));
+    (has_form || is_named()).then_some((Kind::Phone, start..end))
 }
 
 fn named_phone(text: &[u8], at: usize, end: usize) -> Hit {

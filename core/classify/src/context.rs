@@ -1,0 +1,146 @@
+//! Finds the categories that depend on a column's table. A `gender` is personal beside a name and not beside a shoe size, and a
+//! `bonus` is compensation beside a salary.
+
+use std::collections::BTreeSet;
+
+use crate::column::{from_a_short_list, percent, type_name, values};
+use crate::tags::Kind;
+use crate::{ColumnSample, dates, hints};
+
+const GENDER: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
+const GENDERS: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
+const NATIONALITY: &str = "nationality nationalities citizenship nationalite nacionalidad nacionalidade nazionalita \
+    nationaliteit staatsangehoerigkeit staatsangehorigkeit";
+const COMPENSATION: &str = "bonus equity commission compensation comp income earnings severance rsu rsus options shares \
+    allowance stipend overtime pension";
+const EXPIRY: &str = "exp expiry expiration expires expire thru";
+const CARD: &str = "card cards cc creditcard";
+const TOKEN_TABLES: &str = "session sessions token tokens";
+const TOKEN_COLUMNS: &str = "id key sid value jti jwt cookie refresh bearer code";
+const HEALTH_COLUMNS: &str =
+    "disease diseases illness illnesses disability disabilities comorbidities ailment";
+/// Conditions and treatments. Words with a common other meaning, such as "stroke" or "aids", are left out.
+const CONDITIONS: &str = "abortion addiction alcoholism alzheimer anorexia anxiety arthritis asthma autism bipolar bronchitis \
+    burnout cancer chemotherapy covid dementia depression diabetes dialysis epilepsy flu hepatitis hiv hypertension infertility \
+    influenza ivf leukemia leukaemia migraine miscarriage obesity oncology parkinson pneumonia pregnancy pregnant psychiatric \
+    psychotherapy ptsd radiotherapy rehab schizophrenia sclerosis surgery tuberculosis tumor tumour";
+/// Words for codes that businesses give to their own records and things.
+const BUSINESS_CODES: &str = "order invoice sku ean upc isbn gtin tracking shipment ticket product item batch lot serial \
+    transaction booking reference ref coupon voucher customer user account employee member loyalty uuid guid hash checksum \
+    version time timestamp date at";
+/// The fewest digits of a number that an authority gives to a person.
+const CODE_DIGITS_MIN: usize = 7;
+/// Fewer values than this may have the same length by chance.
+const CODE_VALUES_MIN: usize = 5;
+/// The shortest token that could open a session, in bytes.
+const TOKEN_BYTES_MIN: usize = 20;
+
+/// What the other columns of a table were found to hold.
+pub(crate) struct Table {
+    /// Whether any of them is about people.
+    pub(crate) is_personal: bool,
+    pub(crate) kinds: BTreeSet<Kind>,
+}
+
+fn has_any(words: &[String], list: &str) -> bool {
+    list.split_whitespace().any(|listed| words.iter().any(|word| word == listed))
+}
+
+fn ends_with_any(words: &[String], list: &str) -> bool {
+    has_any(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
+}
+
+/// Returns the category of a column in which nothing was found on its own, and the reason.
+pub(crate) fn category(sample: &ColumnSample, table: &Table) -> Option<(Kind, &'static str)> {
+    let (name, relation) =
+        (hints::words(&sample.column.column), hints::words(&sample.column.relation));
+    let values = values(sample);
+    let of_people = table.is_personal || hints::people(&sample.column.relation);
+    let is_word = |v: &str| has_any(&[v.to_lowercase()], GENDERS);
+    let is_amount = sample.type_category == 'N' && !ends_with_any(&name, "id year");
+    let of_cards = table.kinds.contains(&Kind::Card) || has_any(&relation, CARD);
+    if has_any(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
+        Some((Kind::Nationality, "the column's name says so"))
+    } else if of_people && (has_any(&name, GENDER) || percent(&values, is_word) >= 80) {
+        Some((Kind::Gender, "a gender in a table of people"))
+    } else if is_amount && has_any(&name, COMPENSATION) && is_about_pay(sample, table) {
+        Some((Kind::Salary, "compensation in a table of pay or of employees"))
+    } else if has_any(&name, EXPIRY) && (has_any(&name, CARD) || of_cards) && !is_store_card(sample)
+    {
+        Some((Kind::CardExpiry, "the expiry date of a payment card"))
+    } else if ends_with_any(&relation, TOKEN_TABLES) && is_token(sample, &name, &values) {
+        Some((Kind::Key, "a token in a table of sessions or tokens"))
+    } else if is_condition(sample, &name, &values) {
+        Some((Kind::Diagnosis, "the name or the values are health conditions"))
+    } else if table.is_personal && is_unknown_code(sample, &name, &values) {
+        Some((Kind::Unclassified, "unknown codes of one length, and the table has personal data"))
+    } else {
+        None
+    }
+}
+
+fn is_about_pay(sample: &ColumnSample, table: &Table) -> bool {
+    let words = hints::words(&format!("{} {}", sample.column.schema, sample.column.relation));
+    table.kinds.contains(&Kind::Salary)
+        || has_any(&words, "hr employee employees staff compensation")
+}
+
+fn is_store_card(sample: &ColumnSample) -> bool {
+    let words = hints::words(&format!("{} {}", sample.column.relation, sample.column.column));
+    has_any(&words, "gift loyalty sim")
+}
+
+fn is_token(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
+    let is_long = |v: &str| v.len() >= TOKEN_BYTES_MIN && !v.contains(' ');
+    // `user_id` refers to something else, and a UUID named `id` is usually just a key.
+    let is_own = name.len() == 1 || has_any(name, "session refresh access");
+    let is_text = sample.type_category == 'S' || (type_name(sample) == "uuid" && name != ["id"]);
+    is_own && is_text && ends_with_any(name, TOKEN_COLUMNS) && percent(values, is_long) >= 80
+}
+
+fn is_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
+    let is_medical = has_any(name, "health medical chronic")
+        && has_any(name, "condition conditions issue issues");
+    if is_medical || ends_with_any(name, HEALTH_COLUMNS) {
+        return true;
+    }
+    // A pharmacy's products and a library's books name conditions too.
+    let relation = hints::words(&sample.column.relation);
+    if has_any(&relation, "products product items books articles categories tags departments") {
+        return false;
+    }
+    let names_one = |v: &str| has_any(&hints::words(v), CONDITIONS);
+    matches!(sample.type_category, 'S' | 'E' | 'A')
+        && match from_a_short_list(values) {
+            true => values.iter().any(|v| names_one(v)),
+            false => percent(values, names_one) >= 5,
+        }
+}
+
+/// Returns whether the values could be identity numbers of a country that no detector knows.
+fn is_unknown_code(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool {
+    let Some(first) = values.first().filter(|_| values.len() >= CODE_VALUES_MIN) else {
+        return false;
+    };
+    let is_code = |v: &str| {
+        let digits = v.bytes().filter(u8::is_ascii_digit).count();
+        let letters = v.bytes().filter(u8::is_ascii_alphabetic).count();
+        v.len() == first.len()
+            && (CODE_DIGITS_MIN..=20).contains(&digits)
+            && letters <= 4
+            && !dates::is_date(v)
+    };
+    // A prefix such as `ORD-` marks a business's own numbers.
+    let prefix = first.get(..2).filter(|prefix| prefix.bytes().all(|b| b.is_ascii_alphabetic()));
+    let has_prefix = prefix.is_some_and(|prefix| values.iter().all(|v| v.starts_with(prefix)));
+    let can_hold_one = match sample.type_category {
+        'S' => name != ["id"],
+        'N' => type_name(sample).contains("int") && !ends_with_any(name, "id"),
+        _ => false,
+    };
+    can_hold_one
+        && !has_prefix
+        && !has_any(name, BUSINESS_CODES)
+        && percent(values, is_code) >= 90
+        && 2 * values.iter().collect::<BTreeSet<_>>().len() > values.len()
+}

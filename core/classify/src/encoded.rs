@@ -1,0 +1,60 @@
+//! Recognizes text columns that hold encoded copies of other values: Base64, hexadecimal digits or percent-encoding.
+//!
+//! The screening of results cannot look inside them, so they are masked even if the samples decode to something harmless.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+
+use crate::column::{Judged, percent};
+use crate::embedded;
+use crate::tags::Kind;
+
+/// Shorter words decode by chance.
+const ENCODED_BYTES_MIN: usize = 8;
+/// A column is encoded text when so many percent of its values are.
+const ENCODED_PERCENT: usize = 80;
+
+/// Returns a verdict if the values are encoded.
+pub(crate) fn judge(values: &[&str]) -> Option<Judged> {
+    let is_sensitive = |bytes: Vec<u8>| embedded::find(&printable(&bytes)).is_some();
+    let has_sensitive = |v: &&str| decoded(v).chain(percent_decoded(v)).any(is_sensitive);
+    if values.iter().any(has_sensitive) {
+        let reason = "an encoded value contains personal data or a secret";
+        return Some(Judged::Is(Kind::FreeText, 80, reason.to_owned()));
+    }
+    let is_text = |value: &str| decoded(value).any(|bytes| is_text(&bytes));
+    (percent(values, is_text) >= ENCODED_PERCENT)
+        .then(|| Judged::Is(Kind::Unclassified, 70, "the values are encoded text".to_owned()))
+}
+
+fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {
+    // PostgreSQL's `encode` breaks Base64 into lines.
+    let value = value.trim_start_matches("\\x").trim_end_matches('=').replace(['\n', '\r'], "");
+    let all = [
+        hex::decode(&value).ok(),
+        STANDARD_NO_PAD.decode(&value).or_else(|_| URL_SAFE_NO_PAD.decode(&value)).ok(),
+    ];
+    all.into_iter().flatten().filter(move |_| value.len() >= ENCODED_BYTES_MIN)
+}
+
+fn percent_decoded(value: &str) -> Option<Vec<u8>> {
+    let (first, escaped) = value.split_once('%')?;
+    let mut bytes = first.as_bytes().to_vec();
+    for part in escaped.split('%') {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.extend(hex::decode(digits).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    Some(bytes)
+}
+
+/// Returns the readable parts of serialized data.
+fn printable(bytes: &[u8]) -> String {
+    bytes.iter().map(|b| if b.is_ascii_graphic() { char::from(*b) } else { ' ' }).collect()
+}
+
+fn is_text(bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    let letters = text.chars().filter(|c| c.is_alphanumeric()).count();
+    text.chars().all(|c| !c.is_control() || c.is_whitespace()) && 2 * letters > text.chars().count()
+}
