@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use audit::{Audit, LakeAddress, Stream};
-pub(crate) use databases::{AddDatabase, Databases, Pooling, Tls};
+pub(crate) use databases::{AddDatabase, Databases, Harden, Pooling, Tls};
 pub(crate) use evidence::{Evidence, EvidenceLimits, Export, Framework, SampledFrom, Trusted};
 pub(crate) use lake::{Erase, Lake, LakeCommand};
 pub(crate) use policy::Policy;

@@ -88,9 +88,9 @@ pub(crate) struct EdgeFile {
     /// Whether to take over from the process that serves with the same `data_dir`, where there is one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) take_over: bool,
-    /// The most sessions of one user or service at once; 0: no limit.
-    #[serde(default)]
-    pub(crate) sessions_per_principal_max: usize,
+    /// The most sessions of one user or service at once; 0: no limit. Default: three quarters of what each database allows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sessions_per_principal_max: Option<usize>,
     /// The most sessions of one agent at once; 0: no limit.
     #[serde(default = "sessions_per_agent_max")]
     pub(crate) sessions_per_agent_max: usize,
@@ -478,7 +478,7 @@ mod tests {
             drain_seconds: 1,
             census_seconds: 1,
             take_over: true,
-            sessions_per_principal_max: 1,
+            sessions_per_principal_max: Some(1),
             sessions_per_agent_max: 1,
             statements_per_second: 1,
             statements_per_second_of_agents: 1,

@@ -66,6 +66,23 @@ impl Cluster {
         Err(Status::permission_denied(reason))
     }
 
+    /// Refuses to remove voter `id` unless a majority of the remaining voters answers.
+    fn keeps_a_majority_without(&self, id: u64) -> Result<(), Status> {
+        let mut voters: Vec<u64> = self.leader.standing().borrow().voters.iter().copied().collect();
+        voters.retain(|voter| *voter != id);
+        let is_silent = |voter: &&u64| {
+            **voter != self.own.id && progress(self.leader.raft(), **voter).is_silent
+        };
+        let silent: Vec<String> = voters.iter().filter(is_silent).map(u64::to_string).collect();
+        if 2 * silent.len() < voters.len() {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "removing node {id} would leave no majority, because node {} does not answer; start or remove that one first",
+            silent.join(" and ")
+        )))
+    }
+
     /// Whether node `id` could lead.
     fn has_the_log(&self, id: u64) -> Result<(), Status> {
         let Progress { behind, is_silent } = progress(self.leader.raft(), id);
@@ -182,19 +199,28 @@ impl ClusterService for Cluster {
     ) -> Result<Response<v1::Empty>, Status> {
         let caller = self.administrator(request.metadata(), "remove node").await?;
         let id = request.into_inner().id;
-        let votes = self.known(id)?;
         if id == self.own.id {
             return Err(Status::failed_precondition(format!(
                 "node {id} leads; let another one lead first, with `writ cluster transfer`"
             )));
         }
-        // First, so that whoever tries again after a failure gets to the end: no node is out whom others still hear.
+        let one = BTreeSet::from([id]);
+        let gone = match self.known(id) {
+            Ok(true) => {
+                self.keeps_a_majority_without(id)?;
+                Some(ChangeMembers::RemoveVoters(one))
+            }
+            Ok(false) => Some(ChangeMembers::RemoveNodes(one)),
+            // An earlier attempt changed the membership and failed before it shut the node out.
+            Err(_) if self.leader.state().log.nodes.is_admitted(id) => None,
+            Err(unknown) => return Err(unknown),
+        };
+        if let Some(gone) = gone {
+            changed(self.leader.raft().change_membership(gone, false).await)?;
+        }
+        // Last, because the change of membership may need this node's vote.
         let command = Command::Cluster(cluster::Command::RemoveNode { id });
         self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
-        let one = BTreeSet::from([id]);
-        let gone =
-            if votes { ChangeMembers::RemoveVoters(one) } else { ChangeMembers::RemoveNodes(one) };
-        changed(self.leader.raft().change_membership(gone, false).await)?;
         Ok(Response::new(v1::Empty {}))
     }
 

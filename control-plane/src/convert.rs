@@ -307,6 +307,7 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
         footing,
         change: _,
         place: _,
+        places_after: _,
     } = wire;
     let columns = columns.into_iter().map(|column| {
         let v1::TouchedColumn { schema, relation, column, tag, written } = column;
@@ -390,6 +391,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         footing: Vec::new(),
         change: String::new(),
         place: 0,
+        places_after: 0,
     }
 }
 

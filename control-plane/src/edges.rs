@@ -283,7 +283,7 @@ impl EdgeService for Edges {
     ) -> Result<Response<v1::ApprovalTicket>, Status> {
         let name = self.edge(&request)?;
         let wire = request.into_inner();
-        let (change, place) = (wire.change.clone(), wire.place);
+        let (change, place, places_after) = (wire.change.clone(), wire.place, wire.places_after);
         let request = Box::new(convert::approval_request(wire)?);
         let command = if change.is_empty() {
             let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;
@@ -293,6 +293,7 @@ impl EdgeService for Edges {
             Command::Approvals(approvals::Command::RunOfChange {
                 change,
                 place,
+                places_after,
                 request: request.clone(),
             })
         };

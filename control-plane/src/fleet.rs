@@ -47,6 +47,7 @@ impl Said {
             diverged,
             epoch,
             unreached,
+            behind_pooler,
             grounds: _,
         } = newer.heartbeat.clone();
         let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
@@ -63,6 +64,7 @@ impl Said {
                 // The newer one is the one that new sessions come to.
                 epoch,
                 unreached,
+                behind_pooler,
                 grounds: Vec::new(),
             },
             last_seen: self.last_seen.max(newer.last_seen),
@@ -172,6 +174,7 @@ impl Fleet {
                 diverged: said.heartbeat.diverged,
                 served_epoch: said.heartbeat.epoch,
                 unreached: said.heartbeat.unreached,
+                behind_pooler: said.heartbeat.behind_pooler,
             }
         });
         nodes.collect()
@@ -223,8 +226,10 @@ impl Connected<'_> {
     pub(crate) fn heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
         heartbeat.diverged = shortened(&heartbeat.diverged);
         heartbeat.grounds = grounds::bounded(heartbeat.grounds);
-        heartbeat.unreached.truncate(UNREACHED_MAX);
-        heartbeat.unreached.iter_mut().for_each(|name| *name = shortened(name));
+        for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
+            names.truncate(UNREACHED_MAX);
+            names.iter_mut().for_each(|name| *name = shortened(name));
+        }
         self.says(now, |said| said.heartbeat = heartbeat);
     }
 }

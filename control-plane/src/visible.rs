@@ -88,6 +88,7 @@ fn without_place(database: &Database) -> v1::Database {
         label: _,
         client_certificate: _,
         roles: _,
+        restricted: _,
     } = database.into();
     v1::Database {
         name,

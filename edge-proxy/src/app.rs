@@ -27,7 +27,7 @@ use crate::connection::Shared;
 use crate::database::CensusPorts;
 use crate::drain::Drain;
 use crate::following::keep_following;
-use crate::health::{EdgeHealth, unreached};
+use crate::health::{EdgeHealth, behind_pooler, unreached};
 use crate::journal::SpoolJournal;
 use crate::limits::{Limits, LimitsConfig};
 use crate::login::Authenticator;
@@ -530,6 +530,7 @@ fn follow_ports(
                 draining: drain.reason().is_some(),
                 diverged: shipping.borrow().divergence(),
                 epoch,
+                behind_pooler: behind_pooler(&served, &unreached),
                 unreached,
                 grounds: sessions.grounds(),
             }

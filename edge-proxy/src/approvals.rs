@@ -457,12 +457,14 @@ fn request(
     let profile = &requester.profile;
     let (ahead, approved) = match &ask.purpose {
         Purpose::Waits => (None, None),
-        Purpose::Approved { change, place } => (None, Some((change.to_string(), *place))),
+        Purpose::Approved { change, place, places_after } => {
+            (None, Some((change.to_string(), *place, *places_after)))
+        }
         Purpose::Ahead(ahead) => (Some(ahead), None),
     };
     // What waits for nobody is joined by nobody.
     let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
-    let (change, place) = approved.unwrap_or_default();
+    let (change, place, places_after) = approved.unwrap_or_default();
     v1::ApprovalRequest {
         idempotency_key: ask.statement_id.clone(),
         principal: profile.principal.to_string(),
@@ -500,6 +502,7 @@ fn request(
         footing: ahead.map(|ahead| ahead.footing.to_bytes()).unwrap_or_default(),
         change,
         place,
+        places_after,
     }
 }
 

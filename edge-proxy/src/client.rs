@@ -12,37 +12,36 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use writ_audit::SessionProfile;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
-use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
 use writ_edge_core::policy_gate::{Client, Current, PolicyGate};
 use writ_edge_core::scram;
 use writ_edge_core::startup::{CancelRequest, Startup};
 use writ_edge_core::write::{Message, framed};
 use writ_edge_core::{Session, SessionNames};
 use writ_model::sqlstate::{self, SqlState};
-use writ_model::{DatabaseName, Secret, SessionId, Timestamp};
+use writ_model::{DatabaseName, PrincipalId, Secret, SessionId, Timestamp};
 
-use crate::connection::{Connection, Ended, Link, Parts, Shared, Sharing};
+use crate::connection::{Connection, Ended, Link, Parts, Shared};
 use crate::drain::Drain;
 use crate::limits::{BufferShare, Limit, Limits, Seat};
 use crate::login::{Authenticator, Proven, asks_for_certificates};
 use crate::mailbox::{EventReceiver, EventSender, mailbox};
 use crate::mask_key::MaskKey;
 use crate::parameters::Asked;
-use crate::pool::{AcquireError, Greeting, QUEUE_WAIT_MAX};
+use crate::pool::Greeting;
 use crate::sessions::{Place, Reach, Sessions};
-use crate::side::Side;
 use crate::startup::{ClientStream, Opening, open, part, turn_away};
 use crate::states::{Databases, Served};
 use crate::takeover::cancels::{Cancels, Outcome};
 use crate::telemetry::{Login, Step};
 use crate::tls;
-use crate::upstream::{ConnectError, ConnectLimits, Upstream};
+
+mod backend;
+
+pub(crate) use backend::{connect, no_connection};
 
 /// How long a client may take to say who it is.
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The setting of the role that a session acts as.
-const ROLE: &str = "role";
 /// After this much silence the kernel asks whether a client is still there,
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
 /// and so often until it answers or is given up.
@@ -349,14 +348,7 @@ impl Door {
         let proven = self.authenticator.authenticate(stream, startup, &newest, from).await?;
         login.step(Step::Authentication);
         let principal = proven.principal().clone();
-        let seat = self.limits.enter(&principal).map_err(|(limit, refused)| {
-            self.shared.metrics.limited(limit);
-            refused
-        })?;
-        let served = self.find(startup)?;
-        if !served.wait_ready().await {
-            return Err(unreachable(served.database().name.as_str()));
-        }
+        let (seat, served) = self.seat(&principal, startup).await?;
         let asked = Asked::read(startup)?;
         let application = asked.application_name();
         let client = Client {
@@ -374,17 +366,17 @@ impl Door {
         let label = served.database().label.of(&principal, own);
         let own_path = asked.names_path();
         let mut parameters = asked.upstream(&principal, own, label.as_ref(), gate.is_read_only());
-        parameters.extend(self.mask_key.parameters(gate.hides_data()));
-        parameters.extend(gate.role().map(|role| (ROLE.to_owned(), role.to_owned())));
+        parameters.extend(backend::parameters(&gate, &self.mask_key));
+        gate.set_own_sessions(self.sessions.of(principal.clone()));
         gate.set_label(label);
         let (link, greeting) = tokio::select! {
             biased;
-            linked = link(&served, parameters) => linked?,
+            linked = backend::link(&served, parameters) => linked?,
             () = stream.closed() => return Err(went_away()),
         };
         login.step(Step::Connection);
         let database_role = greeting.names.role.clone();
-        acts_as(&gate, &database_role, &served)?;
+        backend::acts_as(&gate, &database_role, &served)?;
         gate.begin(&greeting.names, own_path);
         let profile = SessionProfile {
             session,
@@ -400,6 +392,29 @@ impl Door {
         Ok(Admitted { gate, served, link, greeting, profile, room, proven, seat })
     }
 
+    /// Finds the session's database, and counts the session against the principal's limits.
+    async fn seat(
+        &self,
+        principal: &PrincipalId,
+        startup: &Startup,
+    ) -> Result<(Seat, Arc<Served>), Refused> {
+        let limited = |(limit, refused)| {
+            self.shared.metrics.limited(limit);
+            refused
+        };
+        let mut seat = self.limits.enter(principal).map_err(limited)?;
+        let served = self.find(startup)?;
+        if !served.wait_ready().await {
+            return Err(backend::not_ready(&served));
+        }
+        let available =
+            served.pool().map_or(served.watch().connections_max(), |_| self.sessions_max);
+        self.limits
+            .open(&mut seat, principal, &served.database().name, available)
+            .map_err(limited)?;
+        Ok((seat, served))
+    }
+
     fn find(&self, startup: &Startup) -> Result<Arc<Served>, Refused> {
         let wanted = startup.get("database").or(startup.get("user")).unwrap_or_default();
         let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
@@ -413,16 +428,6 @@ impl Door {
                 "`writ databases list` shows what there is",
             )
         })
-    }
-}
-
-/// Whatever stands between: the server says who the session is.
-fn acts_as(gate: &PolicyGate, database_role: &str, served: &Served) -> Result<(), Refused> {
-    match gate.role() {
-        Some(role) if role != database_role => {
-            Err(not_acting(served.database().name.as_str(), "it did not become that role"))
-        }
-        _ => Ok(()),
     }
 }
 
@@ -456,98 +461,6 @@ pub(crate) fn no_configuration() -> Refused {
         "this edge has no configuration yet: it has not reached its control plane",
         "try again in a moment; an operator sees more in `writ edges list`",
     )
-}
-
-fn unreachable(database: &str) -> Refused {
-    Refused::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} cannot be reached from this edge"),
-        "try again in a moment; its owner or an operator sees the reason in the edge's log",
-    )
-}
-
-/// The role that the principal has to act as cannot be had.
-fn not_acting(database: &str, reason: &str) -> Refused {
-    tracing::warn!(database, reason, "a session could not act as its role");
-    Refused::new(
-        sqlstate::UPSTREAM_UNREACHABLE,
-        format!("the database {database} does not let this session act as its role: {reason}"),
-        "its owner has to make the role, and grant it to the one that the edge logs in with",
-    )
-}
-
-/// The connection of a session to its database, or its place among those that share some.
-async fn link(
-    served: &Arc<Served>,
-    parameters: Vec<(String, String)>,
-) -> Result<(Link, Greeting), Refused> {
-    let Some(pool) = served.pool() else {
-        let (upstream, names) = connect(served, &parameters).await?;
-        let Upstream { stream, leftover, parameters, cancel_key } = upstream;
-        let greeting = Greeting { parameters: Arc::new(parameters), names: Arc::new(names) };
-        let side = Side::new(stream, leftover);
-        return Ok((Link::Own { side, cancel_key }, greeting));
-    };
-    let key = pool.key(parameters);
-    let greeting = match pool.greeting(&key) {
-        Some(greeting) => greeting,
-        None => {
-            let leased = pool.acquire(&key, || connect(served, key.parameters())).await;
-            let leased = leased.map_err(|error| no_connection(served, error))?;
-            let greeting = leased.pooled.greeting.clone();
-            pool.put(&key, leased);
-            greeting
-        }
-    };
-    Ok((Link::Shared(Sharing::new(key, Arc::clone(&greeting.parameters))), greeting))
-}
-
-/// Why a session that shares connections has none.
-pub(crate) fn no_connection(served: &Served, error: AcquireError<Refused>) -> Refused {
-    let database = &served.database().name;
-    match error {
-        AcquireError::Connect(refused) => refused,
-        AcquireError::Busy => Refused::new(
-            SqlState("53300"),
-            format!(
-                "no connection to {database} became free in {} s: all that sessions share are in use",
-                QUEUE_WAIT_MAX.as_secs()
-            ),
-            "end transactions sooner, or give the database more with `writ databases add --connections-max`",
-        ),
-    }
-}
-
-/// A new connection to the database, and what names mean in it.
-pub(crate) async fn connect(
-    served: &Served,
-    parameters: &[(String, String)],
-) -> Result<(Upstream, SessionNames), Refused> {
-    let name = served.database().name.as_str();
-    let failed = |reason: String| {
-        tracing::warn!(database = name, %reason, "could not connect a client's session");
-        unreachable(name)
-    };
-    let mut upstream =
-        crate::upstream::connect(served.target(), parameters, &ConnectLimits::default())
-            .await
-            .map_err(|e| match e {
-                ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
-                    not_acting(name, &server.to_string())
-                }
-                // The server read the client's parameters and did not like one.
-                ConnectError::Server(server) if server.sqlstate.starts_with("22") => Refused::new(
-                    SqlState("22023"),
-                    server.message,
-                    "correct the start-up parameter, or leave it out",
-                ),
-                other => failed(other.to_string()),
-            })?;
-    let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
-    let row = rows.first().ok_or_else(|| failed("no names".into()))?;
-    let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
-    let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
-    Ok((upstream, names.into()))
 }
 
 /// The encoding of texts, as the server told it.

@@ -32,6 +32,13 @@ pub(crate) fn unreached(databases: &Databases) -> (u64, Vec<String>) {
     (epoch, names.filter(unready).map(ToString::to_string).collect())
 }
 
+/// Returns those of the databases whose address is a connection pooler.
+pub(crate) fn behind_pooler(databases: &Databases, names: &[String]) -> Vec<String> {
+    let served = |name: &str| databases.get(&name.parse().ok()?);
+    let is_behind = |name: &&String| served(name).is_some_and(|one| one.watch().is_behind_pooler());
+    names.iter().filter(is_behind).cloned().collect()
+}
+
 impl EdgeHealth {
     /// What this process knows and can do.
     pub(crate) fn position(&self) -> Position {

@@ -22,8 +22,9 @@ impl Connection {
         };
         let served = Arc::clone(&self.served);
         let role = self.session.gate_mut().role().map(str::to_owned);
+        let is_restricted = self.session.gate_mut().is_restricted();
         let path = ask.binding.search_path.clone();
-        let text = String::from_utf8_lossy(&ask.binding.statement).into_owned();
+        let text = String::from_utf8_lossy(&ask.sent).into_owned();
         let bind = ask.binding.bind.clone();
         let runs_now = !matches!(ask.purpose, Purpose::Ahead(_));
         let rows = async move {
@@ -31,7 +32,14 @@ impl Connection {
                 return None;
             }
             let tail = (!bind.is_empty()).then_some(bind.as_slice());
-            estimate_rows(served.target(), role.as_deref(), &path, &text, tail).await
+            estimate_rows(
+                served.session_target(is_restricted)?,
+                role.as_deref(),
+                &path,
+                &text,
+                tail,
+            )
+            .await
         };
         let news = self.news_of(ask.number);
         self.asking = Some(self.shared.approvals.ask(ask, requester, rows, news));

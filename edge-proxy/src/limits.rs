@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use writ_edge_core::rate::Rate;
 use writ_model::sqlstate::SqlState;
-use writ_model::{PrincipalId, PrincipalKind, Timestamp};
+use writ_model::{DatabaseName, PrincipalId, PrincipalKind, Timestamp};
 
 use crate::client::Refused;
 
@@ -30,8 +30,8 @@ const ADDRESSES_MAX: usize = 4_096;
 /// The limits of one edge; 0 is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LimitsConfig {
-    /// Sessions of one user or service at once.
-    pub sessions_per_principal_max: usize,
+    /// Sessions of one user or service at once. `None`: three quarters of those that each database can have.
+    pub sessions_per_principal_max: Option<usize>,
     /// Sessions of one agent at once.
     pub sessions_per_agent_max: usize,
     /// Statements of one user or service a second.
@@ -45,7 +45,7 @@ pub struct LimitsConfig {
 impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
-            sessions_per_principal_max: 0,
+            sessions_per_principal_max: None,
             sessions_per_agent_max: SESSIONS_PER_AGENT_MAX,
             statements_per_second: 0,
             statements_per_second_of_agents: STATEMENTS_PER_SECOND_OF_AGENTS,
@@ -87,12 +87,13 @@ impl Limit {
 #[derive(Debug)]
 struct Account {
     sessions: AtomicUsize,
+    by_database: Mutex<HashMap<DatabaseName, usize>>,
     rate: Option<Arc<Rate>>,
 }
 
 /// A session's place among those of its principal; leaves it when dropped.
 #[derive(Debug)]
-pub struct Seat(Arc<Account>);
+pub struct Seat(Arc<Account>, Option<DatabaseName>);
 
 impl Seat {
     /// What counts the principal's statements; `None`: they are not limited.
@@ -105,6 +106,9 @@ impl Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         self.0.sessions.fetch_sub(1, Ordering::Relaxed);
+        if let Some(database) = self.1.take() {
+            self.0.by_database.lock().entry(database).and_modify(|sessions| *sessions -= 1);
+        }
     }
 }
 
@@ -140,7 +144,8 @@ impl Limits {
                 (self.config.sessions_per_agent_max, self.config.statements_per_second_of_agents)
             }
             PrincipalKind::User | PrincipalKind::Service => {
-                (self.config.sessions_per_principal_max, self.config.statements_per_second)
+                let max = self.config.sessions_per_principal_max.unwrap_or(0);
+                (max, self.config.statements_per_second)
             }
         };
         let mut principals = self.principals.lock();
@@ -149,7 +154,7 @@ impl Limits {
         }
         let account = principals.entry(principal.clone()).or_insert_with(|| {
             let rate = (per_second > 0).then(|| Arc::new(Rate::new(per_second)));
-            Arc::new(Account { sessions: AtomicUsize::new(0), rate })
+            Arc::new(Account { sessions: AtomicUsize::new(0), by_database: Mutex::default(), rate })
         });
         // Sessions come only while the map is locked.
         if max > 0 && account.sessions.load(Ordering::Relaxed) >= max {
@@ -161,7 +166,37 @@ impl Limits {
             return Err((Limit::PrincipalSessions, refused));
         }
         account.sessions.fetch_add(1, Ordering::Relaxed);
-        Ok(Seat(Arc::clone(account)))
+        Ok(Seat(Arc::clone(account), None))
+    }
+
+    /// Counts a session against its database, which can have `available` sessions. Unless a limit is configured, one principal
+    /// gets three quarters of them, so that a DBA can still connect when an application leaks connections.
+    pub fn open(
+        &self,
+        seat: &mut Seat,
+        principal: &PrincipalId,
+        database: &DatabaseName,
+        available: usize,
+    ) -> Result<(), (Limit, Refused)> {
+        if self.config.sessions_per_principal_max.is_some() {
+            return Ok(());
+        }
+        let max = (available - available.div_ceil(4)).max(1);
+        let mut by_database = seat.0.by_database.lock();
+        let sessions = by_database.entry(database.clone()).or_default();
+        if *sessions >= max {
+            let refused = Refused::new(
+                SqlState("53300"),
+                format!(
+                    "{principal} has {max} of the {available} sessions that {database} allows, the limit for one principal"
+                ),
+                "close some, or ask an operator to set sessions_per_principal_max",
+            );
+            return Err((Limit::PrincipalSessions, refused));
+        }
+        *sessions += 1;
+        seat.1 = Some(database.clone());
+        Ok(())
     }
 
     /// What counts the buffers of all sessions.
@@ -292,7 +327,7 @@ mod tests {
     #[test]
     fn each_principal_has_its_own_number_of_sessions() {
         let config = LimitsConfig {
-            sessions_per_principal_max: 2,
+            sessions_per_principal_max: Some(2),
             sessions_per_agent_max: 1,
             ..LimitsConfig::default()
         };
@@ -306,9 +341,32 @@ mod tests {
         assert_eq!(limit(limits.enter(&id("agent:a"))), (Limit::PrincipalSessions, "53300"));
         drop(first);
         let _third = limits.enter(&ada).expect("a place that became free");
-        let unlimited = Limits::new(LimitsConfig { sessions_per_principal_max: 0, ..config });
+        let unlimited = Limits::new(LimitsConfig { sessions_per_principal_max: Some(0), ..config });
         let all: Vec<_> = (0..1_000).map(|_| unlimited.enter(&ada)).collect();
         assert!(all.iter().all(Result::is_ok), "control: no limit");
+    }
+
+    #[test]
+    fn by_default_one_principal_leaves_a_quarter_of_a_database_to_others() {
+        let open = |limits: &Limits, who: &str, database: &str| {
+            let mut seat = limits.enter(&id(who))?;
+            limits.open(&mut seat, &id(who), &database.parse().expect("a name"), 8).map(|()| seat)
+        };
+        let limits = Limits::new(LimitsConfig::default());
+        let mut seats: Vec<_> =
+            (0..6).map(|_| open(&limits, "service:app", "shop").expect("a place")).collect();
+        assert_eq!(
+            limit(open(&limits, "service:app", "shop")),
+            (Limit::PrincipalSessions, "53300")
+        );
+        open(&limits, "user:ada", "shop").expect("another principal");
+        open(&limits, "service:app", "crm").expect("another database");
+        seats.pop();
+        open(&limits, "service:app", "shop").expect("a place that became free");
+        let none = LimitsConfig { sessions_per_principal_max: Some(0), ..LimitsConfig::default() };
+        let unlimited = Limits::new(none);
+        let all: Vec<_> = (0..8).map(|_| open(&unlimited, "service:app", "shop")).collect();
+        assert!(all.iter().all(Result::is_ok), "control: the limit is turned off");
     }
 
     #[test]

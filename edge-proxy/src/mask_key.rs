@@ -81,10 +81,14 @@ impl MaskKey {
     }
 
     /// Name and value of the start-up parameters that a session of the database gets. `hides`: whether columns are masked in it.
-    /// E3: an index alone gives its rows in the order of its columns, so the table is read then, too.
     pub fn parameters(&self, hides: bool) -> impl Iterator<Item = (String, String)> + '_ {
         let key = self.settings.iter().map(|(n, value)| ((*n).to_owned(), value.expose().clone()));
-        key.chain(hides.then(|| ("enable_indexonlyscan".to_owned(), "off".to_owned())))
+        key.chain(Self::planner_parameters(hides))
+    }
+
+    /// The same without the key. E3: an index alone gives its rows in the order of its columns, so the table is read then, too.
+    pub fn planner_parameters(hides: bool) -> impl Iterator<Item = (String, String)> {
+        hides.then(|| ("enable_indexonlyscan".to_owned(), "off".to_owned())).into_iter()
     }
 }
 

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use writ_audit::SessionProfile;
+use writ_edge_core::policy_gate::OwnSessions;
 use writ_edge_core::rate::Rate;
 use writ_edge_core::startup::CancelRequest;
-use writ_edge_core::{Activity, ApprovalNews, EndReason, Stop};
+use writ_edge_core::{Activity, ApprovalNews, EndReason, FIRST_PROCESS_ID, Stop};
 use writ_model::config::EdgeConfig;
 use writ_model::login::ClientCertificates;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
@@ -153,8 +154,8 @@ impl Sessions {
     fn place(self: &Arc<Self>, reach: Reach) -> Place {
         let mut open = self.open.lock();
         let process_id = loop {
-            let id = self.next.fetch_add(1, Ordering::Relaxed) & i32::MAX;
-            if id != 0 && !open.contains_key(&id) {
+            let id = self.next.fetch_add(1, Ordering::Relaxed) & i32::MAX | FIRST_PROCESS_ID;
+            if !open.contains_key(&id) {
                 break id;
             }
         };
@@ -180,6 +181,15 @@ impl Sessions {
         let (done, over) = oneshot::channel();
         let _ = reach.events.send(SessionEvent::Cancel(done));
         Cancelled::Told(over)
+    }
+
+    /// Returns a test for whether [`Self::stop`] would find a session of `principal` under a process id.
+    pub fn of(self: &Arc<Self>, principal: PrincipalId) -> OwnSessions {
+        let sessions = Arc::clone(self);
+        Box::new(move |process_id| {
+            let open = sessions.open.lock();
+            open.get(&process_id).is_some_and(|open| open.reach.proven.rests_on(&principal))
+        })
     }
 
     /// Stops the session with this number as `principal` asks, who or for whom it is. False: there is none.

@@ -80,6 +80,8 @@ pub struct Databases {
 /// One database.
 pub struct Served {
     database: Database,
+    /// The same with its restricted login, if it has one.
+    restricted: Option<Database>,
     credentials: Arc<Credentials>,
     state: ArcSwapOption<DatabaseState>,
     watch: DatabaseWatch,
@@ -209,6 +211,7 @@ impl Databases {
                 self.census.get().cloned(),
             ),
             credentials: Arc::clone(&self.credentials),
+            restricted: database.as_restricted(),
             database,
             state: ArcSwapOption::empty(),
             applied: Arc::clone(&self.applied),
@@ -354,6 +357,20 @@ impl Served {
         Target { database: &self.database, credentials: &self.credentials }
     }
 
+    /// Returns the login of a session: the restricted role's, or the main one. Returns `None` if the restricted role is asked
+    /// for and there is none. There is no fallback.
+    #[must_use]
+    pub fn session_target(&self, is_restricted: bool) -> Option<Target<'_>> {
+        let database = if is_restricted { self.restricted.as_ref()? } else { &self.database };
+        Some(Target { database, credentials: &self.credentials })
+    }
+
+    /// What is observed of its server.
+    #[must_use]
+    pub fn watch(&self) -> &DatabaseWatch {
+        &self.watch
+    }
+
     /// What its sessions are changing of what it defines.
     #[must_use]
     pub fn redefinitions(&self) -> &Arc<Redefinitions> {
@@ -399,7 +416,15 @@ impl Served {
             self.database.clone(),
             Arc::clone(&view.catalog),
             known,
-        );
+        )
+        .with_grants(Arc::clone(&view.grants));
+        let excess = view.grants.excess(&view.catalog, state.sensitive());
+        if let Some(column) = excess.first() {
+            tracing::warn!(
+                database = %self.database.name, columns = excess.len(), first = %column,
+                "the restricted role can read masked columns; apply the script of `writ databases harden` again"
+            );
+        }
         let state = match self.state.load_full() {
             Some(before) => state.after(&before, self.watch.as_of()),
             None => state,
@@ -438,6 +463,9 @@ impl Served {
 
     /// Waits until there is a state. `false`: there is none in time.
     pub async fn wait_ready(&self) -> bool {
+        if self.watch.is_behind_pooler() {
+            return false;
+        }
         let mut ready = self.ready.subscribe();
         let waited = tokio::time::timeout(CATALOG_WAIT, ready.wait_for(|ready| *ready)).await;
         matches!(waited, Ok(Ok(_)))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use writ_model::config::{
     ClassificationSource, ColumnClassification, CredentialRef, Database, Environment, PolicyFile,
-    Pooling, TokenKey, UpstreamTls, WhenStale,
+    Pooling, RestrictedLogin, TokenKey, UpstreamTls, WhenStale,
 };
 use writ_model::credential::ClientCertificate;
 use writ_model::ids::IdError;
@@ -130,6 +130,23 @@ fn credential(wire: Option<v1::CredentialRef>) -> Result<CredentialRef, ConvertE
     }
 }
 
+impl From<&CredentialRef> for v1::CredentialRef {
+    fn from(model: &CredentialRef) -> Self {
+        use v1::credential_ref::From as Credential;
+        let from = match model {
+            CredentialRef::File(name) => Credential::File(name.clone()),
+            CredentialRef::Variable(name) => Credential::Variable(name.clone()),
+            CredentialRef::Vault(reference) => Credential::Vault(reference.to_string()),
+            CredentialRef::None => Credential::None(true),
+        };
+        Self { from: Some(from) }
+    }
+}
+
+fn restricted_login(wire: v1::RestrictedLogin) -> Result<RestrictedLogin, ConvertError> {
+    Ok(RestrictedLogin { username: wire.username, credential: credential(wire.credential)? })
+}
+
 impl TryFrom<v1::Database> for Database {
     type Error = ConvertError;
     fn try_from(wire: v1::Database) -> Result<Self, ConvertError> {
@@ -149,6 +166,7 @@ impl TryFrom<v1::Database> for Database {
             label: label_word,
             client_certificate,
             roles,
+            restricted,
         } = wire;
         Ok(Self {
             name: id("database.name", &name)?,
@@ -192,13 +210,13 @@ impl TryFrom<v1::Database> for Database {
             }),
             // E2: a rule that is not understood must not leave the principal with the login's role.
             roles: roles.iter().map(|rule| role(rule)).collect::<Result<_, _>>()?,
+            restricted: restricted.map(restricted_login).transpose()?,
         })
     }
 }
 
 impl From<&Database> for v1::Database {
     fn from(model: &Database) -> Self {
-        use v1::credential_ref::From as Credential;
         let Database {
             name,
             environment,
@@ -215,13 +233,8 @@ impl From<&Database> for v1::Database {
             label,
             client_certificate,
             roles,
+            restricted,
         } = model;
-        let from = match credential {
-            CredentialRef::File(name) => Credential::File(name.clone()),
-            CredentialRef::Variable(name) => Credential::Variable(name.clone()),
-            CredentialRef::Vault(reference) => Credential::Vault(reference.to_string()),
-            CredentialRef::None => Credential::None(true),
-        };
         Self {
             name: name.to_string(),
             environment: environment.to_string(),
@@ -231,7 +244,7 @@ impl From<&Database> for v1::Database {
             port: u32::from(*port),
             dbname: dbname.clone(),
             username: username.clone(),
-            credential: Some(v1::CredentialRef { from: Some(from) }),
+            credential: Some(credential.into()),
             tls: match tls {
                 UpstreamTls::Disable => v1::UpstreamTls::Disable,
                 UpstreamTls::Require => v1::UpstreamTls::Require,
@@ -249,6 +262,10 @@ impl From<&Database> for v1::Database {
                 v1::ClientCertificate { certificate_file, key_file }
             }),
             roles: roles.iter().map(ToString::to_string).collect(),
+            restricted: restricted.as_ref().map(|login| v1::RestrictedLogin {
+                username: login.username.clone(),
+                credential: Some((&login.credential).into()),
+            }),
         }
     }
 }

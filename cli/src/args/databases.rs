@@ -12,9 +12,11 @@ pub(crate) enum Databases {
     /// All databases
     List,
     /// Put a database behind the edges of an environment
-    Add(AddDatabase),
+    Add(Box<AddDatabase>),
     /// Take it away
     Remove { name: String },
+    /// Print the SQL for a role that can read only its unmasked columns
+    Harden(Harden),
     /// What its columns hold; with a column, say so yourself
     Classify {
         name: String,
@@ -38,6 +40,21 @@ pub(crate) enum Databases {
         #[arg(long)]
         all: bool,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Harden {
+    /// The database's name
+    pub(crate) name: String,
+    /// Compare the role with the script instead of printing it; exits with 1 if they differ
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// The role's name [default: the one in the database's entry, or NAME_restricted]
+    #[arg(long)]
+    pub(crate) role: Option<String>,
+    /// An edge that serves the database
+    #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
+    pub(crate) edge: String,
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +89,8 @@ pub(crate) struct AddDatabase {
     /// A field of a secret in the edge's Vault with the password: secret/data/PATH#FIELD
     #[arg(long, value_name = "REFERENCE", conflicts_with_all = ["password_file", "password_variable"])]
     pub(crate) password_vault: Option<VaultRef>,
+    #[command(flatten)]
+    pub(crate) login: RestrictedLogin,
     /// A PEM file on the edge's machine with the certificate that the database asks for
     #[arg(long, value_name = "FILE", requires = "client_key_file")]
     pub(crate) client_certificate_file: Option<String>,
@@ -94,6 +113,37 @@ pub(crate) struct AddDatabase {
     pub(crate) roles: Vec<RoleRule>,
     #[arg(long = "tag", value_name = "NAME=VALUE")]
     pub(crate) tags: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestrictedLogin {
+    /// The role for read-only sessions that may see no sensitive column; see `writ databases harden`
+    #[arg(long, value_name = "ROLE", conflicts_with = "roles")]
+    pub(crate) restricted_username: Option<String>,
+    /// Like --password-file, for the restricted role
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "restricted_username",
+        group = "restricted_password"
+    )]
+    pub(crate) restricted_password_file: Option<String>,
+    /// Like --password-variable, for the restricted role
+    #[arg(
+        long,
+        value_name = "VARIABLE",
+        requires = "restricted_username",
+        group = "restricted_password"
+    )]
+    pub(crate) restricted_password_variable: Option<String>,
+    /// Like --password-vault, for the restricted role
+    #[arg(
+        long,
+        value_name = "REFERENCE",
+        requires = "restricted_username",
+        group = "restricted_password"
+    )]
+    pub(crate) restricted_password_vault: Option<VaultRef>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -6,17 +6,15 @@ use std::time::Duration;
 use serde_json::json;
 use writ_model::ahead::{REQUEST_END, REQUEST_START};
 use writ_model::sqlstate;
-use writ_proto::peer::Role;
 use writ_proto::v1;
 
 use super::approvals::status_word;
-use super::identity::{edge_address, name};
+use super::identity::connect_to_edge;
 use crate::client::Admin;
 use crate::failure::{Answer, Failure, Result, file};
-use crate::lake_client::{self, Target};
+use crate::lake_client;
 use crate::output::sentence;
 use crate::settings::Settings;
-use crate::token_exchange;
 
 /// How often it is asked whether a request is decided.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -39,17 +37,7 @@ pub(super) async fn request(
     wait: bool,
 ) -> Result<Answer> {
     let text = std::fs::read_to_string(&change.file).map_err(|error| file(&change.file, error))?;
-    let (host, port) = edge_address(&change.edge)?;
-    let password = token_exchange::for_database(settings, &change.database).await?;
-    let target = Target {
-        host: host.to_owned(),
-        port,
-        user: name(&password.principal).to_owned(),
-        password: password.token.clone(),
-        dbname: change.database.clone(),
-        ca: Some(settings.ca()?.into()),
-    };
-    let session = lake_client::connect(&target, Role::Edge).await?;
+    let session = connect_to_edge(settings, &change.edge, &change.database).await?;
     let asked = format!("{REQUEST_START}{}{REQUEST_END}", text.replace('\'', "''"));
     let Err(answer) = session.simple_query(&asked).await else {
         return Err(Failure::no(

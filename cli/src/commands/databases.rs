@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use writ_model::config::BEHIND_POOLER;
+use writ_model::credential::VaultRef;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -42,10 +44,16 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
         Databases::List => list(settings).await,
         Databases::Add(add) => {
             let (name, environment) = (add.name.clone(), add.environment.clone());
-            let command = database(add)?;
+            let command = database(*add)?;
             let mut admin = client::connect(settings).await?;
             let reply = client::submit(&mut admin, command).await?;
             let reach = reach(&mut admin, &name, &environment, reply.epoch).await?;
+            if reach == Reach::Pooler {
+                return Err(Failure::no(format!(
+                    "{name} cannot be served: {BEHIND_POOLER}. Add it again with the host and port of PostgreSQL itself \
+                     (Writ pools with --pooling transaction), or run `writ databases remove {name}`"
+                )));
+            }
             let value = json!({
                 "first_event": reply.first_event, "last_event": reply.last_event,
                 "epoch": reply.epoch, "reached_by": reach.by(),
@@ -60,6 +68,7 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
             }
             Ok(Answer::Done)
         }
+        Databases::Harden(harden) => super::harden::run(settings, harden).await,
         Databases::Remove { name } => {
             let what = format!("{name} is removed");
             let mut admin = client::connect(settings).await?;
@@ -110,6 +119,8 @@ enum Reach {
     By(String),
     /// None of these did, in [`REACH_WITHIN`].
     Not(Vec<String>),
+    /// Its address is a connection pooler.
+    Pooler,
     /// No edge of the environment is connected.
     NoEdge,
 }
@@ -119,7 +130,7 @@ impl Reach {
     fn by(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
-            Self::Not(_) | Self::NoEdge => None,
+            Self::Not(_) | Self::Pooler | Self::NoEdge => None,
         }
     }
 
@@ -130,6 +141,7 @@ impl Reach {
                 "NOT reached yet by {}: the edge's log says why; look at host, port, role, password and --tls, and add it again",
                 edges.join(", ")
             ),
+            Self::Pooler => BEHIND_POOLER.to_owned(),
             Self::NoEdge => format!(
                 "nobody has tried to reach it: no edge of {environment} is connected (`writ edges list`)"
             ),
@@ -145,9 +157,13 @@ impl Reach {
         let reached = |edge: &&v1::EdgeStatus| {
             edge.served_epoch >= epoch && !edge.unreached.iter().any(|unreached| unreached == name)
         };
+        let met_pooler = |edge: &v1::EdgeStatus| {
+            edge.served_epoch >= epoch && edge.behind_pooler.iter().any(|behind| behind == name)
+        };
         match edges.iter().find(reached) {
             Some(edge) => Self::By(edge.id.clone()),
             None if edges.is_empty() => Self::NoEdge,
+            None if edges.iter().any(met_pooler) => Self::Pooler,
             None => Self::Not(edges.into_iter().map(|edge| edge.id).collect()),
         }
     }
@@ -205,6 +221,7 @@ fn row(database: v1::Database) -> Value {
         label,
         client_certificate: _,
         roles,
+        restricted,
     } = database;
     let pooling = if shared_connections == 0 { "session" } else { "transaction" };
     json!({
@@ -212,18 +229,27 @@ fn row(database: v1::Database) -> Value {
         "port": port, "dbname": dbname, "username": username, "tls": tls,
         "pooling": pooling, "shared_connections": shared_connections,
         "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
+        "restricted_username": restricted.map(|login| login.username),
         // Only administrators are told where.
         "at": if host.is_empty() { String::new() } else if host.contains([',', ':']) { format!("{host}/{dbname}") } else { format!("{host}:{port}/{dbname}") },
     })
 }
 
-fn database(add: AddDatabase) -> Result<Command> {
-    let from = match (add.password_file, add.password_variable, add.password_vault) {
+fn credential(
+    file: Option<String>,
+    variable: Option<String>,
+    vault: Option<VaultRef>,
+) -> v1::CredentialRef {
+    let from = match (file, variable, vault) {
         (Some(path), _, _) => v1::credential_ref::From::File(path),
         (None, Some(name), _) => v1::credential_ref::From::Variable(name),
         (None, None, Some(reference)) => v1::credential_ref::From::Vault(reference.to_string()),
         (None, None, None) => v1::credential_ref::From::None(true),
     };
+    v1::CredentialRef { from: Some(from) }
+}
+
+fn database(add: AddDatabase) -> Result<Command> {
     let certificate = add.client_certificate_file.zip(add.client_key_file);
     let tls = match add.tls {
         Tls::Disable => v1::UpstreamTls::Disable,
@@ -239,7 +265,15 @@ fn database(add: AddDatabase) -> Result<Command> {
         host: add.host,
         port: add.port.into(),
         username: add.username,
-        credential: Some(v1::CredentialRef { from: Some(from) }),
+        credential: Some(credential(add.password_file, add.password_variable, add.password_vault)),
+        restricted: add.login.restricted_username.map(|username| v1::RestrictedLogin {
+            username,
+            credential: Some(credential(
+                add.login.restricted_password_file,
+                add.login.restricted_password_variable,
+                add.login.restricted_password_vault,
+            )),
+        }),
         tls: tls.into(),
         shared_connections: match add.pooling {
             Pooling::Session => 0,

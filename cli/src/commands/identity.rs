@@ -126,6 +126,25 @@ pub(crate) async fn connect(settings: &Settings, connect: &Connect) -> Result<An
     Err(Failure::no(format!("psql cannot be run: {error}; install it (Debian: postgresql-client)")))
 }
 
+/// Opens a session of the logged-in principal on `database`, through the edge at `HOST:PORT`.
+pub(super) async fn connect_to_edge(
+    settings: &Settings,
+    edge: &str,
+    database: &str,
+) -> Result<tokio_postgres::Client> {
+    let (host, port) = edge_address(edge)?;
+    let password = crate::token_exchange::for_database(settings, database).await?;
+    let target = crate::lake_client::Target {
+        host: host.to_owned(),
+        port,
+        user: name(&password.principal).to_owned(),
+        password: password.token.clone(),
+        dbname: database.to_owned(),
+        ca: Some(settings.ca()?.into()),
+    };
+    crate::lake_client::connect(&target, writ_proto::peer::Role::Edge).await
+}
+
 /// The host and the port of an edge.
 pub(super) fn edge_address(edge: &str) -> Result<(&str, u16)> {
     let parts = edge.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));

@@ -8,6 +8,7 @@ pub(crate) mod databases;
 pub(crate) mod edges;
 pub(crate) mod environments;
 pub(crate) mod evidence;
+pub(crate) mod harden;
 pub(crate) mod identities;
 pub(crate) mod identity;
 pub(crate) mod passwords;

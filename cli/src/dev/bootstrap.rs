@@ -8,7 +8,7 @@ use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
 use super::files::{Choices, SECRETS};
-use super::postgres::Postgres;
+use super::postgres::{Postgres, RESTRICTED_ROLE};
 use crate::args::Stale;
 use crate::client::{Admin, submit};
 use crate::commands::environments::environment;
@@ -35,12 +35,13 @@ pub(super) struct Sample {
 }
 
 /// The sample principals, in the order they are added: an agent after the person behind it.
-pub(super) const SAMPLES: [Sample; 6] = [
+pub(super) const SAMPLES: [Sample; 7] = [
     sample("DEVELOPER", "user:dana", "Dana (developer)", &["developers"], ""),
     sample("ADMIN", "user:ada", "Ada (administrator)", &["admins"], ""),
     sample("DBA1", "user:dbora", "Dbora (DBA)", &["dba"], ""),
     sample("DBA2", "user:dboris", "Dboris (DBA)", &["dba"], ""),
     sample("AUDITOR", "user:audrey", "Audrey (auditor)", &["auditors"], ""),
+    sample("ANALYST", "user:anna", "Anna (analyst)", &["analysts"], ""),
     sample("AGENT", "agent:copilot", "Copilot, for Dana", &["agents"], "user:dana"),
 ];
 
@@ -72,10 +73,16 @@ pub(super) async fn run(admin: &mut Admin, dir: &Path, choices: &Choices) -> Res
     }
     // With another --port-base it is at another place than the last time.
     let wanted = match known.into_iter().find(|known| known.name == name) {
-        Some(known) if (&known.host, known.port) == (&database.host, database.port) => None,
+        Some(known) if (&known.host, known.port) == (&database.host, database.port) => {
+            // A directory of an earlier version has no restricted role yet.
+            let lacks = known.restricted.is_none() && known.roles.is_empty();
+            let restricted = database.restricted.filter(|_| lacks);
+            restricted.is_some().then_some(v1::Database { restricted, ..known })
+        }
         Some(known) => {
-            let v1::Database { host, port, credential, .. } = database;
-            Some(v1::Database { host, port, credential, ..known })
+            let v1::Database { host, port, credential, restricted, .. } = database;
+            let restricted = restricted.filter(|_| known.roles.is_empty());
+            Some(v1::Database { host, port, credential, restricted, ..known })
         }
         None => Some(database),
     };
@@ -126,7 +133,14 @@ fn database(dir: &Path, choices: &Choices) -> Result<v1::Database> {
             (target, password_file, tls)
         }
     };
-    let from = v1::credential_ref::From::File(password_file.display().to_string());
+    let in_file = |path: &Path| v1::CredentialRef {
+        from: Some(v1::credential_ref::From::File(path.display().to_string())),
+    };
+    // Roles are created only in the private PostgreSQL.
+    let restricted = choices.database_url.is_none().then(|| v1::RestrictedLogin {
+        username: RESTRICTED_ROLE.to_owned(),
+        credential: Some(in_file(&Postgres::new(dir, choices).restricted_password_file())),
+    });
     Ok(v1::Database {
         name: target.dbname.clone(),
         environment: ENVIRONMENT.to_owned(),
@@ -136,13 +150,14 @@ fn database(dir: &Path, choices: &Choices) -> Result<v1::Database> {
         port: target.port.into(),
         dbname: target.dbname,
         username: target.user,
-        credential: Some(v1::CredentialRef { from: Some(from) }),
+        credential: Some(in_file(&password_file)),
         tls: tls.into(),
         shared_connections: 0,
         target_session_attrs: String::new(),
         label: String::new(),
         client_certificate: None,
         roles: Vec::new(),
+        restricted,
     })
 }
 

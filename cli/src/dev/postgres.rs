@@ -15,6 +15,8 @@ use crate::lake_client::{self, Target};
 const SUPERUSER: &str = "postgres";
 /// The role that the edge logs in with; it owns the shop and is not a superuser.
 const APP_ROLE: &str = "shop_app";
+/// The role that can read the shop's unmasked columns and nothing else.
+pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
 /// The sample database.
 const SHOP: &str = "shop";
 /// The sample's tables and rows.
@@ -137,6 +139,19 @@ impl<'a> Postgres<'a> {
     /// The file with the edge's password.
     pub(super) fn password_file(&self) -> PathBuf {
         self.dir.join(SECRETS).join("shop_app.password")
+    }
+
+    /// The file with the restricted role's password.
+    pub(super) fn restricted_password_file(&self) -> PathBuf {
+        self.dir.join(SECRETS).join(format!("{RESTRICTED_ROLE}.password"))
+    }
+
+    /// Applies the script of `writ databases harden`, and sets the restricted role's password.
+    pub(super) async fn harden(&self, script: &str) -> Result<()> {
+        let shop = lake_client::plain(&self.superuser(SHOP)?).await?;
+        let password = secret(&self.restricted_password_file())?;
+        let script = format!("{script} ALTER ROLE {RESTRICTED_ROLE} PASSWORD '{password}'");
+        shop.batch_execute(&script).await.map_err(|e| sql(&e))
     }
 
     /// The shop without the proxy, as the role that the edge uses too.

@@ -75,6 +75,17 @@ pub(super) async fn answers(target: &Target, role: Role) -> Result<()> {
     Ok(())
 }
 
+/// Whether the edge has seen the restricted role's grants. Until then it masks every column for that role, even keys.
+pub(super) async fn reads_keys(analyst: &Target) -> Result<()> {
+    // The sample may have been changed since it was made, and then there is nothing to wait for.
+    let Ok(client) = lake_client::connect(analyst, Role::Edge).await else { return Ok(()) };
+    let masked = "SELECT 1 FROM products HAVING count(DISTINCT id) < count(*)";
+    match client.query(masked, &[]).await {
+        Ok(rows) if !rows.is_empty() => Err(Failure::no("the edge has not seen its grants yet")),
+        _ => Ok(()),
+    }
+}
+
 /// Waits for a plane that was started again: the control plane answers, a node is connected and listens.
 pub(super) async fn restarted(
     dir: &Path,

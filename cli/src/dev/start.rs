@@ -11,14 +11,14 @@ use super::env::{self, EnvFile, pid_name};
 use super::files::{self, Choices, RunFile, SECRETS, choose};
 use super::launch::{self, Planes, config_path};
 use super::people::{self, Tokens};
-use super::postgres::{self, Postgres};
+use super::postgres::{self, Postgres, RESTRICTED_ROLE};
 use super::{process, progress, ready};
 use crate::args::{DevStart, Plane};
 use crate::client::Admin;
 use crate::failure::{Answer, Failure, Result, file};
-use crate::lake_client::Target;
-use crate::logging;
+use crate::lake_client::{self, Target};
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
+use crate::{commands, logging};
 
 /// Names and addresses that every plane of `writ dev` serves under.
 const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
@@ -145,12 +145,23 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
     let (developer, auditor) = (targets.edge("DEVELOPER")?, targets.lake("AUDITOR")?);
     let edge = || ready::answers(&developer, Role::Edge);
     ready::until("the edge", || planes.check(dir), edge).await?;
+    if choices.database_url.is_none() {
+        harden(&Postgres::new(dir, choices), &developer, &targets.edge("ANALYST")?).await?;
+    }
     let lake = || ready::answers(&auditor, Role::Lake);
     ready::until("the lake's SQL", || planes.check(dir), lake).await?;
     let run = planes.run_file(detach);
     run.save(dir)?;
     env::write_services(&services_file(dir), &targets.services()?)?;
     targets.env(run)?.write(dir)
+}
+
+/// Sets up the restricted role of the sample shop.
+async fn harden(postgres: &Postgres<'_>, developer: &Target, analyst: &Target) -> Result<()> {
+    progress("PostgreSQL: granting the unmasked columns to the restricted role");
+    let session = lake_client::connect(developer, Role::Edge).await?;
+    postgres.harden(&commands::harden::script(&session, RESTRICTED_ROLE).await?).await?;
+    ready::until("the restricted role", || Ok(()), || ready::reads_keys(analyst)).await
 }
 
 async fn start_control_plane(planes: &mut Planes, dir: &Path, choices: &Choices) -> Result<Admin> {
@@ -232,7 +243,7 @@ fn edge_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> EdgeF
         drain_seconds: 10,
         census_seconds: 5,
         take_over: false,
-        sessions_per_principal_max: 0,
+        sessions_per_principal_max: None,
         sessions_per_agent_max: crate::planes::sessions_per_agent_max(),
         statements_per_second: 0,
         statements_per_second_of_agents: 500,
@@ -348,6 +359,8 @@ In another terminal:
     psql service=developer -c 'SELECT id, full_name, ssn, email, loyalty_tier FROM customers LIMIT 3'
     # An administrator reads the same, unmasked.
     psql service=admin -c 'SELECT id, full_name, ssn, email, loyalty_tier FROM customers LIMIT 3'
+    # An analyst only reads, as a database role that has no privilege on the masked columns.
+    psql service=analyst -c 'SELECT current_user, id, ssn, loyalty_tier FROM customers LIMIT 3'
     # An agent drops a table: refused, and the session goes on.
     psql service=agent -c 'DROP TABLE orders' -c 'SELECT count(*) FROM orders'
     # A developer deletes everything: it waits for a DBA ...
@@ -397,7 +410,7 @@ mod tests {
         .into_iter()
         .map(str::to_owned)
         .collect::<Vec<_>>();
-        for role in ["DEVELOPER", "ADMIN", "DBA1", "DBA2", "AUDITOR", "AGENT"] {
+        for role in ["DEVELOPER", "ADMIN", "DBA1", "DBA2", "AUDITOR", "ANALYST", "AGENT"] {
             names.extend([format!("WRIT_TOKEN_{role}"), format!("WRIT_URL_{role}")]);
         }
         for name in names {

@@ -53,6 +53,12 @@ pub struct ControlNodes {
 }
 
 impl ControlNodes {
+    /// Whether this number was given to a node that has not been shut out.
+    #[must_use]
+    pub fn is_admitted(&self, id: u64) -> bool {
+        (1..=self.last).contains(&id) && !self.removed.contains(&id)
+    }
+
     /// Whether the control plane never had another node than its first.
     #[must_use]
     pub fn is_untouched(&self) -> bool {

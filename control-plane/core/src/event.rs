@@ -23,7 +23,7 @@ use crate::identity::review::ReviewedAccount;
 
 /// The newest form of the log that this version knows. A log begins at 0. Each release that writes anything new (a kind of event, or a
 /// field in one) has a level of its own: versions before it would leave that out without a word, and go on with another state.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// Who caused an event: a principal, `edge:NAME`, `lake:NAME` or `system`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -441,7 +441,6 @@ impl Event {
             | Self::GroupAdded { .. }
             | Self::EnvironmentSet { .. }
             | Self::LoginsProposed { .. }
-            | Self::DatabaseSet { .. }
             | Self::DatabaseRemoved { .. }
             | Self::ClassificationDetected { .. }
             | Self::ClassificationOverridden { .. }
@@ -470,6 +469,9 @@ impl Event {
             | Self::InvitationUsed { .. }
             | Self::TokenIssued { .. }
             | Self::LevelRaised { .. } => 0,
+            // The restricted role, and several statements of a change in one query string.
+            Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
+            Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
             // Changes that are approved before they run.
             Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
             Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),

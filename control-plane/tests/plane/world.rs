@@ -332,6 +332,7 @@ pub(crate) fn database(name: &str) -> v1::Database {
         label: String::new(),
         client_certificate: None,
         roles: Vec::new(),
+        restricted: None,
     }
 }
 

@@ -268,6 +268,13 @@ pub struct EncodedInputs {
     written_in: AtomicU64,
 }
 
+impl PartialEq for EncodedInputs {
+    /// Compares what they say, not where they have been written.
+    fn eq(&self, other: &Self) -> bool {
+        (&self.inputs, &self.facts) == (&other.inputs, &other.facts)
+    }
+}
+
 impl EncodedInputs {
     /// Encodes what was asked about `facts`; `inputs` is given their digest.
     #[must_use]

@@ -12,11 +12,12 @@ pub mod meant;
 mod missing;
 mod moves;
 mod question;
+pub mod restricted;
 mod roles;
 pub mod sensitivity;
 
 pub use contents::{Contents, Sensitive, masks};
 pub use former::{FormerNames, REMEMBERED};
 pub use labels::is_label_only;
-pub use question::{Asker, Decided, Question, refusal, unknown};
+pub use question::{Asker, Decided, Masking, Question, refusal, unknown};
 pub use roles::{SessionRules, connect, role_of};

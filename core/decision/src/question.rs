@@ -1,9 +1,11 @@
 //! The question and its answer.
 
+use std::sync::Arc;
+
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
-    Catalog, ColumnMasks, Decision, Denial, Epoch, Limits, OpaqueReason, RuleId, StatementFacts,
-    StatementKind, Verdict,
+    Catalog, ColumnMasks, ColumnRef, Decision, Denial, Epoch, Limits, OpaqueReason, RuleId,
+    StatementFacts, StatementKind, Verdict,
 };
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
 use writ_sql::{Analysis, Names, Qualified, Rewrite, WrittenBack};
@@ -53,6 +55,8 @@ pub struct Decided {
     pub sqlstate: SqlState,
     /// The text to send instead, with masks or a label written in.
     pub rewritten: Option<String>,
+    /// What that rewrite means for the result.
+    pub masking: Masking,
     /// The text to send instead where only the schemas of its names are written in.
     pub qualified: Option<Qualified>,
     /// Values for masked columns that may be masks which came back.
@@ -63,6 +67,15 @@ pub struct Decided {
     pub tries: u32,
     /// Whether rows that it changes stay counted as guesses when they are committed.
     pub frees_keys: bool,
+}
+
+/// What the rewrite of a statement means for its result.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Masking {
+    /// Whether the statement was rewritten only because it names a relation with masked columns. Its result is unchanged.
+    pub is_precaution: bool,
+    /// The masked columns that it filters, joins, groups or aggregates, if there are any.
+    pub computed_on: Option<Arc<[ColumnRef]>>,
 }
 
 /// A refusal that is made without asking policy, in the name of a rule of Writ's own.
@@ -130,9 +143,13 @@ impl Question<'_> {
         facts.opaque.extend(analysis.oracles(catalog, masks));
         facts.opaque.extend(self.shows_by_moving(&facts));
         let rewrite = analysis.rewrite_noting(catalog, self.names, masks);
+        let mut masking = Masking::default();
         let (rewritten, written_back) = match rewrite {
             Ok(found) => {
                 facts.opaque.extend(found.defined_over);
+                masking.is_precaution = found.is_precaution;
+                masking.computed_on =
+                    (!found.computed_on.is_empty()).then(|| found.computed_on.into());
                 match found.rewrite {
                     Rewrite::Unchanged => (None, Vec::new()),
                     Rewrite::Text(text) => (Some(text), found.written_back),
@@ -165,6 +182,7 @@ impl Question<'_> {
             decision,
             sqlstate,
             rewritten,
+            masking,
             qualified,
             written_back,
         }
@@ -214,6 +232,7 @@ impl Decided {
             decision,
             sqlstate,
             rewritten: None,
+            masking: Masking::default(),
             qualified: None,
             written_back: Vec::new(),
             asks_constraints: false,

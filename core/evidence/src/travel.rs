@@ -15,6 +15,7 @@ const PLACE: &[&str] = &[
     "label",
     "client_certificate",
     "roles",
+    "restricted",
 ];
 /// Parts of events that help nobody but an attacker. Where databases are the lake itself shows administrators alone.
 const NEVER: &[(&str, &str, &[&str])] =

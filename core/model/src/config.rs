@@ -48,6 +48,9 @@ pub const SHARED_CONNECTIONS: u16 = 20;
 /// Connections to a database that sessions may share, at most.
 pub const SHARED_CONNECTIONS_MAX: u16 = 10_000;
 
+/// Why a database that is reached through a connection pooler cannot be served.
+pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBouncer, which does not pass startup parameters on";
+
 /// How long a session keeps its connection to the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "mode")]
@@ -101,6 +104,27 @@ pub struct Database {
     /// Which of its roles principals act as; none: the one that the edge logs in with, all of them.
     #[serde(default)]
     pub roles: Vec<RoleRule>,
+    /// The login of read-only sessions that may see no sensitive column. `None`: they log in like all others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restricted: Option<RestrictedLogin>,
+}
+
+/// A database role that can read unmasked columns and nothing else. `writ databases harden` prints the SQL that creates it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestrictedLogin {
+    /// The role's name.
+    pub username: String,
+    /// Where its password is.
+    pub credential: CredentialRef,
+}
+
+impl Database {
+    /// Returns this entry with the restricted login in place of the main one, if it has one.
+    #[must_use]
+    pub fn as_restricted(&self) -> Option<Self> {
+        let RestrictedLogin { username, credential } = self.restricted.clone()?;
+        Some(Self { username, credential, restricted: None, ..self.clone() })
+    }
 }
 
 /// Who said what a column holds.

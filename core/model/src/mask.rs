@@ -29,6 +29,9 @@ pub struct ColumnMasks {
     /// Whether what the server tells of its own work is hidden.
     #[serde(default)]
     hides_work: bool,
+    /// Whether the session connects as the database's restricted role.
+    #[serde(default)]
+    is_restricted: bool,
 }
 
 impl ColumnMasks {
@@ -86,6 +89,25 @@ impl ColumnMasks {
     #[must_use]
     pub fn hides_work(&self) -> bool {
         self.hides_work
+    }
+
+    /// Turns these into the masks of a session that connects as the restricted role. That role cannot read a masked column, so
+    /// every mask becomes a constant, and no column can be matched.
+    pub fn restrict(&mut self) {
+        self.is_restricted = true;
+        self.matched.clear();
+        let relations = self.by_relation.values_mut().flat_map(BTreeMap::values_mut);
+        for mask in relations.flat_map(BTreeMap::values_mut) {
+            if mask.kind != MaskKind::Null {
+                mask.kind = MaskKind::Redact;
+            }
+        }
+    }
+
+    /// Whether [`Self::restrict`] was called.
+    #[must_use]
+    pub fn is_restricted(&self) -> bool {
+        self.is_restricted
     }
 
     /// Of how many masked values a row that `facts` changes could tell a bit, if the change were undone: of those that it

@@ -27,6 +27,22 @@ permit (
   resource
 );
 
+// Analysts only read. Where a database has a restricted role, their sessions connect as that role.
+@id("pack.analysts")
+@access_mode("read_only")
+permit (principal is User in Group::"analysts", action in [Action::"Connect", Action::"Read", Action::"Export"], resource)
+unless {
+  principal in Group::"developers" || principal in Group::"dba" || principal in Group::"admins"
+};
+
+// In an incident, a DBA ends the session that blocks the others.
+@id("pack.dba-stop-sessions")
+permit (principal is User, action == Action::"Call", resource)
+when {
+  (principal in Group::"dba" || principal in Group::"admins") &&
+  resource.schema == "pg_catalog" && ["pg_cancel_backend", "pg_terminate_backend"].contains(resource.name)
+};
+
 // Holds are made by taking this back: see guardrails.cedar.
 @id("pack.no-approval-needed")
 permit (principal, action == Action::"WithoutApproval", resource);

@@ -246,6 +246,7 @@ impl Walk<'_> {
         below.names_changed = self.names_changed && !resolved;
         below.definitions_changed = self.definitions_changed;
         below.in_body = true;
+        below.counts_all_meanings = true;
         let allowed = self.bodies.allowed.clone();
         below.made.clone_from(&self.made);
         std::mem::swap(&mut below.bodies, &mut self.bodies);

@@ -241,24 +241,24 @@ impl Walk<'_> {
         self.catalog.functions_named(name).filter(reaches).map(|f| f.oid).collect()
     }
 
-    /// Whether `name` after a row, as in `t.name` or `(row).name`, can be a function; notes it.
-    pub(crate) fn attribute_function(&mut self, name: &str) -> bool {
+    /// Treats `name` in `x.name` or `(x).name` as the call `name(x)`. Returns whether such a function exists.
+    pub(crate) fn attribute_call(&mut self, name: &str) -> bool {
+        // A type name in this position is a cast.
+        self.see_call(name);
         if name == "current_setting" {
             self.current_setting(&mut []);
         }
-        // A field of a composite type may have any name: what is called so has to be a function.
-        let is_function = self.catalog.functions_named(name).next().is_some();
-        if is_function || self.made_functions.contains(name) || !self.lists_functions() {
-            self.by_name(name);
-        }
-        if self.made_functions.contains(name) {
+        let is_made = self.made_functions.contains(name);
+        let is_builtin = self.catalog.functions_named(name).any(|f| is_system_schema(&f.schema));
+        if is_made || is_builtin || !self.user_functions("", name).is_empty() {
+            self.function_name(&[name.to_owned()], None);
+            self.advisory_lock(name);
+            self.keeps_rows(functions::carries_away(name));
             return true;
         }
-        let reached = self.user_functions("", name);
-        for function in &reached {
-            self.run(*function);
+        if !self.lists_functions() {
+            self.by_name(name);
         }
-        !reached.is_empty()
-            || self.catalog.functions_named(name).any(|f| is_system_schema(&f.schema))
+        false
     }
 }

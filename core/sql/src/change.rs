@@ -308,7 +308,7 @@ fn value_of(target: &Node) -> Option<&Node> {
 }
 
 /// Whether an expression in a list stands for one value: `*` stands for any number.
-fn is_one(value: &Node) -> bool {
+pub(crate) fn is_one(value: &Node) -> bool {
     match &value.node {
         Some(NodeEnum::ColumnRef(column)) => column.fields.last().and_then(parse::string).is_some(),
         Some(NodeEnum::AIndirection(access)) => {

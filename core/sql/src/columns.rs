@@ -1,41 +1,67 @@
-//! Column names in expressions: which entry each can mean, and what reading it notes.
+//! Resolves column references, and records the columns that they read.
+//!
+//! A mistake here must not expose data (E7). Relations in FROM are replaced whatever this module finds. For the two cases that
+//! have no replacement, it does not rely on its own choice between scopes:
+//!
+//! - In function bodies and views, a name counts as a read of everything that it could mean in any enclosing scope.
+//! - A name that could mean a masked column of a write's target is either qualified with the inner relation that was chosen for
+//!   it, so that PostgreSQL cannot choose otherwise, or it counts as a read of the target.
 
 use std::rc::Rc;
 
-use pg_query::{NodeEnum, protobuf as pb};
+use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{ColumnMasks, OpaqueReason};
 
 use crate::scope::{Entry, Hit, Source};
 use crate::walk::{COMPARISONS_MAX, Walk};
 use crate::{mask, parse};
 
+/// The entries in scope that match a name, innermost first.
+#[derive(Default)]
+pub(crate) struct Matches {
+    /// The entries that PostgreSQL may choose.
+    pub(crate) likely: Vec<Rc<Entry>>,
+    /// The entries that an inner one shadows, according to this analysis.
+    shadowed: Vec<Rc<Entry>>,
+}
+
+impl Matches {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<Entry>> {
+        self.likely.iter().chain(&self.shadowed)
+    }
+}
+
+/// The columns in scope that match an unqualified name.
+#[derive(Default)]
+struct ColumnMatches {
+    entries: Matches,
+    /// Whether the name is certain to be a column, and therefore not a whole row.
+    is_column: bool,
+    /// Whether an entry with unknown columns, or the select list, may supply the name.
+    may_be_other: bool,
+}
+
 impl Walk<'_> {
-    /// A column name in an expression.
+    /// Resolves a column reference in an expression.
     pub(crate) fn column(&mut self, column: &mut pb::ColumnRef) {
         if !self.afford() {
             return;
         }
         let fields = parse::strings(&column.fields);
-        let (qualifier, last) = match fields.as_slice() {
-            [] => return,
-            [.., last] => (fields.get(..fields.len() - 1).unwrap_or_default(), last.as_str()),
-        };
+        let Some((last, qualifier)) = fields.split_last() else { return };
         let star = column.fields.last().is_some_and(|n| parse::string(n).is_none());
         match qualifier {
             [] if star => self.star(),
-            [] => self.unqualified(last),
+            [] => self.unqualified(column, last),
             [.., table] => {
                 let schema = qualifier.len().checked_sub(2).and_then(|at| qualifier.get(at));
-                let Some(entry) = self.entry(schema.map(String::as_str), table) else {
+                let entries = self.entries_named(schema.map(String::as_str), table);
+                let Some(nearest) = entries.likely.first() else {
                     return self.opaque(OpaqueReason::UnknownColumn(fields.join(".")));
                 };
-                if star {
-                    self.read_entry(&entry, None);
-                } else {
-                    self.qualified(&entry, last);
-                }
+                self.qualified(&entries, (!star).then_some(last));
                 // A subselect has no schema: the qualifier that named one must go.
-                if entry.replaced && qualifier.len() > 1 {
+                if nearest.replaced && qualifier.len() > 1 {
                     column.fields.drain(..qualifier.len() - 1);
                 }
             }
@@ -72,25 +98,58 @@ impl Walk<'_> {
         }
     }
 
-    fn qualified(&mut self, entry: &Entry, name: &str) {
-        match entry.hit(name) {
-            Hit::Column(column) => self.read_column(entry, &column),
-            Hit::System(column) => self.system_column(entry, &column),
-            Hit::Maybe | Hit::Derived => {}
-            Hit::None => {
-                // `t.f` calls f(t) where t has no column f.
-                self.read_entry(entry, None);
-                if !self.attribute_function(name) {
-                    let text = format!("{}.{name}", entry.alias);
-                    self.opaque(OpaqueReason::UnknownColumn(text));
-                }
+    /// Resolves `alias.name`, or `alias.*` if `name` is `None`.
+    fn qualified(&mut self, entries: &Matches, name: Option<&str>) {
+        let Some(nearest) = entries.likely.first() else { return };
+        // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
+        // PL/pgSQL does not: a variable has the field, or the function fails.
+        let variables = self.levels.iter().filter(|l| l.has_variables).flat_map(|l| &l.entries);
+        let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
+        let may_call = !entries.all().all(is_variable);
+        let is_function = name.is_some_and(|name| {
+            may_call && !self.is_proven_column(entries, name) && self.attribute_call(name)
+        });
+        let is_trusted = |entry: &&Rc<Entry>| !entry.target || nearest.replaced;
+        let shadowed = entries.shadowed.iter();
+        let counted: Vec<&Rc<Entry>> = shadowed
+            .filter(|e| self.counts_all_meanings || (self.masks.is_some() && !is_trusted(e)))
+            .collect();
+        for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
+            match name.map(|name| entry.hit(name)) {
+                None => self.read_entry(entry, None),
+                Some(Hit::Column(column)) => self.read_column(entry, &column, at == 0),
+                Some(Hit::Maybe | Hit::Derived) => {}
+                Some(Hit::System(_) | Hit::None) if is_function => self.read_entry(entry, None),
+                Some(Hit::System(column)) => self.system_column(entry, &column, at == 0),
+                Some(Hit::None) => {}
             }
+        }
+        let lacks = |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == Hit::None);
+        if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
+            self.read_entry(nearest, None);
+            self.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
     }
 
-    /// A column in an expression. In RETURNING a masked column of the target gives way to its mask.
-    fn read_column(&mut self, entry: &Entry, column: &str) {
-        if let (true, true, Some(masks)) = (self.returning, entry.target, self.masks)
+    /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
+    fn is_proven_column(&self, entries: &Matches, name: &str) -> bool {
+        let has_column = |entry: &Rc<Entry>| match entry.hit(name) {
+            Hit::Column(_) => !matches!(entry.source, Source::Relation { columns: None, .. }),
+            Hit::Derived => true,
+            Hit::System(_) | Hit::Maybe | Hit::None => false,
+        };
+        // PostgreSQL gives a name to a FROM item without an alias, such as `coalesce(…)`. The qualifier may be that name.
+        let is_unnamed = |entry: &Rc<Entry>| {
+            entry.alias.is_empty() && matches!(entry.source, Source::Derived(_))
+        };
+        entries.all().all(has_column)
+            && !self.levels.iter().flat_map(|level| &level.entries).any(is_unnamed)
+    }
+
+    /// Records a read of a column. In RETURNING, a masked column of the target is replaced by its mask if the target is the
+    /// nearest match.
+    fn read_column(&mut self, entry: &Entry, column: &str, is_nearest: bool) {
+        if let (true, Some(masks)) = (self.returning && entry.target && is_nearest, self.masks)
             && let Some(masked) = self.masked_value(entry, column, masks)
         {
             self.replacement = Some(masked);
@@ -111,7 +170,7 @@ impl Walk<'_> {
         mask::value_of(&entry.alias, relation.column(column)?, &mask)
     }
 
-    fn system_column(&mut self, entry: &Entry, column: &str) {
+    fn system_column(&mut self, entry: &Entry, column: &str, is_nearest: bool) {
         // The server asks for the right to read, of the target of a change too.
         if let Source::Relation { schema, name, only, .. } = &entry.source
             && let Some(relation) = self.catalog.relation(schema, name)
@@ -119,6 +178,7 @@ impl Walk<'_> {
             self.read(relation, &[], *only);
         }
         match entry.oid {
+            _ if !is_nearest => {}
             Some(oid) if column == "tableoid" => self.replacement = mask::oid(oid),
             _ if entry.places.contains(&column) => {}
             _ if entry.replaced => {
@@ -128,59 +188,142 @@ impl Walk<'_> {
         }
     }
 
-    fn unqualified(&mut self, name: &str) {
-        let mut hits = Vec::new();
-        let (mut found, mut maybe) = (false, false);
-        let mut outermost = self.levels.len();
-        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
-            maybe |= level.outputs;
-            for entry in level.entries.iter().filter(|e| e.unqualified) {
-                if entry.hit(name) != Hit::None {
-                    outermost = depth;
-                }
-                match entry.hit(name) {
-                    Hit::Maybe => maybe = true,
-                    Hit::None => {}
-                    hit => {
-                        found = true;
-                        hits.push((Rc::clone(entry), hit));
-                    }
-                }
-            }
-            if found && !maybe {
-                break;
+    /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
+    fn unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
+        let columns = self.columns_named(name);
+        let mut rows = self.find_entries(None, name).0;
+        // An entry's own column of that name always takes precedence over its whole row.
+        let has_column = |e: &Rc<Entry>| {
+            let is_listed = matches!(e.source, Source::Relation { columns: Some(_), .. });
+            e.unqualified && is_listed && matches!(e.hit(name), Hit::Column(_))
+        };
+        rows.likely.retain(|entry| !has_column(entry));
+        rows.shadowed.retain(|entry| !has_column(entry));
+        if columns.is_column {
+            rows.shadowed.append(&mut rows.likely);
+        } else if !rows.likely.is_empty() {
+            self.entry(None, name);
+        } else if columns.entries.likely.is_empty() && !columns.may_be_other {
+            self.opaque(OpaqueReason::UnknownColumn(name.to_owned()));
+        }
+        let exposes_target = self.masks.is_some()
+            && (rows.shadowed.iter().any(|entry| self.is_masked_target(entry, None))
+                || columns.entries.shadowed.iter().any(|e| self.is_masked_target(e, Some(name))));
+        let counts_shadowed =
+            self.counts_all_meanings || (exposes_target && !self.pin(reference, &columns, name));
+        let counted = |matches: &Matches| -> Vec<Rc<Entry>> {
+            let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
+            matches.likely.iter().chain(shadowed).cloned().collect()
+        };
+        for (at, entry) in counted(&columns.entries).iter().enumerate() {
+            match entry.hit(name) {
+                Hit::Column(column) => self.read_column(entry, &column, at == 0),
+                Hit::System(column) => self.system_column(entry, &column, at == 0),
+                Hit::Derived | Hit::Maybe | Hit::None => {}
             }
         }
-        self.reaches(outermost);
-        for (entry, hit) in hits {
-            match hit {
-                Hit::Column(column) => self.read_column(&entry, &column),
-                Hit::System(column) => self.system_column(&entry, &column),
-                _ => {}
-            }
-        }
-        if found && !maybe {
-            return;
-        }
-        // No column of that name, or maybe none: a whole row.
-        if let Some(entry) = self.entry(None, name) {
+        for entry in counted(&rows) {
             if !entry.places.is_empty() {
                 self.refuse("system columns beside whole rows of a masked relation");
             }
             self.read_entry(&entry, None);
-        } else if !found && !maybe {
-            self.opaque(OpaqueReason::UnknownColumn(name.to_owned()));
         }
     }
 
-    /// The nearest entry of that name, which the query at hand uses.
+    fn columns_named(&mut self, name: &str) -> ColumnMatches {
+        let mut found = ColumnMatches::default();
+        let mut outermost = self.levels.len();
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+            let mut is_here = false;
+            found.may_be_other |= level.outputs && !found.is_column;
+            for entry in level.entries.iter().filter(|e| e.unqualified) {
+                match entry.hit(name) {
+                    Hit::None => continue,
+                    Hit::Maybe if found.is_column => continue,
+                    _ if found.is_column => {
+                        found.entries.shadowed.push(Rc::clone(entry));
+                        continue;
+                    }
+                    Hit::Maybe => found.may_be_other = true,
+                    hit => {
+                        // Joins hide system columns, and views have none.
+                        is_here |= !matches!(hit, Hit::System(_));
+                        found.entries.likely.push(Rc::clone(entry));
+                    }
+                }
+                outermost = depth;
+            }
+            found.is_column |= is_here && !found.may_be_other && !level.in_from;
+        }
+        self.reaches(outermost);
+        found
+    }
+
+    /// Returns whether `entry` cannot be replaced and has the masked column `column`. `None` stands for any column.
+    fn is_masked_target(&self, entry: &Entry, column: Option<&str>) -> bool {
+        let (Some(masks), true) = (self.masks, entry.target) else { return false };
+        let Source::Relation { schema, name, .. } = &entry.source else { return false };
+        let Some(relation) = self.catalog.relation(schema, name) else { return false };
+        let masked = mask::of(self.catalog, masks, relation, false);
+        relation.definition.is_some()
+            || match column.map(|column| entry.hit(column)) {
+                Some(Hit::Column(column)) => masked.contains_key(&column),
+                Some(_) => false,
+                None => !masked.is_empty(),
+            }
+    }
+
+    /// Binds a name to the inner entry that was chosen for it, so that it cannot mean the target. Returns whether it could.
+    fn pin(&mut self, reference: &mut pb::ColumnRef, columns: &ColumnMatches, name: &str) -> bool {
+        let ([entry], true) = (columns.entries.likely.as_slice(), columns.is_column) else {
+            return false;
+        };
+        // The rewrite wrote this entry's select list, so the column is there.
+        if entry.replaced {
+            return true;
+        }
+        let namesakes = self.find_entries(None, &entry.alias).0;
+        let is_nearest = namesakes.likely.first().is_some_and(|first| Rc::ptr_eq(first, entry));
+        let is_other_target = |other: &Rc<Entry>| other.target && !Rc::ptr_eq(other, entry);
+        if entry.alias.is_empty() || !is_nearest || namesakes.all().any(is_other_target) {
+            return false;
+        }
+        // If the column is missing after all, PostgreSQL reads the qualified name as a call.
+        self.attribute_call(name);
+        let alias = pb::String { sval: entry.alias.clone() };
+        reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
+        self.is_changed = true;
+        true
+    }
+
+    /// Returns the nearest entry of that name.
     pub(crate) fn entry(&mut self, schema: Option<&str>, alias: &str) -> Option<Rc<Entry>> {
+        self.entries_named(schema, alias).likely.into_iter().next()
+    }
+
+    /// Returns all entries of that name, and marks the current query as correlated with the nearest one.
+    pub(crate) fn entries_named(&mut self, schema: Option<&str>, alias: &str) -> Matches {
+        let (found, nearest_depth) = self.find_entries(schema, alias);
+        self.reaches(nearest_depth);
+        found
+    }
+
+    fn find_entries(&self, schema: Option<&str>, alias: &str) -> (Matches, usize) {
         let named = |e: &&Rc<Entry>| e.alias == alias && schema.is_none_or(|s| s == e.schema);
-        let mut visible = self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden);
-        let (depth, found) = visible
-            .find_map(|(depth, l)| Some((depth, Rc::clone(l.entries.iter().rev().find(named)?))))?;
-        self.reaches(depth);
-        Some(found)
+        let (mut found, mut nearest_depth) = (Matches::default(), self.levels.len());
+        let mut is_settled = false;
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+            let mut here = level.entries.iter().rev().filter(named).cloned().peekable();
+            if here.peek().is_none() {
+                continue;
+            }
+            if found.likely.is_empty() {
+                nearest_depth = depth;
+            }
+            if is_settled { &mut found.shadowed } else { &mut found.likely }.extend(here);
+            is_settled |= !level.in_from;
+        }
+        (found, nearest_depth)
     }
 
     /// Something of the query at `depth` is used here: those within it are run anew for each of its rows.

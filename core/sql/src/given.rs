@@ -108,15 +108,21 @@ fn with_a_type(value: &Node) -> Node {
     typed.map_or_else(|| value.clone(), |node| Node { node: Some(node) })
 }
 
-/// Puts values in their places.
-struct Places<'v>(&'v [&'v Node]);
+/// Replaces placeholders by the client's expressions.
+struct Places<'v> {
+    values: &'v [&'v Node],
+    /// Whether a real table is in scope. A client's expression could read its masked columns there.
+    sees_table: bool,
+    is_refused: bool,
+}
 
 impl Visitor for Places<'_> {
     fn node(&mut self, node: &mut Node) {
         if let Some(NodeEnum::ParamRef(parameter)) = &node.node
             && let Some(at) = parameter.number.checked_sub(PLACE)
-            && let Some(value) = usize::try_from(at).ok().and_then(|at| self.0.get(at))
+            && let Some(value) = usize::try_from(at).ok().and_then(|at| self.values.get(at))
         {
+            self.is_refused |= self.sees_table;
             *node = with_a_type(value);
             return;
         }
@@ -132,17 +138,27 @@ impl Visitor for Places<'_> {
 
     fn select(&mut self, select: &mut pb::SelectStmt) {
         use crate::children::Children;
+        let is_isolated = |item: &Node| matches!(&item.node, Some(NodeEnum::RangeSubselect(subquery)) if !subquery.lateral);
+        let outer = self.sees_table;
+        let inner = outer || !select.from_clause.iter().all(is_isolated);
+        for item in &mut select.from_clause {
+            self.sees_table = if is_isolated(item) { outer } else { inner };
+            self.node(item);
+        }
+        self.sees_table = inner;
         select.target_list.children(self);
         select.where_clause.children(self);
-        select.from_clause.children(self);
+        self.sees_table = outer;
     }
 }
 
-/// An expression that this crate wrote, with values in their places: `$1000000` and so on.
+/// Parses an expression that this crate wrote, and replaces `$1000000` and so on by `values`. Returns `None` if a value would be
+/// evaluated in the scope of a table that the expression reads (E7).
 pub(crate) fn filled(text: &str, values: &[&Node]) -> Option<Node> {
     let mut expression = Node { node: Some(mask::expression(text)?) };
-    Places(values).node(&mut expression);
-    Some(expression)
+    let mut places = Places { values, sees_table: false, is_refused: false };
+    places.node(&mut expression);
+    (!places.is_refused).then_some(expression)
 }
 
 /// `(a, b) = ROW(x, y)`, or `(SELECT x, y)`, as two assignments.
@@ -240,4 +256,24 @@ pub(crate) fn in_front(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
 pub(crate) fn is_column(named: &pb::ColumnRef, columns: &[String]) -> bool {
     let name = named.fields.last().and_then(parse::string);
     name.is_some_and(|name| named.fields.len() == 1 || columns.iter().any(|c| c == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_expressions_stay_out_of_the_scope_of_tables() {
+        let value = Node { node: mask::expression("ssn") };
+        for (text, is_built) in [
+            ("EXISTS (SELECT FROM t WHERE t.id = $1000000)", false),
+            ("EXISTS (SELECT FROM t WHERE t.id = (SELECT $1000000))", false),
+            ("EXISTS (SELECT FROM t, LATERAL (SELECT $1000000) v)", false),
+            ("EXISTS (SELECT FROM t JOIN (SELECT 1) v ON $1000000)", false),
+            ("EXISTS (SELECT FROM t, (SELECT $1000000 AS id) v WHERE t.id = v.id)", true),
+            ("EXISTS (SELECT FROM t) AND $1000000", true),
+        ] {
+            assert_eq!(filled(text, &[&value]).is_some(), is_built, "{text}");
+        }
+    }
 }

@@ -7,10 +7,12 @@ use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::behind::KeyKind;
-use writ_model::{Relation, RelationKind};
+use writ_model::{Column, Relation, RelationKind};
 
 use crate::bounds::clauses;
+use crate::change::is_one;
 use crate::children::{Children, Visitor, descend};
+use crate::mask::quoted;
 use crate::scope::{Entry, Hit, Source};
 use crate::walk::Walk;
 use crate::{mask, parse};
@@ -33,36 +35,34 @@ impl Walk<'_> {
         let Some(level) = self.levels.last().cloned() else { return };
         let mut looked_through = 0;
         for entry in level.entries.iter().filter(|e| e.replaced) {
-            let work =
-                select.group_clause.len() * entry.cost() + std::mem::take(&mut looked_through);
-            if !self.spend(work) {
+            let lists = select.group_clause.len() * (entry.cost() + select.target_list.len() / 8);
+            if !self.spend(lists + std::mem::take(&mut looked_through)) {
                 return;
             }
             let Some(relation) = self.keyed(entry) else { continue };
-            let grouped: BTreeSet<String> = select
-                .group_clause
-                .iter()
-                .filter_map(|item| real(&level.entries, entry, item))
+            let items = select.group_clause.iter();
+            let grouped: BTreeSet<String> = items
+                .filter_map(|item| real(entry, grouped_by(item, select, &level.entries)?))
                 .collect();
             if !self.has_key_in(entry, relation, &grouped) {
                 continue;
             }
-            let mut used =
-                Used { entries: &level.entries, entry, columns: BTreeSet::new(), nodes: 0 };
+            let mut used = Used { entry, columns: BTreeSet::new(), nodes: 0 };
             used.all_of(select);
             looked_through = used.nodes * entry.cost();
-            let missing = relation.columns.iter().enumerate().filter(|(_, column)| {
-                used.columns.contains(&column.name)
-                    && !grouped.contains(&column.name)
-                    && !UNGROUPABLE.contains(&element(&column.type_name))
-            });
-            let added: Vec<Node> = missing
-                .map(|(at, column)| {
-                    let shown = entry.renames.get(at).unwrap_or(&column.name);
-                    reference(&entry.alias, shown)
-                })
-                .collect();
-            select.group_clause.extend(added);
+            for (at, column) in relation.columns.iter().enumerate() {
+                if !used.columns.contains(&column.name) || grouped.contains(&column.name) {
+                    continue;
+                }
+                let shown = entry.renames.get(at).unwrap_or(&column.name);
+                if UNGROUPABLE.contains(&element(&column.type_name)) {
+                    aggregate_outputs(&mut select.target_list, entry, column, shown);
+                } else {
+                    select.group_clause.push(reference(&entry.alias, shown));
+                }
+            }
+            let places = entry.places.iter().filter(|place| used.columns.contains(**place));
+            select.group_clause.extend(places.map(|place| reference(&entry.alias, place)));
         }
     }
 
@@ -94,21 +94,76 @@ impl Walk<'_> {
     }
 }
 
-/// The real column of `entry` that `node` surely names.
-fn real(entries: &[Rc<Entry>], entry: &Entry, node: &Node) -> Option<String> {
+/// Returns the expression that a GROUP BY item stands for: the item itself, or the output column that it names or numbers.
+fn grouped_by<'n>(
+    item: &'n Node,
+    select: &'n pb::SelectStmt,
+    entries: &[Rc<Entry>],
+) -> Option<&'n Node> {
+    let mut outputs = select.target_list.iter().filter_map(|target| match &target.node {
+        Some(NodeEnum::ResTarget(target)) => Some((&target.name, target.val.as_deref()?)),
+        _ => None,
+    });
+    match &item.node {
+        Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(n)), .. })) => {
+            // A star has an unknown number of columns.
+            let mut single = outputs.map(|(_, value)| value).take_while(|value| is_one(value));
+            single.nth(usize::try_from(n.ival).ok()?.checked_sub(1)?)
+        }
+        Some(NodeEnum::ColumnRef(column)) => match parse::strings(&column.fields).as_slice() {
+            // An input column takes precedence over an output column of the same name.
+            [name] if entries.iter().all(|entry| entry.hit(name) == Hit::None) => {
+                outputs.find(|(alias, _)| *alias == name).map(|(_, value)| value)
+            }
+            _ => Some(item),
+        },
+        _ => None,
+    }
+}
+
+/// Returns the column of `entry` that `node` names. If another entry of the same query has an unqualified name too, the two are
+/// joined on it, or PostgreSQL reports the ambiguity.
+fn real(entry: &Entry, node: &Node) -> Option<String> {
     let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
     let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
     let name = match fields?[..] {
-        [name] if entry.hit(name) != Hit::None => {
-            let others = entries.iter().filter(|e| e.unqualified && e.alias != entry.alias);
-            others.map(|e| e.hit(name)).all(|hit| hit == Hit::None).then_some(name)?
-        }
-        [table, name] if table == entry.alias => name,
+        [name] => name,
+        [.., table, name] if table == entry.alias => name,
         _ => return None,
     };
     match entry.hit(name) {
-        Hit::Column(real) => Some(real),
+        Hit::Column(real) | Hit::System(real) => Some(real),
         _ => None,
+    }
+}
+
+/// Takes a column that cannot be grouped from any row of its group, where the select list shows it or applies operators to it.
+fn aggregate_outputs(targets: &mut [Node], entry: &Entry, column: &Column, shown: &str) {
+    let source = format!("{}.{}", quoted(&entry.alias), quoted(shown));
+    let first = mask::expression(&format!("(pg_catalog.array_agg({source}))[1]"));
+    let Some(first) = first.filter(|_| !column.type_name.ends_with(']')) else { return };
+    for target in targets {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let mut operands: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
+        let mut keeps_name = true;
+        while let Some(operand) = operands.pop() {
+            if real(entry, operand).as_ref() == Some(&column.name) {
+                operand.node = Some(first.clone());
+                if keeps_name && target.name.is_empty() {
+                    shown.clone_into(&mut target.name);
+                }
+                continue;
+            }
+            match operand.node.as_mut() {
+                Some(NodeEnum::TypeCast(cast)) => operands.extend(cast.arg.as_deref_mut()),
+                Some(NodeEnum::AExpr(operation)) => {
+                    keeps_name = false;
+                    operands.extend(operation.lexpr.as_deref_mut());
+                    operands.extend(operation.rexpr.as_deref_mut());
+                }
+                _ => {}
+            }
+        }
     }
 }
 
@@ -125,7 +180,6 @@ fn reference(alias: &str, column: &str) -> Node {
 
 /// The columns of `entry` that a query shows or sorts by.
 struct Used<'a> {
-    entries: &'a [Rc<Entry>],
     entry: &'a Entry,
     columns: BTreeSet<String>,
     /// How many were looked at.
@@ -142,7 +196,7 @@ impl Used<'_> {
     }
 
     fn note(&mut self, column: &Node) {
-        if let Some(real) = real(self.entries, self.entry, column) {
+        if let Some(real) = real(self.entry, column) {
             self.columns.insert(real);
             return;
         }

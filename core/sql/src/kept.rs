@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
-use writ_model::{Column, MaskKind, OpaqueReason, Relation, StatementFacts, StatementKind};
+use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
 
 use crate::children::{Visitor, descend};
 use crate::given::{self, filled, place};
@@ -283,7 +283,7 @@ impl Walk<'_> {
             Some((looked_at, usize::try_from(part.ncolumns).ok()?))
         });
         let Some((source, count)) = source else { return self.refuse("values for masked columns") };
-        self.keeps = true;
+        self.is_changed = true;
         for target in targets.iter_mut().skip(first).take(count) {
             if let Some(part) = given::row_at_mut(target) {
                 part.source = Some(Box::new(source.clone()));
@@ -295,7 +295,7 @@ impl Walk<'_> {
         let Some(expression) = filled(text, values) else {
             return self.refuse("a value for a masked column");
         };
-        self.keeps = true;
+        self.is_changed = true;
         if let Some(NodeEnum::ResTarget(target)) = targets.get_mut(at).and_then(|t| t.node.as_mut())
         {
             target.val = Some(Box::new(expression));
@@ -396,9 +396,4 @@ fn kept(backs: &[Back<'_>], n: usize, alias: &str) -> Option<String> {
     };
     let name = format!("{}.{}", quoted(alias), quoted(&back.column.name));
     Some(format!("CASE WHEN {condition} THEN {name} ELSE {} END", back.typed(&seen)))
-}
-
-/// Says that nothing of this is known to be wrong with a text that was not rewritten for it.
-pub(crate) fn is_known(facts: &StatementFacts) -> bool {
-    facts.opaque.iter().all(|reason| matches!(reason, OpaqueReason::UntrustedFunction(_)))
 }

@@ -74,6 +74,16 @@ pub(crate) fn value(column: &Column, mask: &ColumnMask, name: &str) -> String {
     }
 }
 
+/// Returns a mask that does not refer to the column, for a role that may not read it. `table` is the quoted, qualified name of
+/// the column's relation.
+pub(crate) fn constant_value(column: &Column, mask: &ColumnMask, table: &str) -> String {
+    match redacted(column, mask).filter(|_| mask.kind != MaskKind::Null) {
+        Some(text) => format!("{}::{}", literal(&text), column.type_name),
+        // A field of a NULL row has the column's type, and a domain does not check it.
+        None => format!("(NULL::{table}).{}", crate::mask::quoted(&column.name)),
+    }
+}
+
 /// What is shown of every value of a column that is redacted, as text; `None` where that is NULL or an empty array.
 pub(crate) fn redacted(column: &Column, mask: &ColumnMask) -> Option<String> {
     let (base, length) = split_type(&column.type_name);

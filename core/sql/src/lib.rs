@@ -66,11 +66,15 @@ mod refcursors;
 mod repeats;
 mod scope;
 mod session;
+mod shape;
+mod splice;
 mod stored;
 mod syntax;
 mod system;
+mod trigger_writes;
 mod triggers;
 mod utility;
+mod views;
 mod walk;
 mod widening;
 mod work;
@@ -85,12 +89,13 @@ pub use kind_keyed::MASK_KEY_SETTINGS;
 pub use late::code_may_run;
 pub use limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
 pub use names::{DefaultPath, Names, schemas_of};
-pub use operands::{SHAPED_TEXT_BYTES_MAX, Shape, integers_are_operands};
 pub use qualified::Qualified;
 pub use reach::{Reached, named_relations, reached};
 pub use redacted::{VALUE, without_values};
 pub use session::may_begin_with;
+pub use shape::{SHAPED_TEXT_BYTES_MAX, Shape, Template};
 pub use system::{SystemColumn, sensitive_system_columns};
+pub use trigger_writes::trigger_writes;
 pub use work::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
 pub use written::{Written, written};
 
@@ -100,7 +105,7 @@ use pg_query::protobuf as pb;
 use writ_model::facts::SessionEffect;
 use writ_model::mask::ColumnMask;
 use writ_model::{
-    Catalog, ColumnMasks, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
+    Catalog, ColumnMasks, ColumnRef, Lineage, OpaqueReason, Relation, RelationKind, RelationUse,
     StatementFacts, StatementKind,
 };
 
@@ -133,7 +138,7 @@ pub struct Analysis {
 /// The text to run in place of the client's.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Rewrite {
-    /// The client's own text: no masked column is read.
+    /// The client's own text: it reads no relation with masked columns.
     #[default]
     Unchanged,
     /// A text that reads masked values instead of the columns.
@@ -149,6 +154,10 @@ pub struct Rewritten {
     pub written_back: Vec<WrittenBack>,
     /// Definitions over masked columns: policy has to judge each before the text may run.
     pub defined_over: BTreeSet<OpaqueReason>,
+    /// Whether the statement was changed only because it names a relation with masked columns, and uses none of them.
+    pub is_precaution: bool,
+    /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
+    pub computed_on: Vec<ColumnRef>,
 }
 
 /// Whether an error that quotes a row of this relation would show a masked value.
@@ -165,6 +174,31 @@ pub fn masks_of(
     relation: &Relation,
 ) -> BTreeMap<String, ColumnMask> {
     mask::of(catalog.into(), masks, relation, false)
+}
+
+/// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
+/// that the rewrite passes through.
+#[must_use]
+pub fn readable_columns(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    relation: &Relation,
+) -> Vec<String> {
+    let is_closed = || {
+        let names = Names::default();
+        let walk = Walk::new(catalog.into(), &names, None);
+        walk.view_reaches(relation, masks) && walk.closed_store(relation, masks)
+    };
+    if relation.definition.is_some() && parse::on_large_stack(is_closed).unwrap_or(true) {
+        return Vec::new();
+    }
+    let masked = masks_of(catalog, masks, relation);
+    let open =
+        relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
+    // These count the changes of a row, which may have been to a masked value.
+    let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
+    let system = places::SHOWN.into_iter().chain(of_changes).filter(|_| mask::has_places(relation));
+    open.chain(system).map(str::to_owned).collect()
 }
 
 /// Analyses a text. Never fails: what is not known is in [`StatementFacts::opaque`].
@@ -413,7 +447,6 @@ impl Analysis {
     ) -> Result<Rewritten, OpaqueReason> {
         let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
         let tells = work::may_tell(catalog, masks, &self.facts);
-        let keeps = kept::may_come_back(masks, &self.facts) && kept::is_known(&self.facts);
         if let Some(moved) = self.moves_among_others(catalog, masks) {
             let why = format!(
                 "{moved} gets another name, or a column of it does, among other statements, which would find no masks under it: send that one by itself"
@@ -421,7 +454,9 @@ impl Analysis {
             return Err(OpaqueReason::Rewrite(why));
         }
         let filled = !masks.is_empty() && self.reads_what_code_filled(catalog);
-        if !expects && !tells && !keeps && !filled && !self.asks_settings {
+        // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
+        let names_masked = mask::names_masked(catalog, masks, &self.facts);
+        if !names_masked && !expects && !tells && !filled && !self.asks_settings {
             return Ok(Rewritten::default());
         }
         // An untrusted function is a question of policy; anything else leaves masked reads unseen.
@@ -429,8 +464,13 @@ impl Analysis {
         if let Some(reason) = self.facts.opaque.iter().find(unseen) {
             return Err(reason.clone());
         }
+        let text = qualified::written(&self.text, &self.qualified);
         parse::with_stack(&self.text, REWRITE_LEVELS, || {
-            let mut tree = parse::parse(&qualified::written(&self.text, &self.qualified))?;
+            let mut tree = parse::parse(&text)?;
+            let computed_on = match expects {
+                true => lineage::masked_in_computations(&tree, catalog, names, masks),
+                false => Vec::new(),
+            };
             let changes = Changes::default();
             let mut walk = Walk::new(Seen::new(catalog, &changes), names, Some(masks));
             walk_all(&mut walk, &mut tree);
@@ -448,7 +488,7 @@ impl Analysis {
                 let defined_over = std::mem::take(&mut walk.defined_over);
                 return Ok(Some(Rewritten { defined_over, ..Rewritten::default() }));
             }
-            if !expects && !tells && !walk.keeps && !walk.asks_settings {
+            if !expects && !tells && !walk.is_changed {
                 return Ok(Some(Rewritten::default()));
             }
             if self.is_shortened {
@@ -457,8 +497,13 @@ impl Analysis {
             }
             work::quiet(&mut tree, tells, expects);
             let written_back = std::mem::take(&mut walk.kept);
-            let rewrite = Rewrite::Text(parse::print(tree)?);
-            Ok(Some(Rewritten { rewrite, written_back, ..Rewritten::default() }))
+            let is_precaution = !expects && !tells && !kept::may_come_back(masks, &self.facts);
+            let rewrite = match splice::apply(&text, std::mem::take(&mut walk.splices), &tree) {
+                Some(spliced) => Rewrite::Text(spliced),
+                None => Rewrite::Text(parse::print(tree)?),
+            };
+            let defined_over = BTreeSet::new();
+            Ok(Some(Rewritten { rewrite, written_back, defined_over, is_precaution, computed_on }))
         })
     }
 }

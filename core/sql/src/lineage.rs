@@ -7,6 +7,7 @@ use writ_model::{Catalog, Relation};
 
 use crate::names::{Names, Resolved};
 use crate::parse;
+pub(crate) use masked::masked_in_computations;
 use sum::{Sum, sort};
 
 /// Subqueries in subqueries are followed this deep.
@@ -556,6 +557,7 @@ impl<'a> Pass<'a> {
 }
 
 mod expression;
+mod masked;
 mod parts;
 mod sum;
 

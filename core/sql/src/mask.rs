@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::{ColumnMask, MaskKind};
-use writ_model::{Catalog, Column, ColumnMasks, OpaqueReason, Relation, StatementFacts};
+use writ_model::{
+    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
+};
 
-use crate::kinds::value;
+use crate::kinds::{self, value};
+use crate::matching::is_fixed;
 use crate::overlay::Seen;
 use crate::scope::family;
 use crate::{parse, system};
@@ -43,6 +46,16 @@ pub(crate) fn touched(catalog: Seen<'_>, masks: &ColumnMasks, facts: &StatementF
     })
 }
 
+/// Returns whether the statement names a relation that the rewrite has to look at, whichever columns it uses.
+pub(crate) fn names_masked(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+    let is_inlined = |used: &RelationUse| {
+        let is_view = |r: &Relation| r.definition.is_some() && !r.is_system();
+        masks.is_restricted() && catalog.relation_by_oid(used.oid).is_some_and(is_view)
+    };
+    let mut used = facts.reads.iter().chain(&facts.writes);
+    used.any(|used| masks.relation(&used.schema, &used.name).is_some() || is_inlined(used))
+}
+
 /// Whether a row of the relation, as an error may quote it, holds something masked. A relation that the snapshot
 /// does not have may hold anything, unless it is the session's own temporary one.
 pub(crate) fn rows_are(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
@@ -54,28 +67,83 @@ pub(crate) fn rows_are(catalog: &Catalog, masks: &ColumnMasks, schema: &str, nam
         .is_none_or(|found| !of(catalog.into(), masks, found, false).is_empty())
 }
 
-/// The node that stands for `relation` with its masked columns replaced. `inner` is the query of a
-/// view that is put in its place.
-pub(crate) fn subselect(
-    relation: &Relation,
-    masked: &BTreeMap<String, ColumnMask>,
-    only: bool,
-    inner: Option<Box<pb::SelectStmt>>,
-    written: &pb::RangeVar,
-    places: &[&str],
-) -> Result<NodeEnum, OpaqueReason> {
-    let query = match inner {
-        Some(view) if masked.is_empty() => view,
-        inner => {
-            let mut query = parse::parse_query(&text(relation, masked, only, places))?;
-            if let (Some(view), Some(from)) = (inner, query.from_clause.first_mut()) {
-                from.node = Some(subquery(view, named(&relation.name)));
+/// A relation with masked columns, as one FROM item reads it.
+pub(crate) struct MaskedSource<'a> {
+    pub(crate) relation: &'a Relation,
+    pub(crate) masked: &'a BTreeMap<String, ColumnMask>,
+    /// Whether inheritance children are left out (`ONLY`).
+    pub(crate) only: bool,
+    /// The system columns to pass through.
+    pub(crate) places: &'a [&'static str],
+    /// Whether masks must be constants that do not refer to their columns.
+    pub(crate) constants: bool,
+}
+
+impl MaskedSource<'_> {
+    /// Builds the subselect that replaces `written`. For a view, `inner` is its rewritten definition.
+    pub(crate) fn subselect(
+        &self,
+        inner: Option<Box<pb::SelectStmt>>,
+        written: &pb::RangeVar,
+    ) -> Result<NodeEnum, OpaqueReason> {
+        let query = match inner {
+            Some(view) if self.masked.is_empty() => view,
+            inner => {
+                let mut query = parse::parse_query(&self.text())?;
+                if let (Some(view), Some(from)) = (inner, query.from_clause.first_mut()) {
+                    from.node = Some(subquery(view, named(&self.relation.name)));
+                }
+                query
             }
-            query
-        }
+        };
+        let alias = written.alias.clone().unwrap_or_else(|| named(&written.relname));
+        Ok(subquery(query, alias))
+    }
+
+    fn text(&self) -> String {
+        let relation = self.relation;
+        let table = format!("{}.{}", quoted(&relation.schema), quoted(&relation.name));
+        let keys = system::keys_of(&relation.schema, &relation.name);
+        let shown = |column: &Column| {
+            let name = quoted(&column.name);
+            match self.masked.get(&column.name) {
+                Some(mask) if self.constants => {
+                    format!("{} AS {name}", kinds::constant_value(column, mask, &table))
+                }
+                // Which statistics there are depends on the data: none are shown to be.
+                Some(mask) if !keys.is_empty() && !column.not_null => {
+                    let mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
+                    format!("{} AS {name}", value(column, &mask, &name))
+                }
+                Some(mask) => format!("{} AS {name}", value(column, mask, &name)),
+                None => name,
+            }
+        };
+        let places = self.places.iter().map(|place| (*place).to_owned());
+        let columns: Vec<String> = relation.columns.iter().map(shown).chain(places).collect();
+        let only = if self.only { "ONLY " } else { "" };
+        format!("SELECT {} FROM {only}{table}{}", columns.join(", "), order(relation, keys))
+    }
+}
+
+/// Moves a TABLESAMPLE clause into the masked subselect that it applies to. Returns `None` if the subselect does not read a
+/// table, or if an argument is not a constant: client expressions stay out of a real table's scope.
+pub(crate) fn sampled(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
+    let mut subselect = sample.relation.as_deref()?.node.clone()?;
+    let NodeEnum::RangeSubselect(range) = &mut subselect else { return None };
+    let NodeEnum::SelectStmt(query) = range.subquery.as_deref_mut()?.node.as_mut()? else {
+        return None;
     };
-    let alias = written.alias.clone().unwrap_or_else(|| named(&written.relname));
-    Ok(subquery(query, alias))
+    let [table @ Node { node: Some(NodeEnum::RangeVar(_)) }] = query.from_clause.as_mut_slice()
+    else {
+        return None;
+    };
+    if !sample.args.iter().chain(sample.repeatable.as_deref()).all(is_fixed) {
+        return None;
+    }
+    let inner = pb::RangeTableSample { relation: Some(Box::new(table.clone())), ..sample.clone() };
+    table.node = Some(NodeEnum::RangeTableSample(Box::new(inner)));
+    Some(subselect)
 }
 
 fn named(name: &str) -> pb::Alias {
@@ -113,38 +181,11 @@ pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Whether rows of a relation have system columns.
+/// Returns whether the system columns of a relation may be shown. In the statistics catalogs they reveal the widths of samples.
 pub(crate) fn has_places(relation: &Relation) -> bool {
     use writ_model::RelationKind as K;
     matches!(relation.kind, K::Table | K::PartitionedTable | K::MaterializedView)
-        && !relation.is_system()
-}
-
-fn text(
-    relation: &Relation,
-    masked: &BTreeMap<String, ColumnMask>,
-    only: bool,
-    places: &[&str],
-) -> String {
-    let keys = system::keys_of(&relation.schema, &relation.name);
-    let shown = |column: &Column| {
-        let name = quoted(&column.name);
-        match masked.get(&column.name) {
-            // Which statistics there are depends on the data: none are shown to be.
-            Some(mask) if !keys.is_empty() && !column.not_null => {
-                let mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
-                format!("{} AS {name}", value(column, &mask, &name))
-            }
-            Some(mask) => format!("{} AS {name}", value(column, mask, &name)),
-            None => name,
-        }
-    };
-    let places = places.iter().filter(|_| has_places(relation)).map(|place| (*place).to_owned());
-    let columns: Vec<String> = relation.columns.iter().map(shown).chain(places).collect();
-    let only = if only { "ONLY " } else { "" };
-    let (schema, name) = (quoted(&relation.schema), quoted(&relation.name));
-    let order = order(relation, keys);
-    format!("SELECT {} FROM {only}{schema}.{name}{order}", columns.join(", "))
+        && system::keys_of(&relation.schema, &relation.name).is_empty()
 }
 
 /// Where rows lie in the server's statistics depends on the widths of samples of data: they come in an order of their own.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
+use crate::change::is_one;
 use crate::children::{Children, Visitor};
 use crate::parse;
 use crate::scope::Hit;
@@ -32,10 +33,12 @@ pub(crate) fn sure_of(query: Option<&Node>) -> Vec<String> {
 
 fn name(target: &Node) -> Option<String> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+    let value = target.val.as_deref()?;
     if !target.name.is_empty() {
-        return Some(target.name.clone());
+        // PostgreSQL ignores the alias in `p.* AS name`.
+        return is_one(value).then(|| target.name.clone());
     }
-    match &target.val.as_deref()?.node {
+    match &value.node {
         Some(NodeEnum::ColumnRef(column)) => {
             column.fields.last().and_then(parse::string).map(str::to_owned)
         }

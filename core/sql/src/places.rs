@@ -12,7 +12,7 @@ use crate::walk::Walk;
 
 /// Those that say where a row is, and in which version. What they tell of masked values is in SECURITY.md. `xmax` is left out: it
 /// says which row a new foreign key refers to, by whatever value.
-const SHOWN: [&str; 2] = ["ctid", "xmin"];
+pub(crate) const SHOWN: [&str; 3] = ["ctid", "xmin", "tableoid"];
 
 /// The system columns that a query names, in whatever depth.
 #[derive(Default)]
@@ -41,6 +41,8 @@ impl Visitor for Asked {
         select.group_clause.children(self);
         select.having_clause.children(self);
         select.sort_clause.children(self);
+        select.distinct_clause.children(self);
+        select.window_clause.children(self);
     }
 }
 

@@ -72,9 +72,12 @@ pub(crate) struct Body {
 /// Takes a body apart. `arguments`: their names; `None` for the function of a trigger.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<Body> {
     limits::check(text).ok()?;
-    let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let opens = |word: &&str| BLOCK_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
-    if words.filter(opens).count() > BLOCKS_MAX {
+    if words_of(text).filter(opens).count() > BLOCKS_MAX {
+        return None;
+    }
+    // The parser does not report aliases, so reads of a trigger's rows under another name would be missed.
+    if arguments.is_none() && declares_alias(text) {
         return None;
     }
     // What a function may return decides which RETURN the parser takes, and what a name is which assignments.
@@ -103,6 +106,23 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<Body> {
         body.pieces.extend(declared.iter().cloned());
         Some(body)
     })
+}
+
+/// Returns whether a body has `ALIAS FOR`, or cannot be scanned.
+fn declares_alias(text: &str) -> bool {
+    let Ok(mut tokens) = pg_query::scan_tokens(text) else { return true };
+    tokens.retain(|token| !matches!(token.token(), Token::SqlComment | Token::CComment));
+    let word = |token: &pg_query::protobuf::ScanToken| {
+        text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
+    };
+    tokens.windows(2).any(|pair| {
+        matches!(pair, [alias, next] if next.token() == Token::For
+            && word(alias).is_some_and(|word| word.eq_ignore_ascii_case("alias")))
+    })
+}
+
+fn words_of(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
 /// What variables are declared to begin with. The parser's printer leaves it out for records, so it is read from the text, for
@@ -293,6 +313,7 @@ mod tests {
             "BEGIN CALL p(); RETURN NEW; END",
             "BEGIN FOR r IN EXECUTE 'SELECT 1' LOOP NULL; END LOOP; RETURN NEW; END",
             "BEGIN COMMIT; RETURN NEW; END",
+            "DECLARE r ALIAS /**/ FOR new; BEGIN RAISE NOTICE '%', r; RETURN NEW; END",
             "DECLARE c refcursor := 'theirs'; BEGIN FETCH c INTO NEW; RETURN NEW; END",
             "BEGIN RETURN NEW",
             "RETURN NEW",

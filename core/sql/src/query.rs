@@ -7,8 +7,10 @@ use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 
 use crate::children::{Children, Visitor};
+use crate::mask::MaskedSource;
 use crate::names::Resolved;
 use crate::scope::{Entry, Level, NAMES_PER_COMPARISON, Source, WRITTEN_COLUMN_COST};
+use crate::splice::Splice;
 use crate::walk::Walk;
 use crate::{mask, outputs, parse, syntax};
 
@@ -125,6 +127,15 @@ impl Walk<'_> {
 
     /// One item of a FROM clause. May replace the node.
     pub(crate) fn range(&mut self, node: &mut Node) {
+        let mark = |walk: &mut Self, in_from| {
+            walk.levels.last_mut().is_some_and(|l| std::mem::replace(&mut l.in_from, in_from))
+        };
+        let before = mark(self, true);
+        self.range_item(node);
+        mark(self, before);
+    }
+
+    fn range_item(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RangeVar(relation)) => {
                 if let Some(masked) = self.scan(relation) {
@@ -154,14 +165,20 @@ impl Walk<'_> {
             Some(NodeEnum::RangeTableSample(sample)) => {
                 if let Some(relation) = sample.relation.as_mut() {
                     self.range(relation);
-                    if !matches!(relation.node, Some(NodeEnum::RangeVar(_))) {
-                        self.refuse("TABLESAMPLE of a masked relation");
-                    }
                 }
                 let method = parse::strings(&sample.method);
                 self.function_name(&method, None);
                 sample.args.children(self);
                 sample.repeatable.children(self);
+                let sampled = sample.relation.as_deref().and_then(|r| r.node.as_ref());
+                if !matches!(sampled, Some(NodeEnum::RangeVar(_))) {
+                    match mask::sampled(sample) {
+                        Some(subselect) => node.node = Some(subselect),
+                        None => {
+                            self.refuse("TABLESAMPLE of a masked table needs constant arguments")
+                        }
+                    }
+                }
             }
             Some(NodeEnum::JoinExpr(join)) => self.join(join),
             _ => self.opaque(OpaqueReason::UnknownNode("FROM".into())),
@@ -300,7 +317,11 @@ impl Walk<'_> {
                 if self.masks.is_none() {
                     self.follow_view(found);
                 }
-                Entry::relation(self.catalog, found, &alias, only)
+                // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
+                let target = self.masks.is_some()
+                    && self.keeping.is_definition()
+                    && found.kind != RelationKind::View;
+                Entry { target, ..Entry::relation(self.catalog, found, &alias, only) }
             }
             Resolved::System(schema) => {
                 self.masked_system(schema, &relation.relname);
@@ -315,9 +336,17 @@ impl Walk<'_> {
         };
         entry.renames = renames;
         entry.replaced = replacement.is_some();
-        if entry.replaced {
-            entry.oid = self.plain_oid(&entry);
-            entry.places = self.places_of(&entry);
+        if let Some(replacement) = &replacement {
+            self.is_changed = true;
+            if !self.in_view() {
+                self.splices.extend(Splice::new(relation, replacement));
+            }
+            if let Source::Relation { schema, name, .. } = &entry.source
+                && let Some(found) = self.catalog.relation(schema, name)
+            {
+                entry.oid = self.plain_oid(found);
+                entry.places = self.places_of(found);
+            }
         }
         let unknown = matches!(entry.source, Source::Relation { columns: None, .. });
         if unknown {
@@ -331,21 +360,19 @@ impl Walk<'_> {
         replacement
     }
 
-    /// The system columns that stand beside those of a masked relation.
-    fn places_of(&self, entry: &Entry) -> Vec<&'static str> {
-        let Source::Relation { schema, name, .. } = &entry.source else { return Vec::new() };
-        match self.catalog.relation(schema, name) {
-            Some(found) if mask::has_places(found) => self.places.clone(),
-            _ => Vec::new(),
-        }
+    /// Returns the system columns to add to the subselect that replaces `relation`.
+    fn places_of(&self, relation: &Relation) -> Vec<&'static str> {
+        let is_needed = |place: &&str| {
+            mask::has_places(relation)
+                && (*place != "tableoid" || self.plain_oid(relation).is_none())
+        };
+        self.places.iter().copied().filter(is_needed).collect()
     }
 
     /// The oid of a table that has only rows of its own.
-    fn plain_oid(&self, entry: &Entry) -> Option<u32> {
-        let Source::Relation { schema, name, .. } = &entry.source else { return None };
-        let found = self.catalog.relation(schema, name)?;
-        let alone = self.catalog.children(found.oid).is_empty();
-        (alone && found.kind == RelationKind::Table).then_some(found.oid)
+    fn plain_oid(&self, relation: &Relation) -> Option<u32> {
+        let alone = self.catalog.children(relation.oid).is_empty();
+        (alone && relation.kind == RelationKind::Table).then_some(relation.oid)
     }
 
     /// An outer join can put NULL in place of `tableoid`.
@@ -375,13 +402,17 @@ impl Walk<'_> {
         let masks = self.masks?;
         let only = !relation.inh;
         let masked = mask::of(self.catalog, masks, found, only);
-        let reaches =
-            found.definition.is_some() && !found.is_system() && self.view_reaches(found, masks);
+        // The restricted role has no privileges on views, so it reads through their definitions.
+        let reaches = found.definition.is_some()
+            && !found.is_system()
+            && ((masks.is_restricted() && found.kind == RelationKind::View)
+                || self.view_reaches(found, masks));
         if masked.is_empty() && !reaches {
             return None;
         }
         if self.keeping.is_definition() {
-            if !self.may_define(found) {
+            let is_guarded = !reaches && found.kind != RelationKind::View;
+            if !is_guarded && !self.may_define(found) {
                 let why = "what is masked in it would be stored";
                 self.refuse(format!("{}.{}: {why}", found.schema, found.name));
             }
@@ -408,7 +439,19 @@ impl Walk<'_> {
             },
             _ => None,
         };
-        match mask::subselect(found, &masked, only, inner, relation, &self.places) {
+        let places = self.places_of(found);
+        let source = MaskedSource {
+            relation: found,
+            masked: &masked,
+            only,
+            places: &places,
+            // Only superusers may read `subconninfo`, and everyone the rest of that catalog.
+            constants: match found.is_system() {
+                true => found.name == "pg_subscription",
+                false => masks.is_restricted(),
+            },
+        };
+        match source.subselect(inner, relation) {
             Ok(node) => Some(node),
             Err(reason) => {
                 self.refusal.get_or_insert(reason);

@@ -44,7 +44,7 @@ pub(crate) struct Entry {
     pub(crate) renames: Vec<String>,
     /// What it stands for.
     pub(crate) source: Source,
-    /// Whether it is the target of a change, which cannot be replaced by a subselect.
+    /// Whether it cannot be replaced by a subselect: the target of a change, or a relation in a definition.
     pub(crate) target: bool,
     /// Whether the rewrite has put a subselect in its place.
     pub(crate) replaced: bool,
@@ -173,10 +173,15 @@ impl Entry {
 /// One query level.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Level {
+    /// Whether the entries are the variables of a PL/pgSQL function.
+    pub(crate) has_variables: bool,
     /// What its FROM clause, or the change, brings into scope.
     pub(crate) entries: Vec<Rc<Entry>>,
     /// Whether the level cannot be seen just now: a FROM subquery without LATERAL does not see it.
     pub(crate) hidden: bool,
+    /// Whether its FROM clause is being read. PostgreSQL hides some entries from ON, TABLESAMPLE and LATERAL items, so a match
+    /// in this level does not end the search for a name.
+    pub(crate) in_from: bool,
     /// Whether names of output columns are in scope just now (ORDER BY, GROUP BY, DISTINCT ON).
     pub(crate) outputs: bool,
     /// Whether it uses columns of a query around it, which may run it for each row.

@@ -164,6 +164,7 @@ impl Walk<'_> {
             None => {
                 self.asks_settings = true;
                 if self.masks.is_some() {
+                    self.is_changed = true;
                     let value = "($1000000)::pg_catalog.text";
                     // The server folds names so, and other collations have other small letters.
                     let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
@@ -185,12 +186,13 @@ impl Walk<'_> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
         let fields = parse::strings(&column.fields);
         let [alias, name] = fields.as_slice() else { return false };
-        let listed = |entry: std::rc::Rc<Entry>| {
+        let listed = |entry: &std::rc::Rc<Entry>| {
             entry.renames.is_empty()
                 && matches!(&entry.source, Source::Relation { schema, name, .. }
                     if schema == "pg_catalog" && name == "pg_settings")
         };
-        name == "name" && self.entry(None, alias).is_some_and(listed)
+        let entries = self.entries_named(None, alias);
+        name == "name" && !entries.likely.is_empty() && entries.all().all(listed)
     }
 
     /// Notes a SET that is stored with a role, a database or a function.

@@ -69,13 +69,13 @@ impl Walk<'_> {
             let variables = body.variables.iter().cloned().collect();
             entries.push(Entry { source: Source::Known(variables), ..Entry::derived("") });
             let entries = entries.into_iter().map(Rc::new).collect();
-            below.levels.push(Level { entries, ..Level::default() });
+            below.levels.push(Level { entries, has_variables: true, ..Level::default() });
             below.code_words(text);
             body.pieces.iter().all(|piece| below.piece(piece))
         })
     }
 
-    fn piece(&mut self, piece: &Piece) -> bool {
+    pub(crate) fn piece(&mut self, piece: &Piece) -> bool {
         match piece {
             Piece::Value(value) => {
                 let query = parse::parse_query(&format!("SELECT {value}"));

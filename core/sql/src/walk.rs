@@ -17,12 +17,11 @@ use crate::names::{Names, Resolved};
 use crate::offered::Offered;
 use crate::overlay::{MadeRelations, Seen};
 use crate::scope::{Entry, Level, SYSTEM_COLUMNS, Source, family};
-use crate::{behind, bodies, mask, parse, qualified, system};
+use crate::splice::Splice;
+use crate::{behind, bodies, parse, qualified, system};
 
 /// Views over views are followed this deep.
 pub(crate) const VIEW_DEPTH_MAX: usize = 16;
-/// One rewrite puts at most this many view definitions into the text.
-const VIEW_EXPANSIONS_MAX: usize = 256;
 
 /// Range entries that the names of one text may be compared with: bounds the work of hostile texts.
 pub(crate) const COMPARISONS_MAX: usize = 300_000;
@@ -80,8 +79,8 @@ pub(crate) struct Walk<'a> {
     pub(crate) too_deep: bool,
     pub(crate) comparisons: usize,
     pub(crate) view_depth: usize,
-    view_expansions: usize,
-    views_seen: BTreeSet<u32>,
+    pub(crate) view_expansions: usize,
+    pub(crate) views_seen: BTreeSet<u32>,
     writing_view: bool,
     /// Whether whole rows go: DELETE.
     pub(crate) removing: bool,
@@ -93,8 +92,13 @@ pub(crate) struct Walk<'a> {
     pub(crate) temporary_gone: bool,
     /// Values that may be masks which came back.
     pub(crate) kept: Vec<WrittenBack>,
-    /// Whether the text was changed for them.
-    pub(crate) keeps: bool,
+    /// Whether the tree was changed, so that the client's SQL must not be forwarded as it is.
+    pub(crate) is_changed: bool,
+    /// The masked subqueries that replaced relation names in the client's SQL.
+    pub(crate) splices: Vec<Splice>,
+    /// Whether a name counts as a read of everything that it could mean in any enclosing scope. Set for SQL that cannot be
+    /// rewritten (E7).
+    pub(crate) counts_all_meanings: bool,
     /// Whether the text is a body's.
     pub(crate) in_body: bool,
     /// Whether the name of a setting that it reads is given later.
@@ -151,7 +155,9 @@ impl<'a> Walk<'a> {
             changes: Changed::default(),
             temporary_gone: false,
             kept: Vec::new(),
-            keeps: false,
+            is_changed: false,
+            splices: Vec::new(),
+            counts_all_meanings: false,
             offered: Offered::default(),
             code_reads: Vec::new(),
             in_body: false,
@@ -401,7 +407,11 @@ impl<'a> Walk<'a> {
         self.read(relation, &wanted, *only);
         let is_view = relation.kind == writ_model::RelationKind::View;
         if entry.target && !(is_view && self.may_look_below(relation, &wanted)) {
-            self.refuse_masked(relation, &wanted, "the target of a change reads masked columns");
+            let why = match self.keeping.is_definition() {
+                true => "a definition reads masked columns",
+                false => "the target of a change reads masked columns",
+            };
+            self.refuse_masked(relation, &wanted, why);
         }
     }
 
@@ -410,77 +420,6 @@ impl<'a> Walk<'a> {
         if let Source::Relation { schema, name, .. } = &entry.source {
             at_place(&mut self.reads, (schema, name), |_| {});
         }
-    }
-
-    /// Whether a view shows masked columns of the relations below it.
-    pub(crate) fn view_reaches(&self, view: &Relation, masks: &ColumnMasks) -> bool {
-        let facts = self.facts_below(view);
-        !facts.opaque.is_empty() || mask::touched(self.catalog, masks, &facts)
-    }
-
-    /// What a view's definition does.
-    pub(crate) fn facts_below(&self, view: &Relation) -> StatementFacts {
-        let mut below = Walk::new(self.catalog, &self.names, None);
-        below.bodies.session.clone_from(&self.bodies.session);
-        below.follow_view(view);
-        below.settle();
-        let mut facts = below.into_facts();
-        if view.kind == writ_model::RelationKind::MaterializedView {
-            let more = self.read_when_filled(&facts);
-            facts.reads.extend(more);
-        }
-        facts
-    }
-
-    /// Notes what a view's definition reads.
-    pub(crate) fn follow_view(&mut self, view: &Relation) {
-        let Some(definition) = &view.definition else { return };
-        // The server's own views are known; their sensitive columns are listed in `system`.
-        if view.is_system() || !self.views_seen.insert(view.oid) {
-            return;
-        }
-        if let Err(reason) = self.expand_view(view, definition) {
-            self.opaque(reason);
-        }
-    }
-
-    /// The walked definition of a view.
-    pub(crate) fn expand_view(
-        &mut self,
-        view: &Relation,
-        definition: &str,
-    ) -> Result<Box<pb::SelectStmt>, OpaqueReason> {
-        self.view_expansions += 1;
-        if self.view_depth >= VIEW_DEPTH_MAX || self.view_expansions > VIEW_EXPANSIONS_MAX {
-            return Err(OpaqueReason::Limit(format!("views below {} are too many", view.name)));
-        }
-        let levels = crate::limits::check(definition)?;
-        if !parse::fits_here(levels + crate::REWRITE_LEVELS) {
-            self.too_deep = true;
-            return Err(OpaqueReason::Limit("a view on a small stack".into()));
-        }
-        let mut select = parse::parse_query(definition)?;
-        // The definition's names do not follow the session's search path: see `resolve`.
-        let of_definition = Names { search_path: Vec::new(), ..Names::default() };
-        let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
-        if self.bodies.session.is_none() {
-            self.bodies.session = Some(Names::clone(&names));
-        }
-        let levels = std::mem::take(&mut self.levels);
-        let ctes = std::mem::take(&mut self.ctes);
-        let changed = std::mem::replace(&mut self.names_changed, false);
-        self.view_depth += 1;
-        self.select_stmt(&mut select);
-        self.view_depth -= 1;
-        self.names_changed = changed;
-        self.ctes = ctes;
-        self.levels = levels;
-        self.names = names;
-        Ok(select)
-    }
-
-    pub(crate) fn in_view(&self) -> bool {
-        self.view_depth > 0
     }
 }
 
@@ -504,7 +443,7 @@ impl Walk<'_> {
             }
             NodeEnum::AIndirection(access) => {
                 for name in parse::strings(&access.indirection) {
-                    self.attribute_function(&name);
+                    self.attribute_call(&name);
                 }
             }
             NodeEnum::SetToDefault(_) => self.see_defaults(),
@@ -552,6 +491,7 @@ impl Visitor for Walk<'_> {
                 self.column(column);
                 if let Some(replacement) = self.replacement.take() {
                     *inner = replacement;
+                    self.is_changed = true;
                 }
             }
             NodeEnum::ParamRef(parameter) => {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use writ_audit::{EncodedInputs, EncodedStatement};
+pub use writ_decision::Masking;
 use writ_decision::is_label_only;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
@@ -41,7 +42,7 @@ pub struct TouchedColumn {
 }
 
 /// What was decided for one text.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Ruling {
     /// The text that was decided, exactly.
     pub text: Box<[u8]>,
@@ -53,6 +54,8 @@ pub struct Ruling {
     pub sqlstate: SqlState,
     /// The text to send instead, with masks written in; `None`: nothing in it is masked.
     pub rewritten: Option<Box<[u8]>>,
+    /// What that rewrite means for the result.
+    pub masking: Masking,
     /// The text to send instead where only the schemas of its names are written in.
     pub qualified: Option<Box<Qualified>>,
     /// The record's constant part.
@@ -87,15 +90,28 @@ pub struct Ruling {
 #[derive(Debug, Default)]
 pub struct AsciiText(OnceLock<Option<Box<[u8]>>>);
 
+impl PartialEq for AsciiText {
+    /// It is derived from the rest of a ruling, so it does not tell two rulings apart.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
 impl Ruling {
     /// `allow`, `mask`, `hold` or `deny`.
     #[must_use]
     pub fn decided(&self) -> &'static str {
         match self.decision.verdict.as_str() {
             "allow" if self.screen.is_some() => "mask",
-            "allow" if self.rewritten.is_some() && !is_label_only(&self.facts) => "mask",
+            "allow" if self.reads_masks() => "mask",
             other => other,
         }
+    }
+
+    /// Returns whether the statement was rewritten to read masks in place of values.
+    #[must_use]
+    pub fn reads_masks(&self) -> bool {
+        self.rewritten.is_some() && !self.masking.is_precaution && !is_label_only(&self.facts)
     }
 
     /// This ruling for another text with exactly the same facts. `None` where more than the text would
@@ -109,14 +125,25 @@ impl Ruling {
         if !self.is_sent_as_it_came() || self.redact_binds {
             return None;
         }
+        self.for_other_literals(text, None)
+    }
+
+    /// Returns this ruling for a statement that differs only in literals, and whose rewrite is `rewritten`. The caller has checked that
+    /// nothing else depends on those literals.
+    #[inline]
+    pub(crate) fn for_other_literals(&self, text: &str, rewritten: Option<String>) -> Option<Self> {
+        // A record that hides values has none of the literals.
+        let profile =
+            if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
         Some(Self {
             text: text.as_bytes().into(),
             facts: Arc::clone(&self.facts),
             decision: Arc::clone(&self.decision),
             sqlstate: self.sqlstate,
-            rewritten: None,
+            rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
+            masking: self.masking.clone(),
             qualified: None,
-            profile: self.profile.with_text(text)?,
+            profile,
             inputs: self.inputs.clone(),
             touched: Arc::clone(&self.touched),
             redact_binds: self.redact_binds,
@@ -159,13 +186,20 @@ impl Ruling {
     /// they would mislead.
     #[must_use]
     pub fn positions(&self, error: &[u8]) -> Positions {
-        if self.rewritten.is_some() || self.ascii.0.get().is_some() {
+        if self.ascii.0.get().is_some() {
             return Positions::LeftOut;
         }
-        let Some(qualified) = &self.qualified else { return Positions::Kept };
         let told = frame::error_field(error, b'P').and_then(|told| std::str::from_utf8(told).ok());
         let told = told.and_then(|told| told.parse().ok());
-        told.map_or(Positions::Kept, |told| Positions::At(qualified.position_before(told)))
+        match (&self.rewritten, &self.qualified) {
+            (Some(sent), _) => told
+                .and_then(|told| position_before_rewrite(&self.text, sent, told))
+                .map_or(Positions::LeftOut, Positions::At),
+            (None, Some(qualified)) => {
+                told.map_or(Positions::Kept, |told| Positions::At(qualified.position_before(told)))
+            }
+            (None, None) => Positions::Kept,
+        }
     }
 
     /// The ids of the determining rules, comma-separated.
@@ -173,6 +207,19 @@ impl Ruling {
     pub fn rules(&self) -> String {
         self.decision.rules.iter().map(|r| r.as_str()).collect::<Vec<_>>().join(",")
     }
+}
+
+/// Returns the position in `text` of the character at `position` in `sent`, if that is before the first difference between the
+/// two or after the last. Positions count characters from 1.
+fn position_before_rewrite(text: &[u8], sent: &[u8], position: usize) -> Option<usize> {
+    let (text, sent) = (std::str::from_utf8(text).ok()?, std::str::from_utf8(sent).ok()?);
+    let is_same = |(a, b): &(char, char)| a == b;
+    if position <= text.chars().zip(sent.chars()).take_while(is_same).count() {
+        return Some(position);
+    }
+    let suffix = text.chars().rev().zip(sent.chars().rev()).take_while(is_same).count();
+    let after = sent.chars().count().checked_sub(position).filter(|after| *after < suffix)?;
+    Some(text.chars().count() - after)
 }
 
 /// Where names stand in a session: what the server says, never what is guessed.

@@ -9,6 +9,7 @@ pub mod catalog;
 pub mod certificate;
 pub mod frame;
 pub mod gate;
+pub mod hardening;
 pub mod ledger;
 pub mod login;
 pub mod messages;
@@ -31,4 +32,4 @@ pub use outbox::{
     ApprovalAsk, ApprovalNews, Effect, EndReason, Journal, JournalFull, Outbox, Purpose,
 };
 pub use session::{Activity, Backend, Cx, Doing, Session, client_message_bytes_max, is_meaningful};
-pub use stop::Stop;
+pub use stop::{FIRST_PROCESS_ID, Stop};

@@ -33,6 +33,8 @@ pub enum Purpose {
         change: ApprovalId,
         /// Which of its statements this is.
         place: u32,
+        /// How many of the statements after that one are in the same query string. All of them are used up at once.
+        places_after: u32,
     },
     /// Nobody waits: these statements run once it is there.
     Ahead(Box<Ahead>),
@@ -47,7 +49,10 @@ pub struct ApprovalAsk {
     pub statement_id: String,
     /// Everything that the grant is bound to (C4).
     pub binding: Binding,
-    /// Its digest.
+    /// The SQL that would be forwarded, with its masks. A row estimate is made of this, never of the client's SQL (E3). Empty for
+    /// a change that runs later.
+    pub sent: Vec<u8>,
+    /// The binding's digest.
     pub digest: BindingDigest,
     /// The terms that policy set.
     pub terms: HoldTerms,

@@ -1,7 +1,7 @@
-//! Stopping what another session does by its number, as pgAdmin's Stop does.
+//! Stops another session of the same principal by the process id that its client was given, as pgAdmin's Stop button does.
 //!
-//! The number that a client knows of its session is the edge's, and means nothing to the server, or somebody else. So the edge
-//! stops the session itself where it rests on the same principal, and the server is sent a constant.
+//! The edge hands out its own process ids, which mean nothing to the server. It stops such a session itself, and sends the server
+//! a constant. Any other id is the server's: that call is an ordinary statement, which policy decides on.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,9 @@ use writ_model::{StatementFacts, StatementKind};
 
 /// The longest text that may ask for it, in bytes.
 const TEXT_BYTES_MAX: usize = 128;
+
+/// The smallest process id that the edge hands out. Linux gives no process an id this large.
+pub const FIRST_PROCESS_ID: i32 = 1 << 22;
 
 /// Which session is meant, and what becomes of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,16 +38,17 @@ impl Stop {
             "pg_terminate_backend" => true,
             _ => return None,
         };
-        Some(Self { process_id: number.trim().parse().ok()?, ends })
+        let process_id = number.trim().parse().ok().filter(|id| *id >= FIRST_PROCESS_ID)?;
+        Some(Self { process_id, ends })
     }
 
     fn function(self) -> &'static str {
         if self.ends { "pg_terminate_backend" } else { "pg_cancel_backend" }
     }
 
-    /// What the server is asked instead.
-    pub(crate) fn sent(self) -> String {
-        format!("SELECT true AS {}", self.function())
+    /// Returns what the server is asked instead. `stops` is whether the principal has such a session.
+    pub(crate) fn sent(self, stops: bool) -> String {
+        format!("SELECT {stops} AS {}", self.function())
     }
 
     /// What policy is asked about, and what the record names.
@@ -67,16 +71,17 @@ mod tests {
     fn only_the_call_alone_is_one() {
         let stop = |process_id, ends| Some(Stop { process_id, ends });
         for (text, expected) in [
-            ("SELECT pg_cancel_backend(7)", stop(7, false)),
-            ("select\n pg_catalog.pg_terminate_backend( 7 );\n", stop(7, true)),
+            ("SELECT pg_cancel_backend(7000000)", stop(7_000_000, false)),
+            ("select\n pg_catalog.pg_terminate_backend( 7000000 );\n", stop(7_000_000, true)),
+            ("SELECT pg_cancel_backend(7)", None),
             ("SELECT pg_cancel_backend(pid) FROM pg_stat_activity", None),
-            ("SELECT pg_cancel_backend(7), ssn FROM (SELECT ssn FROM customers)", None),
-            ("SELECT pg_cancel_backend(7); SELECT (1)", None),
+            ("SELECT pg_cancel_backend(7000000), ssn FROM (SELECT ssn FROM customers)", None),
+            ("SELECT pg_cancel_backend(7000000); SELECT (1)", None),
             ("SELECT pg_cancel_backend($1)", None),
-            ("SELECT pg_cancel_backend(7, 1000)", None),
+            ("SELECT pg_cancel_backend(7000000, 1000)", None),
             ("SELECT pg_cancel_backend(99999999999)", None),
-            ("SELECT mine.pg_cancel_backend(7)", None),
-            ("selectpg_cancel_backend(7)", None),
+            ("SELECT mine.pg_cancel_backend(7000000)", None),
+            ("selectpg_cancel_backend(7000000)", None),
             ("SELECT pg_reload_conf()", None),
         ] {
             assert_eq!(Stop::read(text), expected, "{text}");

@@ -102,7 +102,7 @@ fn what_was_approved_runs_without_waiting() {
         rig.client(&query(text));
         asked(&mut rig).purpose
     };
-    let here = Purpose::Approved { change: change.id.clone(), place: 0 };
+    let here = Purpose::Approved { change: change.id.clone(), place: 0, places_after: 0 };
     assert_eq!(run(change.clone(), Footing::default(), "DROP TABLE a"), here);
     assert_eq!(run(change.clone(), Footing::default(), "DROP /* now */ TABLE a;"), here);
     // Nothing else does, not twice, and not if a name means something else.
@@ -133,7 +133,7 @@ fn a_change_runs_in_its_order() {
     rig.client(&query("DROP TABLE a"));
     assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
     rig.with(|session, _| session.on_database_fresh());
-    let here = Purpose::Approved { change: change.id.clone(), place: 1 };
+    let here = Purpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
     assert_eq!(asked(&mut rig).purpose, here);
     // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
     let heard_late = |usable_until: Timestamp| {
@@ -289,7 +289,7 @@ fn what_ran_is_in_nobodys_way() {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = approved.map(Arc::new).to_vec());
         rig.client(&query("DROP TABLE a"));
-        let here = Purpose::Approved { change: again.id.clone(), place: 0 };
+        let here = Purpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
         assert_eq!(asked(&mut rig).purpose, here);
     }
 }

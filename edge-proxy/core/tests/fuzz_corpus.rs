@@ -113,6 +113,11 @@ fn a_pool_that_is_at_fault_is_noticed() {
 }
 
 #[test]
+fn decisions() {
+    replay("decisions", 100);
+}
+
+#[test]
 fn frames() {
     replay("frames", 100_000);
 }

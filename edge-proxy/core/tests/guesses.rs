@@ -50,7 +50,7 @@ fn what_goes_from_under_a_unique_is_counted() {
     run(&mut rig, "begin", &complete("BEGIN"), b'T');
     run(&mut rig, "free b", &complete("DELETE 2"), b'T');
     run(&mut rig, "delete c", &complete("DELETE 100"), b'T');
-    assert_eq!(counted(&mut rig), 5, "not yet");
+    assert_eq!(counted(&mut rig), 7, "at once, while the transaction is open");
     run(&mut rig, "commit", &complete("COMMIT"), b'I');
     assert_eq!(counted(&mut rig), 7);
     // DELETE in a WITH, and under EXPLAIN ANALYZE: the tag does not say how many rows went.

@@ -121,12 +121,21 @@ fn a_secret_stays_out_of_the_record_whatever_was_asked_before() {
 #[test]
 fn another_session_is_stopped_by_the_edge_and_not_by_the_server() {
     let mut dana = gate("user:dana");
-    for (text, ends) in
-        [("SELECT pg_cancel_backend(7);", false), ("SELECT pg_terminate_backend(7)", true)]
-    {
+    dana.set_own_sessions(Box::new(|process_id| process_id == 7_000_000));
+    assert!(
+        dana.rule(b"SELECT pg_cancel_backend(7000001)", NOW).sent().starts_with(b"SELECT false")
+    );
+    let at_the_server = b"SELECT pg_terminate_backend(7)";
+    assert!(matches!(dana.rule(at_the_server, NOW).decision.verdict, Verdict::Deny(_)));
+    let by_admin = gate("user:ada").rule(at_the_server, NOW);
+    assert!(by_admin.decision.verdict == Verdict::Allow && by_admin.is_sent_as_it_came());
+    for (text, ends) in [
+        ("SELECT pg_cancel_backend(7000000);", false),
+        ("SELECT pg_terminate_backend(7000000)", true),
+    ] {
         let ruling = dana.rule(text.as_bytes(), NOW);
         assert_eq!(ruling.decision.verdict, Verdict::Allow, "{text}");
-        assert_eq!(ruling.stops, Some(Stop { process_id: 7, ends }));
+        assert_eq!(ruling.stops, Some(Stop { process_id: 7_000_000, ends }));
         assert!(ruling.sent().starts_with(b"SELECT true AS pg_"));
         assert_eq!(ruling.profile.clear_text(), Some(text), "the record has what was asked");
     }

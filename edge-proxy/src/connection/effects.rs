@@ -102,11 +102,15 @@ impl Connection {
             Effect::Estimate { search_path, text, parameters } => {
                 let served = Arc::clone(&self.served);
                 let role = self.session.gate_mut().role().map(str::to_owned);
+                let is_restricted = self.session.gate_mut().is_restricted();
                 let events = self.events.clone();
                 self.shared.background.spawn(async move {
-                    let (target, role) = (served.target(), role.as_deref());
-                    let rows = expected_rows(target, role, &search_path, &text, parameters).await;
-                    let _ = events.send(SessionEvent::Estimate(rows));
+                    let rows = async {
+                        let (target, role) =
+                            (served.session_target(is_restricted)?, role.as_deref());
+                        expected_rows(target, role, &search_path, &text, parameters).await
+                    };
+                    let _ = events.send(SessionEvent::Estimate(rows.await));
                 });
             }
             Effect::CancelUpstream => {

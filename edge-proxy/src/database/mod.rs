@@ -3,6 +3,7 @@
 mod census;
 mod estimate;
 mod examiner;
+mod grants;
 mod growth;
 mod reading;
 mod sample;
@@ -13,8 +14,9 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use writ_edge_core::policy_gate::restricted::Grants;
 use writ_model::Catalog;
-use writ_model::config::ColumnClassification;
+use writ_model::config::{BEHIND_POOLER, ColumnClassification};
 
 use crate::upstream::{ConnectError, ConnectLimits, QueryError, Row, Target, Upstream, connect};
 
@@ -41,6 +43,8 @@ pub struct DatabaseView {
     pub version: u64,
     /// What the database contains.
     pub catalog: Arc<Catalog>,
+    /// What its restricted role may read, if it has one.
+    pub grants: Arc<Grants>,
     /// What its columns hold, in the order of relations' oids.
     pub findings: Arc<Vec<ColumnClassification>>,
     /// Whether somebody has looked into all tables. Otherwise the texts in the others count as sensitive.
@@ -99,32 +103,48 @@ enum ReadFailure {
     Shape,
     #[error("the classifier failed")]
     Classifier,
+    #[error("{BEHIND_POOLER}")]
+    Pooler,
 }
 
-/// A session of our own: read only, with nothing but `pg_catalog` to find names in, and a bound on statements.
+/// Opens a session of the edge's own: read-only, with only `pg_catalog` in its search path, and with timeouts.
+///
+/// The settings are startup parameters. A `SET` would stay behind on a pooler's server connection and break its next client.
+/// Client sessions depend on startup parameters too, so a server that does not apply them is refused.
 async fn open(
     target: Target<'_>,
     limits: &ConnectLimits,
     statement_timeout: Duration,
 ) -> Result<Upstream, ReadFailure> {
-    let startup = [("client_encoding", "UTF8"), ("application_name", APPLICATION_NAME)];
+    let milliseconds = |timeout: Duration| timeout.as_millis().to_string();
+    let startup = [
+        ("client_encoding", "UTF8"),
+        ("application_name", APPLICATION_NAME),
+        ("search_path", "pg_catalog"),
+        ("standard_conforming_strings", "on"),
+        ("default_transaction_read_only", "on"),
+        ("statement_timeout", &milliseconds(statement_timeout)),
+        ("lock_timeout", &milliseconds(LOCK_TIMEOUT)),
+        // In a large catalog, compiling our queries takes far longer than running them.
+        ("jit", "off"),
+        ("writ.edge", "on"),
+    ];
     let startup = startup.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    let mut upstream = connect(target, &startup, limits).await?;
-    // Not as startup parameters: poolers in front of PostgreSQL refuse those that they do not know.
-    let settings = format!(
-        "SET search_path = pg_catalog; SET standard_conforming_strings = on; \
-         SET default_transaction_read_only = on; SET statement_timeout = {}",
-        statement_timeout.as_millis()
-    );
-    ask(&mut upstream, &settings).await?;
+    let mut upstream = match connect(target, &startup, limits).await {
+        Err(error) if error.is_from_pooler() => return Err(ReadFailure::Pooler),
+        connected => connected?,
+    };
+    let applied = "SELECT COALESCE(pg_catalog.current_setting('writ.edge', true), '')";
+    if only_text(ask(&mut upstream, applied).await?)? != "on" {
+        upstream.close().await;
+        return Err(ReadFailure::Pooler);
+    }
     Ok(upstream)
 }
 
-/// A session that reads a database, and waits for no lock of others for long.
+/// Opens a session that reads a database.
 async fn open_reader(target: Target<'_>) -> Result<Upstream, ReadFailure> {
-    let mut upstream = open(target, &CONNECT, STATEMENT_TIMEOUT).await?;
-    ask(&mut upstream, &format!("SET lock_timeout = {}", LOCK_TIMEOUT.as_millis())).await?;
-    Ok(upstream)
+    open(target, &CONNECT, STATEMENT_TIMEOUT).await
 }
 
 /// One simple query, with a bound on the wait. After an error, drop the connection unless it says it is usable.

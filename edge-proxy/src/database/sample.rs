@@ -40,6 +40,8 @@ enum Seen {
     Empty,
     /// The same, because the edge's login may not read it. Somebody may grant that at any moment, and to others at once.
     Refused,
+    /// The same, and there may be rows all the same: row-level security hides them, or nothing would report their arrival.
+    Hidden,
     /// The same, because it takes too long. That says nothing of what is in it.
     Busy,
     /// The same, because somebody has locked it, who may want to read it meanwhile.
@@ -49,7 +51,7 @@ enum Seen {
 impl Seen {
     /// Whether another look may say more.
     fn is_put_off(self) -> bool {
-        matches!(self, Self::Busy | Self::Locked | Self::Refused)
+        matches!(self, Self::Busy | Self::Locked | Self::Refused | Self::Hidden)
     }
 }
 
@@ -92,7 +94,8 @@ impl Examined {
 
     /// This look, after an earlier one at the same table.
     fn after(mut self, before: &Self) -> Self {
-        if self.seen.is_put_off() {
+        // An empty table said nothing about the rows that cannot be read now. Who holds a lock is the only one who writes.
+        if self.seen.is_put_off() && (before.seen != Seen::Empty || self.seen == Seen::Locked) {
             self.findings.iter_mut().zip(&self.columns).for_each(|(finding, column)| {
                 if let Some(known) = before.finding(column) {
                     *finding = under_name_of(finding, known);
@@ -250,7 +253,9 @@ impl Findings {
     pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog) {
         self.inherit(catalog);
         let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
-            Seen::Busy | Seen::Locked | Seen::Refused => examined.look.is_worth_another(),
+            Seen::Busy | Seen::Locked | Seen::Refused | Seen::Hidden => {
+                examined.look.is_worth_another()
+            }
             Seen::Rows | Seen::Empty => examined.look.is_outgrown(counts.of(catalog, **oid)),
         });
         self.outgrown.extend(outgrown.map(|(oid, _)| *oid).take(OUTGROWN_MAX));
@@ -350,10 +355,21 @@ async fn examine(
         // Names alone may say that a column is sensitive, not that it is harmless.
         for (column, finding) in relation.columns.iter().zip(&mut findings) {
             if finding.tag.is_none() {
-                *finding = unseen(relation, column, seen == Seen::Locked);
-                if seen == Seen::Refused {
-                    finding.reason = "the edge's login may not read the table".to_owned();
+                *finding = unseen(relation, column, true);
+                if seen != Seen::Locked && is_key_or_flag(column) {
+                    finding.tag = None;
                 }
+                finding.reason = match seen {
+                    Seen::Refused => "the edge's login may not read the table",
+                    Seen::Hidden if relation.row_security => {
+                        "row-level security hides all rows from the edge"
+                    }
+                    Seen::Hidden => {
+                        "no rows yet, and the edge would not notice their arrival at once"
+                    }
+                    _ => continue,
+                }
+                .to_owned();
             }
         }
     }
@@ -396,7 +412,22 @@ async fn sample(
             Err(error) => return Err(error),
         }
     }
-    Ok((Seen::Empty, Vec::new()))
+    let is_standby = |(name, value): &(String, String)| name == "in_hot_standby" && value == "on";
+    Ok((without_rows(relation, upstream.parameters.iter().any(is_standby)), Vec::new()))
+}
+
+/// Returns what a sample without rows means. The statistics count no writes on a standby or to a foreign table.
+fn without_rows(relation: &Relation, is_standby: bool) -> Seen {
+    let is_uncounted = is_standby || relation.kind == RelationKind::ForeignTable;
+    if relation.row_security || is_uncounted { Seen::Hidden } else { Seen::Empty }
+}
+
+/// Returns whether a column stays readable without a sample, so that its table can still be joined and counted.
+fn is_key_or_flag(column: &Column) -> bool {
+    let is_named_id =
+        column.name == "id" || column.name.ends_with("_id") || column.name.ends_with("Id");
+    column.type_category == 'B'
+        || (is_named_id && (column.type_category == 'N' || column.type_name == "uuid"))
 }
 
 /// How rows are picked from all over a table, whose start may be older than what it is used for now; `None`: it is small.
@@ -454,140 +485,4 @@ fn table_sample(relation: &Relation, rows: &[Row]) -> TableSample {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-
-    fn table(oid: u32, name: &str, columns: &[(&str, char)]) -> Relation {
-        let column = |(at, (name, category)): (usize, &(&str, char))| Column {
-            number: i16::try_from(at + 1).expect("few"),
-            name: (*name).to_owned(),
-            type_name: "any".to_owned(),
-            type_category: *category,
-            not_null: false,
-            generated: false,
-        };
-        Relation {
-            oid,
-            schema: "public".to_owned(),
-            name: name.to_owned(),
-            kind: RelationKind::Table,
-            owner: "dana".to_owned(),
-            columns: columns.iter().enumerate().map(column).collect(),
-            definition: None,
-            parents: vec![],
-            has_triggers: false,
-            row_security: false,
-            row_estimate: 0.0,
-        }
-    }
-
-    fn examined(relation: &Relation, seen: Seen, tag: Option<&str>) -> Examined {
-        let finding = |column| ColumnClassification {
-            tag: tag.filter(|_| column == &relation.columns[0]).map(|t| t.parse().expect("a tag")),
-            confidence_percent: 90,
-            ..unseen(relation, column, false)
-        };
-        Examined {
-            schema: relation.schema.clone(),
-            name: relation.name.clone(),
-            columns: relation.columns.clone(),
-            seen,
-            look: Look::new(Rows::default(), 200),
-            findings: relation.columns.iter().map(finding).collect(),
-        }
-    }
-
-    fn said(findings: &Findings, relations: Vec<Relation>) -> (Vec<String>, bool) {
-        let (found, whole) = findings.of(&Catalog::new(150_000, relations, vec![]));
-        let line = |f: &ColumnClassification| {
-            format!("{} {}", f.column, f.tag.as_ref().map_or("-", |tag| tag.as_str()))
-        };
-        (found.iter().map(line).collect(), whole)
-    }
-
-    #[test]
-    fn what_nobody_has_looked_at_is_not_known_by_its_name() {
-        let people = table(20_000, "people", &[("ssn", 'S'), ("note", 'S')]);
-        let old = table(20_001, "old", &[("t", 'S')]);
-        let mut findings = Findings::default();
-        let first = Catalog::new(150_000, vec![people.clone(), old.clone()], vec![]);
-        assert_eq!(findings.due(&first).len(), 2);
-        findings.add(20_000, examined(&people, Seen::Rows, Some("pii.national_id")));
-        // What was there at the start is as it was reported earlier.
-        let lines = ["public.people.ssn pii.national_id", "public.people.note -"];
-        assert_eq!(said(&findings, vec![people, old]), (lines.map(str::to_owned).into(), false));
-
-        let swapped = table(20_000, "people", &[("note", 'S'), ("ssn", 'S'), ("n", 'N')]);
-        let fresh = table(20_002, "old", &[("t", 'S'), ("n", 'N')]);
-        let lines = [
-            "public.people.note pii.national_id",
-            "public.people.ssn -",
-            "public.people.n unclassified",
-            "public.old.t unclassified",
-            "public.old.n -",
-        ];
-        assert_eq!(said(&findings, vec![swapped, fresh]), (lines.map(str::to_owned).into(), false));
-    }
-
-    #[test]
-    fn a_partition_keeps_what_its_table_holds() {
-        let columns = [("ref", 'S')];
-        let kind = RelationKind::PartitionedTable;
-        let all = Relation { kind, ..table(20_000, "kyc", &columns) };
-        let part = Relation { parents: vec![20_000], ..table(20_001, "kyc_2", &columns) };
-        let alone = table(20_001, "kyc_2", &columns);
-        let mut findings = Findings::default();
-        findings.add(20_000, examined(&all, Seen::Rows, Some("pii.national_id")));
-        findings.add(20_001, examined(&part, Seen::Rows, None));
-        let line = |what: &str| format!("public.kyc_2.ref {what}");
-        assert_eq!(said(&findings, vec![alone.clone()]).0, [line("-")], "control: by its own rows");
-        findings.due(&Catalog::new(150_000, vec![all, part], vec![]));
-        assert_eq!(said(&findings, vec![alone.clone()]).0, [line("pii.national_id")], "detached");
-        findings.add(20_001, examined(&alone, Seen::Rows, None));
-        assert_eq!(said(&findings, vec![alone]).0, [line("pii.national_id")], "looked at again");
-    }
-
-    #[test]
-    fn a_look_at_a_locked_table_takes_nothing_back() {
-        let people = table(20_000, "people", &[("ssn", 'S')]);
-        let look = |seen, tag| examined(&people, seen, tag);
-        let known = look(Seen::Rows, Some("pii.national_id"));
-        let after = look(Seen::Busy, Some(UNCLASSIFIED)).after(&known);
-        assert_eq!((after.seen, after.findings), (Seen::Rows, known.findings));
-        // Where it was locked from the start, the first look counts.
-        let after = look(Seen::Rows, None).after(&look(Seen::Busy, Some(UNCLASSIFIED)));
-        assert!(after.findings[0].tag.is_none());
-        let after = look(Seen::Rows, None).after(&look(Seen::Rows, Some(UNCLASSIFIED)));
-        assert!(after.findings[0].tag.is_some(), "control");
-    }
-
-    #[tokio::test]
-    async fn a_table_that_is_locked_is_closed() {
-        let payroll = table(20_000, "payroll", &[("pay", 'N'), ("born", 'D')]);
-        let harmless: Classifier = Arc::new(|tables| {
-            let all = tables.iter().flat_map(|table| &table.columns);
-            let column = |name: &str| ColumnRef {
-                schema: "public".to_owned(),
-                relation: "payroll".to_owned(),
-                column: name.to_owned(),
-            };
-            all.map(|found| ColumnClassification {
-                column: column(&found.name),
-                tag: None,
-                confidence_percent: 90,
-                reason: String::new(),
-                source: ClassificationSource::Detected,
-            })
-            .collect()
-        });
-        for (seen, closed) in
-            [(Seen::Locked, 2), (Seen::Busy, 1), (Seen::Refused, 1), (Seen::Rows, 0)]
-        {
-            let found = examine(&payroll, seen, &[], Rows::default(), &harmless).await;
-            let found = found.expect("classified").findings;
-            assert_eq!(found.iter().filter(|f| is_unclassified(f)).count(), closed, "{seen:?}");
-        }
-    }
-}
+mod tests;

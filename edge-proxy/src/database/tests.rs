@@ -521,7 +521,8 @@ async fn what_may_not_be_read_is_closed_until_somebody_has_looked() {
     assert!(view.findings.iter().any(is_closed), "{:?}", view.findings);
     assert!(seen.lock().iter().all(|table| table.columns.iter().all(|c| c.values.is_empty())));
     // The right to read comes later, and nobody tells the edge.
-    admin.query("GRANT pg_read_all_data TO reader").await.expect("granted");
+    let grant = "GRANT pg_read_all_data TO reader; ALTER ROLE reader BYPASSRLS";
+    admin.query(grant).await.expect("granted");
     let mut views = watch.view();
     let looked = views
         .wait_for(|view| view.as_ref().is_some_and(|view| !view.findings.iter().any(is_closed)));

@@ -4,7 +4,7 @@
 //! looked into by another task (`examiner`), which is waited for only so long.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use writ_classify::follow_keys;
 use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, Definitions};
+use writ_edge_core::policy_gate::restricted::Grants;
 use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_proto::node::Clock;
@@ -19,7 +20,7 @@ use writ_proto::node::Clock;
 use super::census::{Census, CensusPorts};
 use super::examiner::Examination;
 use super::reading::{locked, read_catalog};
-use super::{Classifier, DatabaseView, ReadFailure, ask, only_text, open_reader};
+use super::{Classifier, DatabaseView, ReadFailure, ask, grants, only_text, open_reader};
 use crate::upstream::{Credentials, Target, Upstream};
 
 /// How often the database is asked whether its catalog changed.
@@ -33,6 +34,21 @@ const REFRESH_QUEUE_MAX: usize = 1_024;
 /// How long a refresh may take.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// Yields how many connections the edge's login can have at once.
+const CONNECTIONS_QUERY: &str = "
+SELECT LEAST(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int,
+  (SELECT NULLIF(rolconnlimit, -1) FROM pg_roles WHERE rolname = SESSION_USER),
+  (SELECT NULLIF(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
+
+/// What the reader has observed of the server.
+#[derive(Debug, Default)]
+struct Observed {
+    as_of: AtomicI64,
+    took_micros: AtomicI64,
+    connections_max: AtomicUsize,
+    is_behind_pooler: AtomicBool,
+}
+
 type Answer = Result<Arc<DatabaseView>, String>;
 type Reply = oneshot::Sender<Answer>;
 
@@ -41,8 +57,7 @@ type Reply = oneshot::Sender<Answer>;
 pub struct DatabaseWatch {
     view: watch::Receiver<Option<Arc<DatabaseView>>>,
     refreshes: mpsc::Sender<Reply>,
-    as_of: Arc<AtomicI64>,
-    took_micros: Arc<AtomicI64>,
+    observed: Arc<Observed>,
     task: JoinHandle<()>,
 }
 
@@ -64,8 +79,7 @@ impl DatabaseWatch {
     ) -> Self {
         let (publish, view) = watch::channel(None);
         let (refreshes, requests) = mpsc::channel(REFRESH_QUEUE_MAX);
-        let as_of = Arc::new(AtomicI64::new(0));
-        let took_micros = Arc::new(AtomicI64::new(0));
+        let observed = Arc::new(Observed::default());
         let reader = Reader {
             examination: Examination::start(database.clone(), Arc::clone(&credentials), classifier),
             census: census
@@ -78,10 +92,10 @@ impl DatabaseWatch {
             unread: Definitions::default(),
             looks: 0,
             publish,
-            as_of: Arc::clone(&as_of),
-            took_micros: Arc::clone(&took_micros),
+            grants: Arc::default(),
+            observed: Arc::clone(&observed),
         };
-        Self { view, refreshes, as_of, took_micros, task: tokio::spawn(reader.run(requests)) }
+        Self { view, refreshes, observed, task: tokio::spawn(reader.run(requests)) }
     }
 
     /// The newest view; `None` until the database has been read once. It stays while the database is away.
@@ -93,13 +107,25 @@ impl DatabaseWatch {
     /// When the database was last asked whether it is as the newest view says, and was.
     #[must_use]
     pub fn as_of(&self) -> Timestamp {
-        Timestamp(self.as_of.load(Ordering::Relaxed))
+        Timestamp(self.observed.as_of.load(Ordering::Relaxed))
     }
 
     /// How long it took to ask that the last time.
     #[must_use]
     pub fn look_takes(&self) -> DurationMs {
-        Timestamp(self.took_micros.load(Ordering::Relaxed)).since(Timestamp(0))
+        Timestamp(self.observed.took_micros.load(Ordering::Relaxed)).since(Timestamp(0))
+    }
+
+    /// Returns how many connections the server allows the edge's login; 0 until it has been reached.
+    #[must_use]
+    pub fn connections_max(&self) -> usize {
+        self.observed.connections_max.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the last attempt to connect reached a pooler instead of PostgreSQL.
+    #[must_use]
+    pub fn is_behind_pooler(&self) -> bool {
+        self.observed.is_behind_pooler.load(Ordering::Relaxed)
     }
 
     /// A view at least as new as this call. Calls that come while the reader works share its next reading.
@@ -133,8 +159,8 @@ struct Reader {
     /// How many looks into tables are in the published view.
     looks: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
-    as_of: Arc<AtomicI64>,
-    took_micros: Arc<AtomicI64>,
+    grants: Arc<Grants>,
+    observed: Arc<Observed>,
 }
 
 impl Reader {
@@ -177,15 +203,11 @@ impl Reader {
     async fn read(&mut self) -> Result<Arc<DatabaseView>, ReadFailure> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
-            None => {
-                let target = Target { database: &self.database, credentials: &self.credentials };
-                open_reader(target).await?
-            }
+            None => self.connect().await?,
         };
         let asked = (self.clock)();
         let view = self.read_from(&mut upstream).await?;
-        self.as_of.fetch_max(asked.0, Ordering::Relaxed);
-        self.took_micros.store((self.clock)().0.saturating_sub(asked.0), Ordering::Relaxed);
+        self.observed.as_of.fetch_max(asked.0, Ordering::Relaxed);
         if let Some(census) = &mut self.census
             && let Err(error) = census.look(&mut upstream, asked).await
         {
@@ -197,12 +219,28 @@ impl Reader {
         Ok(view)
     }
 
+    async fn connect(&self) -> Result<Upstream, ReadFailure> {
+        let target = Target { database: &self.database, credentials: &self.credentials };
+        let opened = open_reader(target).await;
+        let is_pooler = matches!(opened, Err(ReadFailure::Pooler));
+        self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
+        let mut upstream = opened?;
+        let connections = only_text(ask(&mut upstream, CONNECTIONS_QUERY).await?)?;
+        let connections = connections.parse().map_err(|_| ReadFailure::Shape)?;
+        self.observed.connections_max.store(connections, Ordering::Relaxed);
+        Ok(upstream)
+    }
+
     async fn read_from(
         &mut self,
         upstream: &mut Upstream,
     ) -> Result<Arc<DatabaseView>, ReadFailure> {
         // Before the catalog: a change in between then shows as a new fingerprint next time.
+        let asked = (self.clock)();
         let fingerprint = only_text(ask(upstream, CATALOG_FINGERPRINT_QUERY).await?)?;
+        // Only this is timed. Sessions check less often when checks are slow, and a full reading says nothing about the next check.
+        let took = (self.clock)().0.saturating_sub(asked.0);
+        self.observed.took_micros.store(took, Ordering::Relaxed);
         let known = self.publish.borrow().clone();
         let unchanged = known.clone().filter(|_| fingerprint == self.fingerprint);
         let catalog = match &unchanged {
@@ -222,6 +260,9 @@ impl Reader {
         let before = known.map(|view| Arc::clone(&view.catalog));
         let wait = if before.is_some() { LOOK_WAIT_MAX } else { FIRST_LOOK_WAIT_MAX };
         let reading = read_catalog(upstream, before, &self.unread).await?;
+        if let Some(restricted) = &self.database.restricted {
+            self.grants = Arc::new(grants::read(upstream, &restricted.username).await?);
+        }
         self.unread = reading.unread;
         let catalog = Arc::new(reading.catalog);
         self.examination.look_into(&catalog, wait).await;
@@ -269,8 +310,8 @@ impl Reader {
             return view;
         }
         let version = known.map_or(0, |view| view.version) + 1;
-        let findings = Arc::new(findings);
-        let view = Arc::new(DatabaseView { version, catalog, findings, is_classified });
+        let (findings, grants) = (Arc::new(findings), Arc::clone(&self.grants));
+        let view = Arc::new(DatabaseView { version, catalog, grants, findings, is_classified });
         self.publish.send_replace(Some(Arc::clone(&view)));
         view
     }

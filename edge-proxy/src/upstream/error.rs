@@ -95,7 +95,7 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Whether the other servers of the same database would say the same.
-    pub(super) fn is_everywhere(&self) -> bool {
+    pub(crate) fn is_everywhere(&self) -> bool {
         match self {
             Self::CredentialMissing { .. } | Self::AuthenticationRefused { .. } => true,
             // The server starts, stops, or has no room: 57P, 53.
@@ -113,6 +113,11 @@ impl ConnectError {
 }
 
 impl ConnectError {
+    /// Whether a pooler refused a startup parameter that PostgreSQL itself accepts.
+    pub(crate) fn is_from_pooler(&self) -> bool {
+        self.to_string().contains("unsupported startup parameter")
+    }
+
     /// Whether another password or certificate could make a difference.
     pub(super) fn is_credential_wrong(&self) -> bool {
         matches!(self, Self::AuthenticationRefused { wrong: true, .. })
@@ -208,6 +213,7 @@ pub(super) mod tests {
             label: writ_model::label::Label::None,
             client_certificate: None,
             roles: Vec::new(),
+            restricted: None,
         }
     }
 

@@ -19,6 +19,8 @@ pub use writ_model::ahead::USABLE as AHEAD_USABLE;
 pub(crate) struct Place<'a> {
     pub(crate) change: &'a ApprovalId,
     pub(crate) number: u32,
+    /// How many statements after that one are in the same query string.
+    pub(crate) after: u32,
 }
 
 pub(crate) fn check(ahead: &Ahead) -> Result<(), Refusal> {
@@ -70,7 +72,7 @@ impl Approval {
     #[must_use]
     pub fn places_used(&self) -> BTreeSet<u32> {
         let taken = |status| matches!(status, ApprovalStatus::Granted | ApprovalStatus::Used);
-        self.seats.iter().filter(|s| taken(s.status)).filter_map(|seat| seat.who.place).collect()
+        self.seats.iter().filter(|s| taken(s.status)).flat_map(|seat| seat.who.places()).collect()
     }
 }
 
@@ -102,7 +104,8 @@ pub(crate) fn take_place(
         return no("it is for somebody else, or for another database");
     }
     let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
-    if place.number >= count || approval.places_used().contains(&place.number) {
+    let last = place.number.saturating_add(place.after);
+    if last >= count || approval.places_used().range(place.number..=last).next().is_some() {
         return no("this statement of it has run");
     }
     // The rule that holds the statement now says who has to have approved it.
@@ -112,6 +115,7 @@ pub(crate) fn take_place(
     if u32::try_from(enough).unwrap_or(u32::MAX) < request.quorum {
         return no("the rule that holds this statement asks for other approvers, or for more");
     }
-    let who = WaitingSession { place: Some(place.number), ..WaitingSession::of(edge, request) };
+    let (place, places_after) = (Some(place.number), place.after);
+    let who = WaitingSession { place, places_after, ..WaitingSession::of(edge, request) };
     Ok(vec![Event::ApprovalJoined { id: approval.id.clone(), session: Box::new(who) }])
 }

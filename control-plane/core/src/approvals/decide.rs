@@ -48,10 +48,16 @@ pub(crate) fn decide(
 ) -> Result<Vec<Event>, Refusal> {
     match command {
         Command::RequestApproval { id, request } => request_approval(state, actor, at, id, request),
-        Command::RunOfChange { change, place, request } => {
+        Command::RunOfChange { change, place, places_after, request } => {
             let (edge, _) = serving(state, actor, request)?;
             check_request(request)?;
-            ahead::take_place(state, at, edge, &Place { change, number: *place }, request)
+            ahead::take_place(
+                state,
+                at,
+                edge,
+                &Place { change, number: *place, after: *places_after },
+                request,
+            )
         }
         Command::Vote { id, approve: true, sessions, reason, follow_up } => {
             let ballot = Ballot { id, reason, sessions: *sessions, follow_up };

@@ -25,6 +25,8 @@ pub enum Command {
     RunOfChange {
         change: ApprovalId,
         place: u32,
+        /// How many statements after that one are in the same query string.
+        places_after: u32,
         request: Box<ApprovalRequest>,
     },
     /// `sessions`: how many waiting sessions the voter saw. `follow_up` is fresh: those that came after wait there.

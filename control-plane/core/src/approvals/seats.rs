@@ -27,6 +27,14 @@ pub struct WaitingSession {
     /// Which statement of a change that was approved before it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<u32>,
+    /// How many of the statements after that one run with it, in the same query string.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub places_after: u32,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl WaitingSession {
@@ -42,7 +50,13 @@ impl WaitingSession {
             application_name: request.application_name.clone(),
             rows_estimate: request.rows_estimate,
             place: None,
+            places_after: 0,
         }
+    }
+
+    /// Returns the places of all statements of a change that this session runs with its grant.
+    pub fn places(&self) -> impl Iterator<Item = u32> {
+        self.place.into_iter().flat_map(|first| first..=first.saturating_add(self.places_after))
     }
 
     /// `request` as this session would have made it.

@@ -124,6 +124,18 @@ pub(crate) fn known_database<'s>(
     })
 }
 
+fn check_restricted_login(database: &Database) -> Result<(), Refusal> {
+    let Some(restricted) = &database.restricted else { return Ok(()) };
+    let problem = if restricted.username.is_empty() || restricted.username == database.username {
+        "must be another role than the one that the edge logs in with"
+    } else if !database.roles.is_empty() {
+        "cannot be combined with --role; limit the privileges of those roles instead"
+    } else {
+        return short("the restricted role", &restricted.username);
+    };
+    Err(Refusal::Invalid(format!("the restricted role of database {} {problem}", database.name)))
+}
+
 fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusal> {
     short("the owner", &database.owner)?;
     known_environment(state, &database.environment)?;
@@ -158,6 +170,7 @@ fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusa
             database.name
         )));
     }
+    check_restricted_login(database)?;
     match state.databases.get(&database.name) {
         Some(known) if known == database => return Ok(Vec::new()),
         Some(known) if known.environment != database.environment => {

@@ -141,7 +141,8 @@ pub(crate) fn decide(
     let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
     match command {
         Command::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
-            administers()?;
+            // An edge can forge records and approval requests, so only a person may let one in.
+            crate::identity::administrators::in_person(state, actor, at)?;
             let (hash, kind, expires_at) = (*hash, *kind, *expires_at);
             let (environment, replaces) = (environment.as_ref(), replaces.as_ref());
             let asked = Asked { hash, kind, environment, expires_at, replaces };

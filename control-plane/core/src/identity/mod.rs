@@ -92,9 +92,17 @@ pub enum Command {
 pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
     let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
+    // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
+    let in_person = || administrators::in_person(state, actor, at).map(drop);
+    let gives_groups = |groups: &BTreeSet<GroupName>| match administrators::are_deciding(
+        groups.iter().map(GroupName::as_str),
+    ) {
+        true => in_person(),
+        false => administers(),
+    };
     match command {
         Command::AddPrincipal { principal } => {
-            administers()?;
+            gives_groups(&principal.groups)?;
             people::add_principal(state, principal)
         }
         Command::DisablePrincipal { id } => {
@@ -106,11 +114,11 @@ pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec
             people::enable(state, id)
         }
         Command::SetGroups { id, groups } => {
-            administers()?;
+            gives_groups(groups)?;
             people::set_groups(state, at, id, groups)
         }
         Command::SetPassword { id, salt, keys, environments } => {
-            administers()?;
+            in_person()?;
             password::set(state, id, (*salt, keys), environments)
         }
         Command::RemovePassword { id, number } => {
@@ -124,7 +132,7 @@ pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec
         Command::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
         Command::IssueToken { token } => invitation::issue_token(state, by, token),
         Command::RevokeToken { id } => tokens::revoke(state, actor, at, id),
-        Command::Review { accounts } => review::review(state, actor, accounts),
+        Command::Review { accounts } => review::review(state, by, accounts),
         Command::NoteRefused { command, reason, unnamed } => Ok(vec![Event::CommandRefused {
             command: command.clone(),
             reason: reason.clone(),

@@ -7,8 +7,8 @@ use writ_model::{GroupName, PrincipalId};
 
 use super::people;
 use crate::GROUP_ADMINS;
-use crate::decide::{needs, short};
-use crate::event::{ActorName, Event};
+use crate::decide::{By, short};
+use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::State;
 
@@ -36,10 +36,10 @@ pub struct ReviewedAccount {
 /// Signs for a list, and disables what is not to stay.
 pub(crate) fn review(
     state: &State,
-    actor: &ActorName,
+    (actor, at): By<'_>,
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
-    let reviewer = needs(state, actor, &[GROUP_ADMINS])?;
+    let reviewer = super::administrators::in_person(state, actor, at)?;
     let signs = state.actor(reviewer)?;
     if accounts.is_empty() || accounts.len() > REVIEWED_MAX {
         let count = accounts.len();

@@ -21,6 +21,7 @@ fn run(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
     Command::Approvals(approvals::Command::RunOfChange {
         change: change.clone(),
         place,
+        places_after: 0,
         request: Box::new(request),
     })
 }

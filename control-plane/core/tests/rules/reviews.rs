@@ -56,16 +56,17 @@ fn nobody_signs_for_themselves_or_without_the_right() {
     }
     for (by, who) in [
         ("user:dana", "user:dana"),
-        ("user:dana", "agent:copilot"), // acts for her
-        ("agent:copilot", "user:dana"), // the person behind it
-        ("user:ben", "user:carol"),     // no administrator
+        ("user:dana", "agent:copilot"),  // acts for her
+        ("agent:copilot", "user:dana"),  // the person behind it
+        ("agent:copilot", "user:carol"), // no person
+        ("user:ben", "user:carol"),      // no administrator
     ] {
         let command = review([account(&world, who, true)]);
         let refusal = world.refused(person(by), command);
         assert!(matches!(refusal, Refusal::Forbidden { .. }), "{by} for {who}: {refusal}");
     }
     let control = review([account(&world, "user:carol", true)]);
-    world.ok(person("agent:copilot"), control);
+    world.ok(person("user:admin"), control);
 }
 
 #[test]

@@ -220,6 +220,7 @@ pub(crate) fn database(name: &str) -> Database {
         label: writ_model::label::Label::None,
         client_certificate: None,
         roles: Vec::new(),
+        restricted: None,
     }
 }
 

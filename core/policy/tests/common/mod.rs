@@ -58,6 +58,7 @@ pub(crate) fn database(environment: &str) -> Database {
         label: writ_model::label::Label::None,
         client_certificate: None,
         roles: Vec::new(),
+        restricted: None,
     }
 }
 

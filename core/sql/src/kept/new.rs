@@ -6,7 +6,7 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
 use writ_model::{MaskKind, Relation};
 
-use super::{Back, MASKS_AS_DATA, Seen, as_text, given_text, inner, unbounded};
+use super::{Back, GIVEN, MASKS_AS_DATA, Seen, as_text, given_text, inner, unbounded};
 use crate::change::assigned;
 use crate::children::{Visitor, descend};
 use crate::given::{filled, listed_behind, place};
@@ -63,7 +63,7 @@ impl Walk<'_> {
         let mut row_of = |cells: &[Node]| {
             let (at, text, values) = new_row(relation, &masked, &columns, &keys, cells)?;
             let expression = filled(&text, &values.iter().collect::<Vec<_>>())?;
-            self.keeps = true;
+            self.is_changed = true;
             Some((at, expression))
         };
         if let Some(cells) = cells_behind(select) {
@@ -157,18 +157,21 @@ fn new_row(
     ];
     if !keys.is_empty() {
         // The row may be there already: then it is changed.
-        let mut met = Vec::new();
+        // The client's expressions go into a subquery without LATERAL, which cannot see the table beside it (E7).
+        let (mut given, mut met) = (Vec::new(), Vec::new());
         for key in keys {
             let cell = cells.get(columns.iter().position(|column| column == key)?)?;
             let type_name = unbounded(&relation.column(key)?.type_name);
-            met.push(format!(
-                "writ_kept.{} = (${})::{type_name}",
-                quoted(key),
-                place(values.len())
-            ));
+            let name = quoted(key);
+            given.push(format!("(${})::{type_name} AS {name}", place(values.len())));
+            met.push(format!("writ_kept.{name} = {GIVEN}.{name}"));
             values.push(cell.clone());
         }
-        conditions.push(format!("NOT EXISTS (SELECT FROM {table} WHERE {})", met.join(" AND ")));
+        conditions.push(format!(
+            "NOT EXISTS (SELECT FROM (SELECT {}) AS {GIVEN}, {table} WHERE {})",
+            given.join(", "),
+            met.join(" AND ")
+        ));
     }
     // Not a constant: that would fail before anything is compared.
     let fails = format!(

@@ -173,7 +173,7 @@ const REFUSED: &[&str] = &[
     "DELETE FROM customers c USING orders o WHERE c.id = o.id RETURNING *",
     "DELETE FROM customers c WHERE id = 1 RETURNING to_json(c)",
     "MERGE INTO customers c USING orders o ON c.ssn = o.note WHEN MATCHED THEN DELETE",
-    "SELECT ssn FROM customers TABLESAMPLE SYSTEM (10)",
+    "SELECT ssn FROM customers TABLESAMPLE SYSTEM ((SELECT length(max(ssn)) FROM customers))",
     "SELECT * FROM stored",
     "ALTER TABLE customers ALTER COLUMN name TYPE text USING ssn",
     "ALTER TABLE customers RENAME COLUMN ssn TO x; SELECT x FROM customers",

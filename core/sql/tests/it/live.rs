@@ -155,11 +155,12 @@ fn generated_statements_do_not_tell_masked_cells_apart() {
             for spelling in spellings(&text) {
                 let spelled = analyze(&spelling, &catalog, &Names::default());
                 assert_eq!(spelled.facts(), analysis.facts(), "{spelling}");
-                assert_eq!(
-                    spelled.rewrite(&catalog, &Names::default(), &masks),
-                    rewrite,
-                    "{spelling}"
-                );
+                let printed = |rewrite| match rewrite {
+                    Ok(Rewrite::Text(sql)) => Ok(Rewrite::Text(crate::shop::printed(&sql))),
+                    other => other,
+                };
+                let other = spelled.rewrite(&catalog, &Names::default(), &masks);
+                assert_eq!(printed(other), printed(rewrite.clone()), "{spelling}");
             }
             match rewrite {
                 Ok(Rewrite::Text(masked)) => batch.push((text, masked)),

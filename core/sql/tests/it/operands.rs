@@ -1,16 +1,29 @@
-//! Texts that differ in integers alone: which may share their facts, and that those have the same ones.
+//! Statements that differ only in literals: which of them may share their facts and their rewrite.
 
 use proptest::prelude::*;
 use writ_model::StatementFacts;
-use writ_sql::{SHAPED_TEXT_BYTES_MAX, Shape, integers_are_operands};
+use writ_sql::{Names, Rewrite, SHAPED_TEXT_BYTES_MAX, Shape, Template};
 
-use crate::shop::analysis;
+use crate::shop::{analysis, catalog, masks};
 
 fn shape(text: &str) -> Option<String> {
     let mut shape = Shape::default();
-    shape
-        .take(text.as_bytes())
-        .then(|| String::from_utf8_lossy(shape.as_bytes()).replace('\u{1}', "#"))
+    shape.take(text.as_bytes()).then(|| {
+        String::from_utf8_lossy(shape.as_bytes()).replace(['\u{1}', '\u{2}', '\u{3}', '\u{4}'], "#")
+    })
+}
+
+/// Returns whether what is decided about `first` is used for `second`, which has the same shape.
+fn shares(first: &str, second: &str) -> bool {
+    let mut shape = Shape::default();
+    let template = Template::new(first, None, true, |_| Some(None));
+    shape.take(second.as_bytes()) && template.is_some_and(|t| t.apply(&shape, second).is_some())
+}
+
+/// Returns whether all integers of a statement may vary.
+fn integers_are_operands(text: &str) -> bool {
+    let next = |c: char| c.to_digit(10).and_then(|d| char::from_digit(d % 9 + 1, 10)).unwrap_or(c);
+    shares(text, &text.chars().map(next).collect::<String>())
 }
 
 fn facts(text: &str) -> StatementFacts {
@@ -26,25 +39,26 @@ fn with(text: &str, integers: &[u32]) -> String {
 }
 
 #[test]
-fn only_whole_integers_are_left_out_of_plain_texts() {
+fn only_literals_are_left_out_of_plain_texts() {
     for (text, expected) in [
         ("SELECT a FROM t WHERE id = 17;", Some("SELECT a FROM t WHERE id = #;")),
         (
             "select t1.a2, 1.5, 1e5, 0x1f, 1_0 from t1 where a=1",
-            Some("select t1.a2, 1.5, 1e5, 0x1f, 1_0 from t1 where a=#"),
+            Some("select t1.a2, #, 1e5, 0x1f, 1_0 from t1 where a=#"),
         ),
         ("SELECT a FROM t WHERE b IN (1,22)", Some("SELECT a FROM t WHERE b IN (#,#)")),
         ("UPDATE t SET a = a + -5", Some("UPDATE t SET a = a + -#")),
-        // More digits may be a bigint or a numeric: they stay.
-        ("SELECT 1234567890, 1", Some("SELECT 1234567890, #")),
+        ("SELECT 12345678901, 'it''s'", Some("SELECT #, #")),
         ("SELECT a FROM t WHERE id = 5AND b = 6", Some("SELECT a FROM t WHERE id = 5AND b = #")),
         ("SELECT a FROM t", None),
-        ("SELECT 'a1'", None),
+        ("SELECT E'a1'", None),
+        ("SELECT 'a\\'", None),
+        ("SELECT $$a$$, 1", None),
         ("SELECT 1 -- 2", None),
         ("SELECT 1 /* 2 */", None),
-        ("SELECT $1 + 1", None),
-        ("SELECT 1::int", None),
-        ("SELECT \"1\" + 1", None),
+        ("SELECT $1 + 1", Some("SELECT $1 + #")),
+        ("SELECT 1::int", Some("SELECT #::int")),
+        ("SELECT \"1\" + 1", Some("SELECT \"1\" + #")),
         ("SELECT a[1] FROM t", None),
         ("SELECT é1 + 1", None),
         ("SELECT \u{1}", None),
@@ -111,10 +125,32 @@ fn integers_with_a_meaning_of_their_own_are_no_operands() {
         "FETCH 5 FROM c",
         "EXPLAIN SELECT total FROM orders WHERE id = 1",
         "SELECT total FROM orders WHERE id = 1 AND",
-        "SELECT 'x' FROM orders WHERE id = 1",
+        "SELECT 'x1' FROM orders WHERE id = 1",
+        "SELECT total FROM orders WHERE id = 't1'::regclass",
+        "UPDATE orders SET note = 'a1' WHERE id = 1",
     ] {
         assert!(!integers_are_operands(text), "{text}");
     }
+}
+
+#[test]
+fn a_rewrite_is_shared_between_literals() {
+    let rewrite = |text: &str| match analysis(text).rewrite(&catalog(), &Names::default(), &masks())
+    {
+        Ok(Rewrite::Text(sql)) => sql,
+        other => panic!("{text}: {other:?}"),
+    };
+    let first = "SELECT ssn FROM customers WHERE id = 1 AND ssn <> 'a' LIMIT 3";
+    let template =
+        Template::new(first, Some(&rewrite(first)), false, |text| Some(Some(rewrite(text))));
+    let apply = |text: &str| {
+        let mut shape = Shape::default();
+        assert!(shape.take(text.as_bytes()));
+        template.as_ref().expect("a template").apply(&shape, text)
+    };
+    let other = "SELECT ssn FROM customers WHERE id = 25 AND ssn <> 'it''s' LIMIT 3";
+    assert_eq!(apply(other), Some(Some(rewrite(other))));
+    assert_eq!(apply(&other.replace("LIMIT 3", "LIMIT 4")), None, "a limit is no operand");
 }
 
 /// Pieces that put integers where PostgreSQL's grammar gives them a meaning of their own, and where it does not.
@@ -188,9 +224,7 @@ proptest! {
     ) {
         let (first, second) = (with(&text, &one), with(&text, &two));
         prop_assert_eq!(shape(&first), shape(&second));
-        // What is found out about the shape from one text holds for the others, too.
-        prop_assert_eq!(integers_are_operands(&first), integers_are_operands(&second));
-        if integers_are_operands(&first) {
+        if shares(&first, &second) {
             prop_assert_eq!(facts(&first), facts(&second));
         }
     }

@@ -75,7 +75,7 @@ fn a_schema_that_comes_later_changes_nothing() {
     // With masks written in, what is not masked has its schema too.
     let masked = sent("SELECT ssn, total FROM customers JOIN orders USING (id)", &two);
     assert!(
-        masked.contains("JOIN public.orders") && !masked.contains("FROM customers"),
+        masked.contains(r#"JOIN "public".orders"#) && !masked.contains("FROM customers"),
         "{masked}"
     );
 }

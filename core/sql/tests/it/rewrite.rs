@@ -106,6 +106,15 @@ fn nothing_masked_is_read() {
         "EXPLAIN DELETE FROM customers",
         "SELECT usename, 'SELECT ssn FROM customers' FROM pg_user",
     ] {
-        assert_eq!(outcome(text, &Names::default()), "unchanged", "{text}");
+        // A reference to a masked table is replaced all the same, as a precaution.
+        let found = crate::shop::analysis(text).rewrite_noting(
+            &crate::shop::catalog(),
+            &Names::default(),
+            &crate::shop::masks(),
+        );
+        let found = found.expect(text);
+        assert!(found.rewrite == writ_sql::Rewrite::Unchanged || found.is_precaution, "{text}");
     }
+    let unused = outcome("SELECT id, name FROM customers", &Names::default());
+    assert!(unused.contains("END AS ssn"), "{unused}");
 }

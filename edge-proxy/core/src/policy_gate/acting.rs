@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use writ_decision::connect;
+use writ_decision::{connect, restricted};
 use writ_model::label::LabelText;
 use writ_model::{Actor, Denial, Limits, StatementFacts, Timestamp, Usage};
 use writ_sql::DefaultPath;
 
 use crate::gate::{Gate, SessionNames};
 
-use super::PolicyGate;
 use super::state::{DatabaseState, ScopeKey};
+use super::{OwnSessions, PolicyGate};
 
 /// Who acts, and within which limits of the session; or why they may not connect.
 pub(super) fn may_connect(
@@ -55,13 +55,34 @@ impl PolicyGate {
         self.acting.as_deref()
     }
 
+    /// Returns whether the session must connect as the database's restricted role.
+    #[must_use]
+    pub fn is_restricted(&self) -> bool {
+        self.key.restricted
+    }
+
+    /// Returns whether the session only reads, may see no sensitive column, and the database has a restricted role. If policy
+    /// cannot tell what is masked, the answer is yes.
+    pub(super) fn needs_restricted_role(&self) -> bool {
+        let hides_all = |masks| restricted::hides_everything(masks, self.sensitive().list());
+        self.state.database.restricted.is_some()
+            && self.key.read_only
+            && self.scope.masks.as_deref().map_or(true, hides_all)
+    }
+
+    /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.
+    pub fn set_own_sessions(&mut self, own_sessions: OwnSessions) {
+        self.connection.own_sessions = Some(own_sessions);
+    }
+
     /// What `application_name` begins with in this session's connection; it stays there.
     pub fn set_label(&mut self, label: Option<LabelText>) {
-        self.label = label;
+        self.connection.label = label;
     }
 
     /// Whether the text to send has the label of this session in it: it is nobody else's then.
     pub(super) fn is_labelled(&self, facts: &StatementFacts) -> bool {
-        self.label.is_some() && facts.settings.contains(writ_model::label::APPLICATION_NAME)
+        self.connection.label.is_some()
+            && facts.settings.contains(writ_model::label::APPLICATION_NAME)
     }
 }

@@ -47,6 +47,9 @@ pub trait Current: Send + Sync {
     }
 }
 
+/// Tells whether a process id of this edge belongs to a session that the connected principal may stop.
+pub type OwnSessions = Box<dyn Fn(i32) -> bool + Send + Sync>;
+
 /// Who is connected, and how.
 #[derive(Debug, Clone)]
 pub struct Client {

@@ -7,11 +7,12 @@ use writ_decision::{Asker, Decided, Question, SessionRules, unknown};
 use writ_model::sqlstate;
 use writ_model::{ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict};
 use writ_policy::RequestContext;
-use writ_sql::Qualified;
+use writ_sql::{Qualified, Template};
 
 use super::{PolicyGate, inputs, profile, stale};
 use crate::gate::Ruling;
 use crate::stop::Stop;
+use crate::{hardening, secrets};
 
 impl PolicyGate {
     /// Decides a text. `expected`: what the planner said, where it was asked.
@@ -32,35 +33,67 @@ impl PolicyGate {
             facts.statements = 1;
             return self.ruled(text, facts, None, &question, expected);
         };
-        if let Some(stop) = Stop::read(text) {
-            let mut ruling = self.ruled(text.as_bytes(), stop.facts(), None, &question, expected);
-            ruling.qualified = Some(Box::new(Qualified::instead(stop.sent())));
-            ruling.stops = Some(stop);
+        if let Some(ruling) = self.decide_own_call(text, &question, expected) {
             return ruling;
         }
         let analysis = writ_sql::analyze(text, question.catalog, question.names);
-        // The planner may expect other rows of another text with the same facts. Which masked columns a
-        // text reads is in its facts: where one needed no rewrite, none does.
-        let shares = expected.is_none()
-            && analysis.qualified(text).is_none()
-            && !self.state.policies.wants_estimates()
-            && context.rows_undone.is_none();
+        let mut answered = Answered::default();
+        let decided = question.decide_on(text, &analysis, |facts| {
+            let (decision, from) = self.answer(&question, facts);
+            answered = from;
+            decision
+        });
+        // The planner may expect other rows of another text with the same facts.
+        let shares = expected.is_none() && !self.state.policies.wants_estimates();
         if shares
-            && let Some(known) = self.scope.of_facts(analysis.facts())
+            && let Some(known) =
+                answered.known.filter(|known| is_built_from(known, &decided, masks))
             && let Some(ruling) = known.for_text(text)
         {
             self.scope.note(text.as_bytes(), &known);
             return ruling;
         }
-        let mut inputs = None;
-        let answer = |facts: &StatementFacts| {
-            let (decision, asked) = self.answer(&question, facts);
-            inputs = asked;
-            decision
+        self.ruling(text.as_bytes(), decided, answered.inputs, &question, expected)
+    }
+
+    /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
+    fn decide_own_call(
+        &self,
+        text: &str,
+        question: &Question<'_>,
+        expected: Option<Option<u64>>,
+    ) -> Option<Ruling> {
+        let (facts, sent, stops) = if let Some(stop) = Stop::read(text) {
+            let is_own =
+                self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
+            (stop.facts(), stop.sent(is_own), Some(stop))
+        } else {
+            let request = hardening::Request::read(text)?;
+            (request.facts(), request.sent(&self.state, &self.names.login_path), None)
         };
-        let mut decided = question.decide_on(text, &analysis, answer);
-        let rewritten = decided.rewritten.take().map(|text| text.into_bytes().into_boxed_slice());
-        self.ruling(text.as_bytes(), decided, rewritten, inputs, &question, expected)
+        let mut ruling = self.ruled(text.as_bytes(), facts, None, question, expected);
+        ruling.qualified = Some(Box::new(Qualified::instead(sent)));
+        ruling.stops = stops;
+        Some(ruling)
+    }
+
+    /// Returns what `ruling` says about the other statements of its shape. A statement with other literals is decided afresh to
+    /// confirm it, so a cached ruling equals a fresh one (E5).
+    pub(super) fn template(&self, ruling: &Ruling, now: Timestamp) -> Option<Template> {
+        let text = std::str::from_utf8(&ruling.text).ok()?;
+        let rewritten = ruling.rewritten.as_deref().map(std::str::from_utf8).transpose().ok()?;
+        // With a `Match` right, the literal itself is compared with the masked column.
+        let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.matches_any());
+        if (matches && ruling.reads_masks()) || secrets::may_hold_one(&ruling.text) {
+            return None;
+        }
+        let assignments = ruling.is_sent_as_it_came() && !ruling.redact_binds;
+        Template::new(text, rewritten, assignments, |probe| {
+            let fresh = self.decide(probe.as_bytes(), None, now);
+            let sql =
+                fresh.rewritten.as_deref().map(|sql| String::from_utf8_lossy(sql).into_owned());
+            (ruling.for_other_literals(probe, sql.clone())? == fresh).then_some(sql)
+        })
     }
 
     /// Decides an EXECUTE, which does what `facts` say.
@@ -75,7 +108,7 @@ impl PolicyGate {
         let masks = self.scope.masks.as_deref().unwrap_or(&none);
         let context = self.context_of(&outer.text, expected, now);
         let question = self.question(&context, masks);
-        self.ruled(&outer.text, facts, outer.rewritten.clone(), &question, expected)
+        self.ruled(&outer.text, facts, Some(outer), &question, expected)
     }
 
     fn context_of(
@@ -101,7 +134,7 @@ impl PolicyGate {
             limits: &self.session_limits,
             read_only: self.key.read_only,
             role: self.acting.as_deref(),
-            label: self.label.as_ref(),
+            label: self.connection.label.as_ref(),
         };
         let (policies, subject) = (&*self.state.policies, self.state.subject(&self.actor));
         Question {
@@ -114,77 +147,72 @@ impl PolicyGate {
         }
     }
 
-    /// The answer on these facts, and what policy was asked for it.
-    fn answer(
-        &self,
-        question: &Question<'_>,
-        facts: &StatementFacts,
-    ) -> (Decision, Option<Arc<EncodedInputs>>) {
+    /// Returns policy's answer on these facts, and where it came from.
+    fn answer(&self, question: &Question<'_>, facts: &StatementFacts) -> (Decision, Answered) {
         if let Some(refusal) = self.stale_decision(facts) {
-            return (refusal, None);
+            return (refusal, Answered::default());
         }
         let RequestContext { rows_expected, rows_undone, .. } = question.asker.context;
         // The same facts with another estimate, or another count, are another question.
         let of_text = rows_expected.is_some() || rows_undone.is_some();
         match self.scope.of_facts(facts).filter(|_| !of_text) {
-            Some(known) => (Decision::clone(&known.decision), known.inputs.clone()),
+            Some(known) => (
+                Decision::clone(&known.decision),
+                Answered { inputs: known.inputs.clone(), known: Some(known) },
+            ),
             None => {
                 let Asker { context, policies, .. } = question.asker;
                 let asked = inputs::encoded(facts, question.sensitive, context, policies);
-                (question.ask(facts), Some(asked))
+                (question.ask(facts), Answered { inputs: Some(asked), known: None })
             }
         }
     }
 
+    /// Decides on facts alone. The statement keeps the rewrite of `outer`, if that has one.
     fn ruled(
         &self,
         text: &[u8],
         facts: StatementFacts,
-        rewritten: Option<Box<[u8]>>,
+        outer: Option<&Ruling>,
         question: &Question<'_>,
         expected: Option<Option<u64>>,
     ) -> Ruling {
-        let (answer, inputs) = self.answer(question, &facts);
+        let (answer, answered) = self.answer(question, &facts);
         let (decision, sqlstate) = question.judge(&facts, answer);
-        let decided = Decided::new(facts, decision, sqlstate);
-        self.ruling(text, decided, rewritten, inputs, question, expected)
+        let mut decided = Decided::new(facts, decision, sqlstate);
+        if let Some(Ruling { rewritten: Some(sql), masking, .. }) = outer {
+            decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
+            decided.masking = masking.clone();
+        }
+        self.ruling(text, decided, answered.inputs, question, expected)
     }
 
     fn ruling(
         &self,
         text: &[u8],
-        decided: Decided,
-        rewritten: Option<Box<[u8]>>,
+        mut decided: Decided,
         inputs: Option<Arc<EncodedInputs>>,
         question: &Question<'_>,
         expected: Option<Option<u64>>,
     ) -> Ruling {
-        let Decided {
-            facts,
-            decision,
-            sqlstate,
-            rewritten: _,
-            qualified,
-            written_back,
-            asks_constraints,
-            tries,
-            frees_keys,
-        } = decided;
-        let sqlstate = if stale::made(&decision) { sqlstate::UNAVAILABLE } else { sqlstate };
-        let redacts = self.state.policies.redacts_record(&decision.rules);
-        let masks = question.masks;
+        if stale::made(&decided.decision) {
+            decided.sqlstate = sqlstate::UNAVAILABLE;
+        }
+        // This build exists to test the second barrier on its own.
+        if cfg!(feature = "test-without-rewrite") && question.masks.is_restricted() {
+            decided.rewritten = None;
+        }
+        let redacts = self.state.policies.redacts_record(&decided.decision.rules);
+        let by_triggers =
+            writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
         let mut ruling =
-            profile::ruling(text, facts, decision, sqlstate, rewritten, masks, question.sensitive);
+            profile::ruling(text, decided, &by_triggers, question.masks, question.sensitive);
         if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
             ruling.screen = self.screen(&ruling.facts, question.asker.context.now).map(Arc::new);
         }
         ruling.inputs = inputs;
         ruling.estimated = expected.is_some();
         ruling.expected = expected.flatten();
-        ruling.qualified = qualified.map(Box::new);
-        ruling.written_back = written_back.into();
-        ruling.guesses = ruling.guesses.max(u32::from(asks_constraints));
-        (ruling.tries, ruling.frees_keys) = (tries, frees_keys);
         if redacts {
             ruling.redact_binds = true;
             ruling.profile = ruling.profile.without_text().unwrap_or(ruling.profile);
@@ -195,8 +223,48 @@ impl PolicyGate {
     /// C5: what is masked could not be told, so nothing is read.
     fn without_masks(&self, text: &[u8], denial: Denial) -> Ruling {
         let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
-        let (facts, masks) = (StatementFacts::default(), ColumnMasks::default());
-        let code = sqlstate::REFUSED;
-        profile::ruling(text, facts, decision, code, None, &masks, self.sensitive())
+        self.plain_ruling(
+            text,
+            Decided::new(StatementFacts::default(), decision, sqlstate::REFUSED),
+        )
     }
+
+    /// Builds a ruling on something that uses no relation.
+    pub(super) fn plain_ruling(&self, text: &[u8], decided: Decided) -> Ruling {
+        profile::ruling(text, decided, &[], &ColumnMasks::default(), self.sensitive())
+    }
+}
+
+/// Where an answer of policy came from.
+#[derive(Default)]
+struct Answered {
+    /// What policy was asked.
+    inputs: Option<Arc<EncodedInputs>>,
+    /// The cached ruling with the same facts, if the answer was taken from one.
+    known: Option<Arc<Ruling>>,
+}
+
+/// Returns whether `decided` would give the ruling `known`, which has the same facts, apart from the text. Every field is named,
+/// so that a new one cannot be left out of the comparison.
+fn is_built_from(known: &Ruling, decided: &Decided, masks: &ColumnMasks) -> bool {
+    let Decided {
+        facts,
+        decision,
+        sqlstate,
+        rewritten: None,
+        masking,
+        qualified: None,
+        written_back,
+        asks_constraints,
+        tries,
+        frees_keys,
+    } = decided
+    else {
+        return false;
+    };
+    *known.decision == *decision
+        && known.masking == *masking
+        && written_back.is_empty()
+        && known.guesses == masks.guesses(facts).max(u32::from(*asks_constraints))
+        && (known.sqlstate, known.tries, known.frees_keys) == (*sqlstate, *tries, *frees_keys)
 }

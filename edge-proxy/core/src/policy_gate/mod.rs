@@ -21,13 +21,13 @@ mod watching;
 
 use std::sync::Arc;
 
-use writ_decision::{Sensitive, unknown};
+use writ_decision::{Decided, Sensitive, unknown};
 use writ_model::facts::OpaqueReason;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    Actor, BasisDigest, Budget, Catalog, ColumnMasks, Decision, Denial, Limits, PrincipalId,
-    StatementFacts, StatementKind, Timestamp, Usage, Verdict,
+    Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, StatementFacts,
+    StatementKind, Timestamp, Usage, Verdict,
 };
 use writ_sql::{DefaultPath, Names, Shape};
 
@@ -44,8 +44,8 @@ use stale::Stale;
 use state::{DatabaseState, Scope, ScopeKey};
 use undone::Undone;
 
-pub use current::{Client, Current};
-pub use writ_decision::{meant, sensitivity};
+pub use current::{Client, Current, OwnSessions};
+pub use writ_decision::{meant, restricted, sensitivity};
 
 /// The longest that a decision is used again where rules look at the time or at what was taken lately, in microseconds.
 const DECISION_AGE: i64 = 10_000_000;
@@ -56,6 +56,13 @@ fn period(state: &DatabaseState, now: Timestamp) -> i64 {
     // What the planner expects changes with the data.
     let passes = policies.looks_at_time() || policies.counts_usage() || policies.wants_estimates();
     if passes { now.0.div_euclid(DECISION_AGE) } else { 0 }
+}
+
+/// What the edge tells the gate about the session's connection.
+#[derive(Default)]
+struct Connection {
+    label: Option<LabelText>,
+    own_sessions: Option<OwnSessions>,
 }
 
 /// Decides one session's texts.
@@ -81,7 +88,7 @@ pub struct PolicyGate {
     detect: Option<Arc<dyn Detect>>,
     /// Of the text at hand.
     shape: Shape,
-    label: Option<LabelText>,
+    connection: Connection,
     acting: Option<String>,
     /// The search path that the role's sessions begin with.
     default_path: Arc<DefaultPath>,
@@ -108,6 +115,7 @@ impl PolicyGate {
             temp_active: vec![],
             standard_conforming_strings: true,
             read_only: false,
+            restricted: false,
             period: period(&state, now),
         };
         let (ledger, detect) = (current.ledger(), current.detect());
@@ -135,7 +143,7 @@ impl PolicyGate {
             undone: Undone::default(),
             detect,
             shape: Shape::default(),
-            label: None,
+            connection: Connection::default(),
             acting,
             default_path: Arc::default(),
         };
@@ -143,6 +151,10 @@ impl PolicyGate {
         gate.open_accounts(now);
         gate.set_names(names);
         gate.rescope(now);
+        if gate.needs_restricted_role() {
+            gate.key.restricted = true;
+            gate.rescope(now);
+        }
         Ok(gate)
     }
 
@@ -179,9 +191,8 @@ impl PolicyGate {
         self.scope = match &self.own {
             None => self.state.scope(self.key.clone(), &self.actor, now, self.usage(now)),
             Some(own) => {
-                let context = self.key.context(now, self.usage(now));
-                let sensitive = own.sensitive.list();
-                let masks = self.state.masks(&self.actor, &context, sensitive, &own.catalog);
+                let (sensitive, at) = (own.sensitive.list(), (now, self.usage(now)));
+                let masks = self.state.masks(&self.key, &self.actor, at, sensitive, &own.catalog);
                 Scope::unshared(masks.map(Arc::new))
             }
         };
@@ -228,14 +239,15 @@ impl Gate for PolicyGate {
             return ruling;
         }
         let ruling = Arc::new(self.decide(text, None, now));
-        // Whether a name is free to be taken depends on what it was a moment ago.
-        if self.is_labelled(&ruling.facts) || !ruling.facts.defined.moves.is_empty() {
+        // Whether a name is free to be taken depends on what it was a moment ago. So does whether a session exists.
+        let is_momentary = !ruling.facts.defined.moves.is_empty() || ruling.stops.is_some();
+        if is_momentary || self.is_labelled(&ruling.facts) {
             return ruling;
         }
         self.scope.remember(&ruling);
         // What is opaque is told in the text's own words, and estimates are of one text.
         if has_shape && ruling.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
-            self.scope.note_shape(&self.shape, &ruling);
+            self.scope.note_shape(&self.shape, &ruling, || self.template(&ruling, now));
         }
         ruling
     }
@@ -262,10 +274,7 @@ impl Gate for PolicyGate {
             statements: 1,
             ..StatementFacts::default()
         };
-        let (text, masks) = (&ruling.text, ColumnMasks::default());
-        let of_text =
-            profile::ruling(text, facts, decision, ruling.sqlstate, None, &masks, self.sensitive());
-        Arc::new(of_text)
+        Arc::new(self.plain_ruling(&ruling.text, Decided::new(facts, decision, ruling.sqlstate)))
     }
 
     fn once_defined(&self, ruling: &Ruling) -> Decision {
@@ -309,8 +318,7 @@ impl Gate for PolicyGate {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
-        let masks = ColumnMasks::default();
-        Arc::new(profile::ruling(b"", facts, decision, sqlstate, None, &masks, self.sensitive()))
+        Arc::new(self.plain_ruling(b"", Decided::new(facts, decision, sqlstate)))
     }
 
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {

@@ -3,8 +3,7 @@
 use sha2::{Digest, Sha256};
 use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_decision::{Sensitive, is_label_only};
-use writ_model::sqlstate::SqlState;
+use writ_decision::{Decided, Sensitive, is_label_only};
 use writ_model::{
     ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind,
     Verdict,
@@ -16,16 +15,17 @@ use crate::secrets;
 /// The longest text that is recorded as it was, in bytes; of a longer one its digest is.
 const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 
+/// Builds the ruling on `text`. `by_triggers` are the relations that triggers may write when it runs.
 pub(super) fn ruling(
     text: &[u8],
-    facts: StatementFacts,
-    decision: Decision,
-    sqlstate: SqlState,
-    rewritten: Option<Box<[u8]>>,
+    decided: Decided,
+    by_triggers: &[RelationUse],
     masks: &ColumnMasks,
     sensitive: &Sensitive,
 ) -> Ruling {
-    let masked = rewritten.is_some() && !is_label_only(&facts);
+    let Decided { facts, decision, sqlstate, rewritten, masking, qualified, .. } = decided;
+    let Decided { written_back, asks_constraints, tries, frees_keys, .. } = decided;
+    let masked = rewritten.is_some() && !masking.is_precaution && !is_label_only(&facts);
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
         kinds: facts.kinds.iter().copied().collect(),
@@ -49,30 +49,53 @@ pub(super) fn ruling(
         touched.iter().any(|c| !c.tag.is_empty()) || facts.opaque.iter().any(hides_columns);
     profile.text = recorded_text(text, &facts, redact_binds);
     if redact_binds {
-        profile.reason = unquoted(&profile.reason, &facts);
-        profile.opaque.iter_mut().for_each(|part| part.detail = unquoted(&part.detail, &facts));
+        unquote(&mut profile, &facts);
     }
-    let guesses = masks.guesses(&facts);
+    // The client's values do not reach these directly, so they are added after the record has decided what to hide.
+    add_writes(&mut profile.writes, uses(by_triggers, masks, sensitive));
     Ruling {
+        guesses: masks.guesses(&facts).max(u32::from(asks_constraints)),
         text: text.into(),
         profile: EncodedStatement::from(&profile),
         inputs: None,
         facts: std::sync::Arc::new(facts),
         decision: std::sync::Arc::new(decision),
         sqlstate,
-        rewritten,
-        qualified: None,
+        rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
+        masking,
+        qualified: qualified.map(Box::new),
         touched: touched.into(),
         redact_binds,
         screen: None,
-        guesses,
-        tries: 1,
-        frees_keys: false,
+        tries,
+        frees_keys,
         estimated: false,
         expected: None,
-        written_back: Box::default(),
+        written_back: written_back.into(),
         stops: None,
         ascii: AsciiText::default(),
+    }
+}
+
+fn unquote(profile: &mut StatementProfile, facts: &StatementFacts) {
+    profile.reason = unquoted(&profile.reason, facts);
+    profile.opaque.iter_mut().for_each(|part| part.detail = unquoted(&part.detail, facts));
+}
+
+fn add_writes(writes: &mut Vec<record::RelationUse>, more: Vec<record::RelationUse>) {
+    for write in more {
+        let is_same = |known: &&mut record::RelationUse| {
+            known.schema == write.schema && known.relation == write.relation
+        };
+        let Some(known) = writes.iter_mut().find(is_same) else {
+            writes.push(write);
+            continue;
+        };
+        for column in write.columns {
+            if !known.columns.contains(&column) {
+                known.columns.push(column);
+            }
+        }
     }
 }
 

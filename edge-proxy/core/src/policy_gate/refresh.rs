@@ -52,6 +52,9 @@ impl PolicyGate {
         *self.session_limits = limits;
         self.stale = stale;
         self.rescope(now);
+        if !self.key.restricted && self.needs_restricted_role() {
+            return Err("this principal's sessions use the restricted role from now on".into());
+        }
         Ok(())
     }
 

@@ -4,13 +4,14 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use writ_decision::restricted::{self, Grants};
 use writ_decision::{Contents, FormerNames, Sensitive};
 use writ_model::config::{Database, EdgeConfig, Environment};
 use writ_model::{
     Actor, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId, StatementFacts, Timestamp, Usage,
 };
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
-use writ_sql::Shape;
+use writ_sql::{Shape, Template};
 
 use super::room::{OfAll, Room};
 use super::sensitivity::{KnownColumns, sensitive_columns};
@@ -41,6 +42,8 @@ pub struct DatabaseState {
     pub catalog: Arc<Catalog>,
     /// What is known of its columns.
     pub known: Arc<KnownColumns>,
+    /// What its restricted role may read.
+    grants: Arc<Grants>,
     /// When its definitions were last found to be others.
     pub(super) defined_at: Timestamp,
     /// Names that meant something else until a moment ago.
@@ -74,11 +77,18 @@ impl DatabaseState {
             database,
             catalog,
             known: Arc::new(known),
+            grants: Arc::default(),
             defined_at: Timestamp(0),
             former: FormerNames::default(),
             sensitive,
             decided: Arc::default(),
         }
+    }
+
+    /// Returns the same state with the privileges of the database's restricted role.
+    #[must_use]
+    pub fn with_grants(self, grants: Arc<Grants>) -> Self {
+        Self { grants, ..self }
     }
 
     /// The same, which came into force at `at` in the place of `before`. What was decided under `before` is used on where it
@@ -100,7 +110,7 @@ impl DatabaseState {
     /// Whether everything but principals is as it was, as far as decisions depend on it: principals are in [`ScopeKey`]. Each
     /// field is named, so that a new one is thought about.
     fn rests_on_the_same_as(&self, before: &Self) -> bool {
-        let Self { config, policies, database, catalog, known, .. } = before;
+        let Self { config, policies, database, catalog, known, grants, .. } = before;
         let EdgeConfig {
             environment,
             // Only a new rename looks at these, and it is not remembered; the rest of a state is made of what is compared.
@@ -122,6 +132,7 @@ impl DatabaseState {
         Arc::ptr_eq(&self.policies, policies)
             && Arc::ptr_eq(&self.catalog, catalog)
             && Arc::ptr_eq(&self.known, known)
+            && self.grants == *grants
             && self.database == *database
             && self.config.environment == *environment
     }
@@ -170,12 +181,19 @@ impl DatabaseState {
     /// What `actor` sees masked.
     pub(super) fn masks(
         &self,
+        key: &ScopeKey,
         actor: &Actor,
-        context: &RequestContext,
+        (now, usage): (Timestamp, Usage),
         sensitive: &[ColumnSensitivity],
         catalog: &Catalog,
     ) -> Result<ColumnMasks, Denial> {
-        writ_decision::masks(&self.policies, &self.subject(actor), context, sensitive, catalog)
+        let (subject, context) = (self.subject(actor), key.context(now, usage));
+        let mut masks =
+            writ_decision::masks(&self.policies, &subject, &context, sensitive, catalog)?;
+        if key.restricted {
+            restricted::restrict(&mut masks, catalog, &self.grants);
+        }
+        Ok(masks)
     }
 
     /// The scope for `key`, with its masks, made once.
@@ -199,8 +217,7 @@ impl DatabaseState {
         if scopes.len() >= SCOPES_MAX {
             scopes.clear();
         }
-        let context = key.context(now, usage);
-        let masks = self.masks(actor, &context, self.sensitive.list(), &self.catalog);
+        let masks = self.masks(&key, actor, (now, usage), self.sensitive.list(), &self.catalog);
         let masks = masks.map(|masks| kept_once(scopes.values(), masks));
         let scope = Arc::new(Scope::new(masks, &self.decided.remembered));
         scopes.insert(key, Arc::clone(&scope));
@@ -235,6 +252,8 @@ pub(super) struct ScopeKey {
     pub(super) standard_conforming_strings: bool,
     /// Whether the session was made read-only when it began: the server was told so, and it stays so.
     pub(super) read_only: bool,
+    /// Whether the session is connected as the database's restricted role.
+    pub(super) restricted: bool,
     /// Rules may look at the time: see `DECISION_AGE`.
     pub(super) period: i64,
 }
@@ -292,9 +311,15 @@ struct Rulings {
 struct Noted {
     /// Exact texts.
     texts: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
-    /// What is known of all texts of a shape; `None`: that their integers may make a difference.
-    shapes: HashMap<Box<[u8]>, Option<Arc<Ruling>>, ahash::RandomState>,
+    /// What is known of all texts of a shape; `None`: that their literals may make a difference.
+    shapes: HashMap<Box<[u8]>, Option<Arc<Shaped>>, ahash::RandomState>,
     room: Room,
+}
+
+/// The ruling on one statement, and how to apply it to the others of its shape.
+struct Shaped {
+    ruling: Arc<Ruling>,
+    template: Template,
 }
 
 impl Noted {
@@ -304,27 +329,29 @@ impl Noted {
     }
 
     fn insert(&mut self, text: &[u8], base: &Arc<Ruling>) {
-        self.make_room(text);
+        self.make_room(text.len());
         if self.texts.insert(text.into(), Arc::clone(base)).is_none() {
-            self.count(text);
+            self.count(text.len());
         }
     }
 
-    fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<Ruling>>) {
-        self.make_room(shape);
+    fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<Shaped>>) {
+        // The template is about as large as the ruling that it keeps alive.
+        let bytes = shape.len() + base.as_ref().map_or(0, |base| 2 * size_of(&base.ruling));
+        self.make_room(bytes);
         if self.shapes.insert(shape.into(), base).is_none() {
-            self.count(shape);
+            self.count(bytes);
         }
     }
 
-    fn make_room(&mut self, key: &[u8]) {
-        if !self.room.has(key.len() + NOTE_BYTES) {
+    fn make_room(&mut self, bytes: usize) {
+        if !self.room.has(bytes + NOTE_BYTES) {
             self.clear();
         }
     }
 
-    fn count(&mut self, key: &[u8]) {
-        self.room.take(key.len() + NOTE_BYTES);
+    fn count(&mut self, bytes: usize) {
+        self.room.take(bytes + NOTE_BYTES);
     }
 
     fn clear(&mut self) {
@@ -376,7 +403,8 @@ impl Rulings {
 /// What a ruling takes with its texts, in bytes.
 fn size_of(ruling: &Ruling) -> usize {
     let inputs = ruling.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
-    3 * ruling.text.len() + ruling.profile.len_bytes() + inputs + RULING_BYTES
+    let sent = if ruling.is_sent_as_it_came() { 0 } else { ruling.sent().len() };
+    3 * ruling.text.len() + sent + ruling.profile.len_bytes() + inputs + RULING_BYTES
 }
 
 impl Scope {
@@ -412,7 +440,13 @@ impl Scope {
         let base = rulings.noted.shapes.get(shape.as_bytes())?.clone()?;
         let again = rulings.seen(text);
         drop(rulings);
-        let ruling = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?)?);
+        // A secret in a string changes what the record keeps.
+        if shape.has_strings() && !base.ruling.redact_binds && secrets::may_hold_one(text) {
+            return None;
+        }
+        let text = std::str::from_utf8(text).ok()?;
+        let rewritten = base.template.apply(shape, text)?;
+        let ruling = Arc::new(base.ruling.for_other_literals(text, rewritten)?);
         if again {
             lock(&self.rulings).keep(&ruling);
         }
@@ -420,17 +454,20 @@ impl Scope {
     }
 
     /// Notes what `ruling` says of all texts of its shape, once a second one came.
-    pub(super) fn note_shape(&self, shape: &Shape, ruling: &Arc<Ruling>) {
+    pub(super) fn note_shape(
+        &self,
+        shape: &Shape,
+        ruling: &Arc<Ruling>,
+        template: impl FnOnce() -> Option<Template>,
+    ) {
         let key = shape.as_bytes();
         let mut rulings = lock(&self.rulings);
         if rulings.noted.shapes.contains_key(key) || !rulings.seen(key) {
             return;
         }
         drop(rulings);
-        let text = std::str::from_utf8(&ruling.text).ok();
-        let holds = text.is_some_and(writ_sql::integers_are_operands)
-            && !secrets::may_hold_one(&ruling.text);
-        lock(&self.rulings).noted.insert_shape(key, holds.then(|| Arc::clone(ruling)));
+        let shaped = template().map(|template| Shaped { ruling: Arc::clone(ruling), template });
+        lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
     }
 
     /// Notes that `text` has the facts that `base` was ruled on.

@@ -96,7 +96,10 @@ impl<G: Gate> Session<G> {
                     (Verdict::Allow | Verdict::Hold(_), Some(message)) => {
                         self.withhold(number, ruling, protocol, bind, None, message, cx)
                     }
-                    (Verdict::Allow, None) => self.record(number, ruling, protocol, bind, None, cx),
+                    (Verdict::Allow, None) => {
+                        self.charge_offered(ruling, cx);
+                        self.record(number, ruling, protocol, bind, None, cx)
+                    }
                     (Verdict::Deny(_), _) => self.refuse(number, ruling, protocol, bind, cx),
                     (Verdict::Hold(_), None) => self.hold(number, ruling, protocol, bind, cx),
                 }
@@ -191,6 +194,7 @@ impl<G: Gate> Session<G> {
             Stage::Used => match self.sealed(&mut held.seal, ruling, protocol, cx) {
                 None => {}
                 Some(Ok(())) => {
+                    self.charge_offered(ruling, cx);
                     return self.record(held.number, ruling, protocol, bind, held.id.as_ref(), cx);
                 }
                 Some(Err(reason)) => {
@@ -267,6 +271,7 @@ impl<G: Gate> Session<G> {
             statement_id: self.recorder.statement_id(number),
             digest: binding.digest(),
             binding,
+            sent: ruling.sent().to_vec(),
             terms: terms.clone(),
             rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
             kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
@@ -304,6 +309,7 @@ impl<G: Gate> Session<G> {
             statement_id: self.recorder.statement_id(number),
             digest: binding.digest(),
             binding,
+            sent: Vec::new(),
             terms,
             rules,
             kinds,

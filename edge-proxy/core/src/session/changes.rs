@@ -241,7 +241,9 @@ impl<G: Gate> Session<G> {
         if let Some((change, place)) = &self.apart.changes.granted
             && let Ok(place) = u32::try_from(*place)
         {
-            return Purpose::Approved { change: change.clone(), place };
+            let after = digests(ruling, bind).map_or(0, |all| all.len().saturating_sub(1));
+            let places_after = u32::try_from(after).unwrap_or(u32::MAX);
+            return Purpose::Approved { change: change.clone(), place, places_after };
         }
         self.wait_or_leave(ruling, bind, shown)
     }
@@ -495,7 +497,7 @@ pub(crate) fn works_on_masks(ruling: &Ruling) -> bool {
     use StatementKind as K;
     let stores =
         |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
-    ruling.rewritten.is_some()
+    ruling.reads_masks()
         && !ruling.facts.reads.is_empty()
         && ruling.written_back.is_empty()
         && ruling.facts.kinds.iter().any(stores)

@@ -27,8 +27,6 @@ pub(crate) struct Guesses {
     last: u32,
     /// Whether something of it is undone already.
     undone: bool,
-    /// In bits: what committing does not take back.
-    lasting: u64,
 }
 
 impl Guesses {
@@ -55,12 +53,31 @@ fn says_changes(tag: &[u8]) -> bool {
     [&b"DELETE"[..], b"UPDATE", b"MERGE", b"INSERT"].iter().any(|command| tag.starts_with(command))
 }
 
+/// Returns how many values a statement offers to ON CONFLICT on a masked key. The result tells of each whether it exists.
+#[inline]
+fn offered(ruling: &Ruling) -> u64 {
+    if ruling.frees_keys && ruling.facts.rows.upserts { ruling.tries.into() } else { 0 }
+}
+
 impl<G: Gate> Session<G> {
+    /// Charges the guesses that a statement makes whether or not it commits. They are charged before it is forwarded, so the
+    /// principal's other sessions see them while its transaction is open.
+    #[inline]
+    pub(crate) fn charge_offered(&self, ruling: &Ruling, cx: &Cx<'_>) {
+        self.charge_bits(offered(ruling), cx);
+    }
+
+    #[inline]
+    fn charge_bits(&self, bits: u64, cx: &Cx<'_>) {
+        if bits > 0 {
+            self.gate.charge_bits(cx.now, bits);
+        }
+    }
+
     /// Why a change is refused that could be one more guess, or a look at what many did; `None`: it may go on.
     pub(crate) fn guessed_enough(&self, ruling: &Ruling, cx: &Cx<'_>) -> Option<Message> {
         // What runs counts the index entries that it meets, those of undone changes too.
-        let looks =
-            ruling.rewritten.is_some() && ruling.facts.kinds.contains(&StatementKind::Explain);
+        let looks = ruling.reads_masks() && ruling.facts.kinds.contains(&StatementKind::Explain);
         if ruling.guesses == 0 && !looks {
             return None;
         }
@@ -71,8 +88,7 @@ impl<G: Gate> Session<G> {
         } else {
             // What a text undoes within itself is known only when all of it has run.
             let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd);
-            let offered = ruling.frees_keys && ruling.facts.rows.upserts;
-            let least = if offered { u64::from(ruling.tries) } else { 1 };
+            let least = offered(ruling).max(1);
             bits.left >= if ends { u64::from(ruling.facts.statements).max(least) } else { least }
         };
         if enough {
@@ -114,7 +130,7 @@ impl<G: Gate> Session<G> {
     pub(crate) fn note_guess(&mut self, tag: &[u8], cx: &Cx<'_>) {
         match ends(tag) {
             Some(true) => return self.charge_guesses(cx),
-            Some(false) => return self.keep_guesses(cx),
+            Some(false) => return self.keep_guesses(),
             None => {}
         }
         self.guesses.last = 0;
@@ -122,13 +138,11 @@ impl<G: Gate> Session<G> {
             return;
         };
         if run.ruling.frees_keys {
-            // ON CONFLICT answers about each row that it is offered.
-            let offered = if run.ruling.facts.rows.upserts { run.ruling.tries.into() } else { 0 };
             let freed = match says_changes(tag) && !run.ruling.facts.uncounted_changes {
                 true => rows_affected(tag),
                 false => rows_affected(tag).max(UNCOUNTED_ROWS),
             };
-            self.guesses.lasting = self.guesses.lasting.saturating_add(freed.max(offered));
+            self.charge_bits(freed.saturating_sub(offered(&run.ruling)), cx);
         }
         let bits = u64::from(run.ruling.guesses);
         if bits > 0 {
@@ -139,11 +153,11 @@ impl<G: Gate> Session<G> {
     }
 
     /// A portal of the client's pauses. What it changes is changed already, and its end may never come.
-    pub(crate) fn note_guess_paused(&mut self) {
+    pub(crate) fn note_guess_paused(&self, cx: &Cx<'_>) {
         if let Some(Pending::Query(run) | Pending::Execute(run)) = self.replies.pending.front()
             && run.ruling.frees_keys
         {
-            self.guesses.lasting = self.guesses.lasting.saturating_add(UNCOUNTED_ROWS);
+            self.charge_bits(UNCOUNTED_ROWS, cx);
         }
     }
 
@@ -154,7 +168,8 @@ impl<G: Gate> Session<G> {
             && run.refusal.is_none()
         {
             let (guesses, tries) = (run.ruling.guesses, run.ruling.tries);
-            self.guesses.add(u64::from(guesses).saturating_mul(tries.into()));
+            let bits = u64::from(guesses).saturating_mul(tries.into());
+            self.guesses.add(bits.saturating_sub(offered(&run.ruling)));
         }
         self.guesses.undone = true;
     }
@@ -178,7 +193,7 @@ impl<G: Gate> Session<G> {
         if failed || self.guesses.undone {
             self.charge_guesses(cx);
         } else if status.first() == Some(&b'I') {
-            self.keep_guesses(cx);
+            self.keep_guesses();
         }
         self.guesses.undone = false;
     }
@@ -190,16 +205,12 @@ impl<G: Gate> Session<G> {
     }
 
     /// What was changed stays.
-    fn keep_guesses(&mut self, cx: &Cx<'_>) {
+    fn keep_guesses(&mut self) {
         self.guesses.open = 0;
-        self.charge_guesses(cx);
     }
 
     fn charge_guesses(&mut self, cx: &Cx<'_>) {
         let open = u64::from(std::mem::take(&mut self.guesses.open));
-        let bits = open.saturating_add(std::mem::take(&mut self.guesses.lasting));
-        if bits > 0 {
-            self.gate.charge_bits(cx.now, bits);
-        }
+        self.charge_bits(open, cx);
     }
 }

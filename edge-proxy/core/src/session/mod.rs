@@ -124,6 +124,8 @@ pub(crate) struct Apart {
     pub(crate) changes: Changes,
     pub(crate) planned: Planned,
     pub(crate) described: Option<Box<Described>>,
+    /// The masked columns that the client has had a notice about.
+    pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
 }
 
 impl<G: Gate> Session<G> {

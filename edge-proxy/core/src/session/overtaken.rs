@@ -77,6 +77,13 @@ pub(crate) struct Overtaken {
     refreshed: bool,
 }
 
+impl Overtaken {
+    /// Whether the running statement calls functions that look names up at any time.
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late
+    }
+}
+
 /// Results that showed nothing masked, by the hashes of their descriptions.
 #[derive(Debug)]
 pub(crate) struct Described {
@@ -173,8 +180,8 @@ impl<G: Gate> Session<G> {
         let worth = waited > PROMPT
             && waited.0 >= self.gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
         // Without the time of a look, or each statement of a long series would wait for one.
-        let is_slow =
-            self.overtaken.begins && waited.min(self.overtaken.resumed_at.until(cx.now)) >= SLOW;
+        let looks_names_up = self.overtaken.begins || self.overtaken.is_late;
+        let is_slow = looks_names_up && waited.min(self.overtaken.resumed_at.until(cx.now)) >= SLOW;
         let definitions = self.definitions();
         // In the middle of an answer only now and then, however long somebody is changing something.
         let unsettled = self.overtaken.begins

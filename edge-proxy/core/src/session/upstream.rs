@@ -23,6 +23,14 @@ impl<G: Gate> Session<G> {
     /// Deals with what the server sent. Returns how many bytes of `input` are dealt with; call again with the rest
     /// and what follows it. Call [`Session::on_client`] afterwards: a message may have waited for this.
     pub fn on_upstream(&mut self, input: &[u8], cx: &mut Cx<'_>) -> usize {
+        // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
+        if self.frames.upstream_pass > 0
+            && self.overtaken.is_late()
+            && let Some((rest, next @ [_, ..])) = input.split_at_checked(self.frames.upstream_pass)
+        {
+            let used = self.on_upstream(rest, cx);
+            return if used < rest.len() { used } else { used + self.on_upstream(next, cx) };
+        }
         if !input.is_empty() && self.frames.upstream_pass == 0 && self.keeps_back(input, cx) {
             return 0;
         }
@@ -295,7 +303,7 @@ impl<G: Gate> Session<G> {
             if tag == b'C' { frame::take_cstr(&mut rest).unwrap_or_default() } else { b"" };
         match tag {
             b'C' => self.note_guess(command, cx),
-            b's' => self.note_guess_paused(),
+            b's' => self.note_guess_paused(cx),
             _ => {}
         }
         if self.usage.meter.is_some() && self.meter_completion(whole, command, cx) == Passage::Drop

@@ -43,8 +43,12 @@ impl<G: Gate> Session<G> {
         if self.replies.pending.iter().any(|pending| pending.refusal().is_some()) {
             return;
         }
-        if ruling.rewritten.is_some() {
+        if ruling.reads_masks() {
             self.tell_masks_stored(ruling, cx);
+            self.tell_computed_on_masks(ruling, cx);
+        }
+        if ruling.written_back.is_empty() {
+            return;
         }
         let mut values = Vec::new();
         frame::walk_values(bind, |_, value| values.push(value));
@@ -99,6 +103,33 @@ impl<G: Gate> Session<G> {
         self.tell(&notice, cx);
     }
 
+    /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
+    fn tell_computed_on_masks(&mut self, ruling: &Ruling, cx: &mut Cx<'_>) {
+        // A write has been told already, every time.
+        let Some(columns) =
+            ruling.masking.computed_on.as_deref().filter(|_| !works_on_masks(ruling))
+        else {
+            return;
+        };
+        for column in columns {
+            if self.apart.noticed.contains(column) {
+                continue;
+            }
+            self.apart.noticed.insert(column.clone());
+            let notice = Message {
+                severity: "NOTICE",
+                code: SqlState("00000"),
+                message: format!(
+                    "column {column} is masked: filters, joins and aggregates use the masked values"
+                ),
+                detail: String::new(),
+                hint: "ask an administrator for unmasked access if you need the true result".into(),
+                routine: "",
+            };
+            self.tell(&notice, cx);
+        }
+    }
+
     /// There is no session that [`crate::Effect::Stop`] could stop.
     pub fn on_nobody_stopped(&mut self, process_id: i32, cx: &mut Cx<'_>) {
         let notice = Message {
@@ -106,7 +137,7 @@ impl<G: Gate> Session<G> {
             code: SqlState("01000"),
             message: format!("nothing was stopped: you have no session {process_id} at this edge"),
             detail: String::new(),
-            hint: "the number is the one that its client was given; administrators end sessions with `writ edges kill`".into(),
+            hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
             routine: "",
         };
         self.tell(&notice, cx);

@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub)]
 
 mod choices;
+mod decisions;
 mod frames;
 mod results;
 mod session;
@@ -10,6 +11,7 @@ mod startup;
 mod statements;
 mod wire;
 
+pub use decisions::decisions;
 pub use frames::frames;
 pub use results::results;
 pub use session::{forgetful, leaky, pooling, session};
@@ -17,7 +19,8 @@ pub use startup::startup;
 pub use statements::statements;
 
 /// The targets by name.
-pub const TARGETS: [(&str, fn(&[u8])); 6] = [
+pub const TARGETS: [(&str, fn(&[u8])); 7] = [
+    ("decisions", decisions),
     ("frames", frames),
     ("pooling", pooling),
     ("results", results),

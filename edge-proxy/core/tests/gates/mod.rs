@@ -102,6 +102,27 @@ pub fn classified(relation: &str, column: &str, tag: Option<&str>) -> ColumnClas
     }
 }
 
+fn shop() -> Database {
+    Database {
+        name: "shop".parse().expect("name"),
+        environment: "prod".parse().expect("name"),
+        owner: "shop team".into(),
+        tags: BTreeMap::new(),
+        host: "localhost".into(),
+        port: 5432,
+        dbname: "shop".into(),
+        username: "app".into(),
+        credential: CredentialRef::None,
+        tls: UpstreamTls::Disable,
+        pooling: Pooling::Session,
+        session_attrs: writ_model::server::SessionAttrs::Any,
+        label: writ_model::label::Label::None,
+        client_certificate: None,
+        roles: Vec::new(),
+        restricted: None,
+    }
+}
+
 pub fn state() -> Arc<DatabaseState> {
     state_with(&[])
 }
@@ -129,23 +150,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         classified("orders", "id", None),
         classified("orders", "status", None),
     ];
-    let database = Database {
-        name: "shop".parse().expect("name"),
-        environment: "prod".parse().expect("name"),
-        owner: "shop team".into(),
-        tags: BTreeMap::new(),
-        host: "localhost".into(),
-        port: 5432,
-        dbname: "shop".into(),
-        username: "app".into(),
-        credential: CredentialRef::None,
-        tls: UpstreamTls::Disable,
-        pooling: Pooling::Session,
-        session_attrs: writ_model::server::SessionAttrs::Any,
-        label: writ_model::label::Label::None,
-        client_certificate: None,
-        roles: Vec::new(),
-    };
+    let database = shop();
     let principals = [
         principal("user:dana", &["developers"], None),
         principal("user:ada", &["admins"], None),

@@ -274,6 +274,7 @@ impl WordGate {
                 limits: self.limits.clone(),
             }),
             sqlstate: code,
+            masking: writ_edge_core::gate::Masking::default(),
             rewritten: word
                 .ends_with("mask")
                 .then(|| format!("masked by {}", self.epoch).into_bytes().into_boxed_slice()),

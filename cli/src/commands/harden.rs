@@ -1,0 +1,107 @@
+//! `writ databases harden`: prints the SQL for a database's restricted role, or checks the role against it.
+
+use serde_json::{Value, json};
+use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
+use writ_proto::v1;
+
+use super::identity::connect_to_edge;
+use crate::args::Harden;
+use crate::failure::{Answer, Failure, Result};
+use crate::output::{Format, note, rows};
+use crate::settings::Settings;
+use crate::{client, lake_client};
+
+/// Runs `writ databases harden`.
+pub(crate) async fn run(settings: &Settings, harden: Harden) -> Result<Answer> {
+    let Harden { name, check, role, edge } = harden;
+    let mut admin = client::connect(settings).await?;
+    let entries = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
+    let entry = entries.into_iter().find(|entry| entry.name == name);
+    let entry = entry.ok_or_else(|| {
+        Failure::no(format!("there is no database {name}; `writ databases list` shows them"))
+    })?;
+    // Only administrators are told the logins of an entry.
+    let in_use = entry.restricted.map(|login| login.username);
+    let role = role.or_else(|| in_use.clone()).unwrap_or_else(|| format!("{name}_restricted"));
+    if role == entry.username {
+        return Err(Failure::usage(format!(
+            "{role} is the edge's main login; choose another --role"
+        )));
+    }
+    if !role.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
+        return Err(Failure::usage("--role takes letters, digits and _ - . @"));
+    }
+    let session = connect_to_edge(settings, &edge, &name).await?;
+    let answer = if check {
+        report(settings, &session, &name, &role).await?
+    } else {
+        let script = script(&session, &role).await?;
+        match settings.format {
+            Format::Json => println!("{}", json!({ "role": role, "script": script })),
+            _ => print!("{script}"),
+        }
+        Answer::Done
+    };
+    if in_use.as_ref() != Some(&role) && !entry.username.is_empty() {
+        note(&format!(
+            "note: no session uses {role} yet. Apply the script and give the role a password. Then repeat \
+             `writ databases add {name} …` with --restricted-username {role} --restricted-password-file FILE"
+        ));
+    }
+    Ok(answer)
+}
+
+/// Asks the edge for the script that creates `role`.
+pub(crate) async fn script(session: &Client, role: &str) -> Result<String> {
+    let rows = call(session, "hardening_script", role).await?;
+    let script = rows.first().and_then(|row| row.get(0));
+    script.map(str::to_owned).ok_or_else(|| Failure::no("the edge returned no script"))
+}
+
+async fn report(
+    settings: &Settings,
+    session: &Client,
+    database: &str,
+    role: &str,
+) -> Result<Answer> {
+    let found = call(session, "hardening_check", role).await?;
+    let row = |row: &SimpleQueryRow| {
+        let problem = row.get(0).unwrap_or_default();
+        json!({ "problem": problem, "object": row.get(1), "description": describe(problem) })
+    };
+    let list: Vec<Value> = found.iter().map(row).collect();
+    let none = format!("{role} can read the unmasked columns of {database} and nothing else");
+    rows(settings.format, &[("OBJECT", "object"), ("PROBLEM", "description")], &list, &none);
+    if list.is_empty() {
+        return Ok(Answer::Done);
+    }
+    note(&format!(
+        "To reset the role's own grants, apply the output of `writ databases harden {database}`. \
+         Revoke memberships, attributes and grants to PUBLIC by hand."
+    ));
+    Ok(Answer::No)
+}
+
+fn describe(problem: &str) -> &str {
+    match problem {
+        "no_role" => "the role does not exist, so restricted sessions cannot connect",
+        "no_login" => "the role may not log in to this database",
+        "attribute" => "the role has this attribute",
+        "member" => "the role is a member of this role",
+        "reads_masked" => "masked, but the role can read it",
+        "writes" => "the role can change this table",
+        "security_definer" => "SECURITY DEFINER, and the role can execute it",
+        "not_granted" => "not masked, but not granted, so restricted sessions cannot read it",
+        other => other,
+    }
+}
+
+async fn call(session: &Client, function: &str, role: &str) -> Result<Vec<SimpleQueryRow>> {
+    let answer = session.simple_query(&format!("SELECT * FROM writ.{function}('{role}')")).await;
+    let messages = answer.map_err(|error| Failure::no(lake_client::explain(&error)))?;
+    let row = |message| match message {
+        SimpleQueryMessage::Row(row) => Some(row),
+        _ => None,
+    };
+    Ok(messages.into_iter().filter_map(row).collect())
+}

@@ -1,0 +1,182 @@
+//! Connects a client's session to its database, as the right role.
+
+use std::sync::Arc;
+
+use writ_edge_core::SessionNames;
+use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
+use writ_edge_core::policy_gate::PolicyGate;
+use writ_model::config::BEHIND_POOLER;
+use writ_model::sqlstate::{self, SqlState};
+
+use super::Refused;
+use crate::connection::{Link, Sharing};
+use crate::mask_key::MaskKey;
+use crate::pool::{AcquireError, Greeting, QUEUE_WAIT_MAX};
+use crate::side::Side;
+use crate::states::Served;
+use crate::upstream::{ConnectError, ConnectLimits, Upstream};
+
+/// The setting of the role that a session acts as.
+const ROLE: &str = "role";
+/// Marks the parameters of a session that logs in as the restricted role. It is part of a pool's key, so the two logins never
+/// share a connection. The server gets the name from the database entry.
+const RESTRICTED: &str = "user";
+
+/// Returns the startup parameters that follow from who the session is.
+pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
+    if gate.is_restricted() {
+        // Its masks are constants, so it needs no key.
+        let without_key = MaskKey::planner_parameters(gate.hides_data());
+        return without_key.chain([(RESTRICTED.to_owned(), String::new())]).collect();
+    }
+    let role = gate.role().map(|role| (ROLE.to_owned(), role.to_owned()));
+    mask_key.parameters(gate.hides_data()).chain(role).collect()
+}
+
+/// Checks that the server agrees about the session's role, whatever stands between the edge and it.
+pub(super) fn acts_as(
+    gate: &PolicyGate,
+    database_role: &str,
+    served: &Served,
+) -> Result<(), Refused> {
+    let database = served.database();
+    let restricted = database.restricted.as_ref().filter(|_| gate.is_restricted());
+    match (gate.role(), restricted) {
+        (Some(role), _) if role != database_role => {
+            Err(not_acting(database.name.as_str(), "it did not become that role"))
+        }
+        // A hosted service may route by a suffix of the user name, as in `role@server` or `role.project`.
+        (_, Some(login)) if !is_login_of(&login.username, database_role) => {
+            Err(not_restricted(served, &format!("the session is role {database_role}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_login_of(username: &str, role: &str) -> bool {
+    username.strip_prefix(role).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', '.']))
+}
+
+fn not_restricted(served: &Served, reason: &str) -> Refused {
+    let database = served.database().name.as_str();
+    tracing::warn!(database, reason, "a session could not connect as the restricted role");
+    Refused::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!(
+            "this session must use the restricted role of the database {database}, and that role cannot log in"
+        ),
+        format!(
+            "an administrator finds the reason with `writ databases harden {database} --check`, or in the edge's log"
+        ),
+    )
+}
+
+/// Why a database that has not been read yet is not served.
+pub(super) fn not_ready(served: &Served) -> Refused {
+    let database = served.database().name.as_str();
+    if !served.watch().is_behind_pooler() {
+        return unreachable(database);
+    }
+    Refused::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} cannot be served: {BEHIND_POOLER}"),
+        "an administrator has to add it again with the address of PostgreSQL itself",
+    )
+}
+
+fn unreachable(database: &str) -> Refused {
+    Refused::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} cannot be reached from this edge"),
+        "try again in a moment; its owner or an operator sees the reason in the edge's log",
+    )
+}
+
+/// The role that the principal has to act as cannot be had.
+fn not_acting(database: &str, reason: &str) -> Refused {
+    tracing::warn!(database, reason, "a session could not act as its role");
+    Refused::new(
+        sqlstate::UPSTREAM_UNREACHABLE,
+        format!("the database {database} does not let this session act as its role: {reason}"),
+        "its owner has to make the role, and grant it to the one that the edge logs in with",
+    )
+}
+
+/// The connection of a session to its database, or its place among those that share some.
+pub(super) async fn link(
+    served: &Arc<Served>,
+    parameters: Vec<(String, String)>,
+) -> Result<(Link, Greeting), Refused> {
+    let Some(pool) = served.pool() else {
+        let (upstream, names) = connect(served, &parameters).await?;
+        let Upstream { stream, leftover, parameters, cancel_key } = upstream;
+        let greeting = Greeting { parameters: Arc::new(parameters), names: Arc::new(names) };
+        let side = Side::new(stream, leftover);
+        return Ok((Link::Own { side, cancel_key }, greeting));
+    };
+    let key = pool.key(parameters);
+    let greeting = match pool.greeting(&key) {
+        Some(greeting) => greeting,
+        None => {
+            let leased = pool.acquire(&key, || connect(served, key.parameters())).await;
+            let leased = leased.map_err(|error| no_connection(served, error))?;
+            let greeting = leased.pooled.greeting.clone();
+            pool.put(&key, leased);
+            greeting
+        }
+    };
+    Ok((Link::Shared(Sharing::new(key, Arc::clone(&greeting.parameters))), greeting))
+}
+
+/// Why a session that shares connections has none.
+pub(crate) fn no_connection(served: &Served, error: AcquireError<Refused>) -> Refused {
+    let database = &served.database().name;
+    match error {
+        AcquireError::Connect(refused) => refused,
+        AcquireError::Busy => Refused::new(
+            SqlState("53300"),
+            format!(
+                "no connection to {database} became free in {} s: all that sessions share are in use",
+                QUEUE_WAIT_MAX.as_secs()
+            ),
+            "end transactions sooner, or give the database more with `writ databases add --connections-max`",
+        ),
+    }
+}
+
+/// A new connection to the database, and what names mean in it.
+pub(crate) async fn connect(
+    served: &Served,
+    parameters: &[(String, String)],
+) -> Result<(Upstream, SessionNames), Refused> {
+    let name = served.database().name.as_str();
+    let failed = |reason: String| {
+        tracing::warn!(database = name, %reason, "could not connect a client's session");
+        unreachable(name)
+    };
+    let is_restricted = parameters.iter().any(|(name, _)| name == RESTRICTED);
+    let target = served.session_target(is_restricted);
+    let target = target.ok_or_else(|| not_restricted(served, "the entry names none"))?;
+    let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
+        .await
+        .map_err(|e| match e {
+            ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
+                not_acting(name, &server.to_string())
+            }
+            // The server read the client's parameters and did not like one.
+            ConnectError::Server(server) if server.sqlstate.starts_with("22") => Refused::new(
+                SqlState("22023"),
+                server.message,
+                "correct the start-up parameter, or leave it out",
+            ),
+            error if is_restricted && error.is_everywhere() => {
+                not_restricted(served, &error.to_string())
+            }
+            other => failed(other.to_string()),
+        })?;
+    let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
+    let row = rows.first().ok_or_else(|| failed("no names".into()))?;
+    let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
+    let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
+    Ok((upstream, names.into()))
+}

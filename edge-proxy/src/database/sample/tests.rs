@@ -1,0 +1,155 @@
+//! What is known of a table after each kind of look at it.
+
+use std::sync::Arc;
+
+use super::*;
+
+fn table(oid: u32, name: &str, columns: &[(&str, char)]) -> Relation {
+    let column = |(at, (name, category)): (usize, &(&str, char))| Column {
+        number: i16::try_from(at + 1).expect("few"),
+        name: (*name).to_owned(),
+        type_name: "any".to_owned(),
+        type_category: *category,
+        not_null: false,
+        generated: false,
+    };
+    Relation {
+        oid,
+        schema: "public".to_owned(),
+        name: name.to_owned(),
+        kind: RelationKind::Table,
+        owner: "dana".to_owned(),
+        columns: columns.iter().enumerate().map(column).collect(),
+        definition: None,
+        parents: vec![],
+        has_triggers: false,
+        row_security: false,
+        row_estimate: 0.0,
+    }
+}
+
+fn examined(relation: &Relation, seen: Seen, tag: Option<&str>) -> Examined {
+    let finding = |column| ColumnClassification {
+        tag: tag.filter(|_| column == &relation.columns[0]).map(|t| t.parse().expect("a tag")),
+        confidence_percent: 90,
+        ..unseen(relation, column, false)
+    };
+    Examined {
+        schema: relation.schema.clone(),
+        name: relation.name.clone(),
+        columns: relation.columns.clone(),
+        seen,
+        look: Look::new(Rows::default(), 200),
+        findings: relation.columns.iter().map(finding).collect(),
+    }
+}
+
+fn said(findings: &Findings, relations: Vec<Relation>) -> (Vec<String>, bool) {
+    let (found, whole) = findings.of(&Catalog::new(150_000, relations, vec![]));
+    let line = |f: &ColumnClassification| {
+        format!("{} {}", f.column, f.tag.as_ref().map_or("-", |tag| tag.as_str()))
+    };
+    (found.iter().map(line).collect(), whole)
+}
+
+#[test]
+fn what_nobody_has_looked_at_is_not_known_by_its_name() {
+    let people = table(20_000, "people", &[("ssn", 'S'), ("note", 'S')]);
+    let old = table(20_001, "old", &[("t", 'S')]);
+    let mut findings = Findings::default();
+    let first = Catalog::new(150_000, vec![people.clone(), old.clone()], vec![]);
+    assert_eq!(findings.due(&first).len(), 2);
+    findings.add(20_000, examined(&people, Seen::Rows, Some("pii.national_id")));
+    // What was there at the start is as it was reported earlier.
+    let lines = ["public.people.ssn pii.national_id", "public.people.note -"];
+    assert_eq!(said(&findings, vec![people, old]), (lines.map(str::to_owned).into(), false));
+
+    let swapped = table(20_000, "people", &[("note", 'S'), ("ssn", 'S'), ("n", 'N')]);
+    let fresh = table(20_002, "old", &[("t", 'S'), ("n", 'N')]);
+    let lines = [
+        "public.people.note pii.national_id",
+        "public.people.ssn -",
+        "public.people.n unclassified",
+        "public.old.t unclassified",
+        "public.old.n -",
+    ];
+    assert_eq!(said(&findings, vec![swapped, fresh]), (lines.map(str::to_owned).into(), false));
+}
+
+#[test]
+fn a_partition_keeps_what_its_table_holds() {
+    let columns = [("ref", 'S')];
+    let kind = RelationKind::PartitionedTable;
+    let all = Relation { kind, ..table(20_000, "kyc", &columns) };
+    let part = Relation { parents: vec![20_000], ..table(20_001, "kyc_2", &columns) };
+    let alone = table(20_001, "kyc_2", &columns);
+    let mut findings = Findings::default();
+    findings.add(20_000, examined(&all, Seen::Rows, Some("pii.national_id")));
+    findings.add(20_001, examined(&part, Seen::Rows, None));
+    let line = |what: &str| format!("public.kyc_2.ref {what}");
+    assert_eq!(said(&findings, vec![alone.clone()]).0, [line("-")], "control: by its own rows");
+    findings.due(&Catalog::new(150_000, vec![all, part], vec![]));
+    assert_eq!(said(&findings, vec![alone.clone()]).0, [line("pii.national_id")], "detached");
+    findings.add(20_001, examined(&alone, Seen::Rows, None));
+    assert_eq!(said(&findings, vec![alone]).0, [line("pii.national_id")], "looked at again");
+}
+
+#[test]
+fn a_look_at_a_locked_table_takes_nothing_back() {
+    let people = table(20_000, "people", &[("ssn", 'S')]);
+    let look = |seen, tag| examined(&people, seen, tag);
+    let known = look(Seen::Rows, Some("pii.national_id"));
+    let after = look(Seen::Busy, Some(UNCLASSIFIED)).after(&known);
+    assert_eq!((after.seen, after.findings), (Seen::Rows, known.findings));
+    // Where it was locked from the start, the first look counts.
+    let after = look(Seen::Rows, None).after(&look(Seen::Busy, Some(UNCLASSIFIED)));
+    assert!(after.findings[0].tag.is_none());
+    let after = look(Seen::Rows, None).after(&look(Seen::Rows, Some(UNCLASSIFIED)));
+    assert!(after.findings[0].tag.is_some(), "control");
+}
+
+#[tokio::test]
+async fn a_table_that_is_locked_is_closed() {
+    let payroll = table(20_000, "payroll", &[("id", 'N'), ("pay", 'N'), ("born", 'D')]);
+    let harmless: Classifier = Arc::new(|tables| {
+        let all = tables.iter().flat_map(|table| &table.columns);
+        let column = |name: &str| ColumnRef {
+            schema: "public".to_owned(),
+            relation: "payroll".to_owned(),
+            column: name.to_owned(),
+        };
+        all.map(|found| ColumnClassification {
+            column: column(&found.name),
+            tag: None,
+            confidence_percent: 90,
+            reason: String::new(),
+            source: ClassificationSource::Detected,
+        })
+        .collect()
+    });
+    for (seen, closed) in
+        [(Seen::Locked, 3), (Seen::Busy, 2), (Seen::Refused, 2), (Seen::Hidden, 2), (Seen::Rows, 0)]
+    {
+        let found = examine(&payroll, seen, &[], Rows::default(), &harmless).await;
+        let found = found.expect("classified").findings;
+        assert_eq!(found.iter().filter(|f| is_unclassified(f)).count(), closed, "{seen:?}");
+    }
+}
+
+#[test]
+fn a_table_that_was_empty_is_masked_once_its_rows_are_hidden() {
+    let people = table(20_000, "people", &[("contact", 'S')]);
+    let hidden = || examined(&people, Seen::Hidden, Some(UNCLASSIFIED));
+    let after = hidden().after(&examined(&people, Seen::Empty, None));
+    assert!(is_unclassified(&after.findings[0]));
+    let after = hidden().after(&examined(&people, Seen::Rows, None));
+    assert!(after.findings[0].tag.is_none(), "control: its values were seen earlier");
+}
+
+#[test]
+fn no_rows_prove_nothing_under_row_security_or_on_a_standby() {
+    let plain = table(20_000, "people", &[("contact", 'S')]);
+    assert_eq!(without_rows(&plain, false), Seen::Empty, "control");
+    assert_eq!(without_rows(&plain, true), Seen::Hidden);
+    assert_eq!(without_rows(&Relation { row_security: true, ..plain }, false), Seen::Hidden);
+}
