@@ -202,8 +202,11 @@ def add(step, smoke):
         alone.cursor().execute(tricks[0])
         alone.cursor().execute("UPDATE products SET stock = stock WHERE id = 1")
         alone.close()
+        # An Unmasked right keeps the session on the main login, where only the edge stops a write.
         apply('@id("smoke.reader") @access_mode("read_only")\n'
-              'permit (principal == User::"dana", action == Action::"Connect", resource);\n')
+              'permit (principal == User::"dana", action == Action::"Connect", resource);\n'
+              '@id("smoke.reader-sees")\n'
+              'permit (principal == User::"dana", action == Action::"Unmasked", resource) when { resource.tag == "pii.email" };\n')
         connection = psycopg2.connect(smoke.url("DEVELOPER"), options="-c default_transaction_read_only=off")
         connection.autocommit = True
         cursor = connection.cursor()
