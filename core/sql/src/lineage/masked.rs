@@ -1,4 +1,4 @@
-//! Finds the masked columns that a statement computes with, so that the client can be told: `avg(salary) = 0` looks like an answer.
+//! Finds the masked columns that a statement computes with, so that the client can be warned: `avg(salary) = 0` looks like an answer.
 
 use std::collections::BTreeSet;
 

@@ -101,7 +101,7 @@ fn a_look_at_a_locked_table_takes_nothing_back() {
     let known = look(Seen::Rows, Some("pii.national_id"));
     let after = look(Seen::Busy, Some(UNCLASSIFIED)).after(&known);
     assert_eq!((after.seen, after.findings), (Seen::Rows, known.findings));
-    // Where it was locked from the start, the first look counts.
+    // Where it was locked from the start, the first sample counts.
     let after = look(Seen::Rows, None).after(&look(Seen::Busy, Some(UNCLASSIFIED)));
     assert!(after.findings[0].tag.is_none());
     let after = look(Seen::Rows, None).after(&look(Seen::Rows, Some(UNCLASSIFIED)));
