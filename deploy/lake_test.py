@@ -92,8 +92,9 @@ def recorded(url, sql):
 def people_read_their_own_and_owners_their_databases():
     recorded("WRIT_URL_DEVELOPER", "SELECT 1 AS of_dana")
     recorded("WRIT_URL_ADMIN", "SELECT 1 AS of_ada")
+    recorded("WRIT_URL_ANALYST", "SELECT 1 AS of_anna")
     people = "SELECT DISTINCT actor_user FROM statements WHERE actor_kind = 'user' ORDER BY 1"
-    for who, expected in {"DEVELOPER": ["user:dana"], "DBA1": ["user:ada", "user:dana"]}.items():
+    for who, expected in {"DEVELOPER": ["user:dana"], "DBA1": ["user:ada", "user:anna", "user:dana"]}.items():
         login = {"WRIT_LAKE_URL": "", "WRIT_TOKEN": dev[f"WRIT_TOKEN_{who}"]}
         read = writ("--json", "audit", "sql", people, **login)
         assert [row["actor_user"] for row in json.loads(read.stdout)] == expected and "you read only" in read.stderr, (who, read)
