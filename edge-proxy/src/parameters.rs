@@ -123,8 +123,12 @@ fn is_temporary(path: &str) -> bool {
 /// What drivers send by themselves: approved changes run in their sessions, too.
 const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
+/// Returns whether a client's setting is passed on. The edge sends each as a parameter of the startup message, where some names
+/// are no settings: they choose the login, or contain further options.
 fn is_passed(name: &str) -> bool {
-    PASSED_PARAMETERS.contains(&name) || writ_sql::may_begin_with(name)
+    let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
+        || name.starts_with("_pq_.");
+    !is_of_protocol && (PASSED_PARAMETERS.contains(&name) || writ_sql::may_begin_with(name))
 }
 
 /// The words of `options`, as the server splits them: a backslash takes what follows it as it is.
@@ -231,6 +235,11 @@ mod tests {
         for refused in [
             "-c role=postgres",
             "-c session_authorization=x",
+            "-c options=-crole=postgres",
+            "-c user=x",
+            "-c database=other",
+            "--replication=database",
+            "-c _pq_.x=1",
             "-d 5",
             "-c x",
             "-c search_path=a\\ b,pg_temp",
