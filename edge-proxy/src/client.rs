@@ -371,7 +371,7 @@ impl Door {
         gate.set_label(label);
         let (link, greeting) = tokio::select! {
             biased;
-            linked = backend::link(&served, parameters) => linked?,
+            linked = backend::link(&served, &principal, parameters) => linked?,
             () = stream.closed() => return Err(went_away()),
         };
         login.step(Step::Connection);

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 use writ_edge_core::{Backend, SessionNames};
+use writ_model::PrincipalId;
 use writ_model::config::Database;
 
 use crate::metrics::Metrics;
@@ -24,7 +25,7 @@ use crate::upstream::{CancelKey, Upstream, UpstreamStream};
 
 mod line;
 
-use line::Line;
+use line::{Held, Line};
 
 /// How long a session waits for a connection.
 pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -44,6 +45,8 @@ struct Parameters {
     /// Of all of them, worked out once: a key is looked up for each transaction.
     hash: u64,
     all: Vec<(String, String)>,
+    /// Shared by all keys of the principal.
+    held: Arc<Held>,
 }
 
 impl fmt::Debug for Key {
@@ -89,9 +92,8 @@ impl Hasher for Hashed {
 type ByKey<T> = HashMap<Key, T, BuildHasherDefault<Hashed>>;
 
 impl Key {
-    /// The connections that begin with these parameters.
-    fn new(hasher: &RandomState, all: Vec<(String, String)>) -> Self {
-        Self(Arc::new(Parameters { hash: hasher.hash_one(&all), all }))
+    fn held(&self) -> &Arc<Held> {
+        &self.0.held
     }
 
     /// The start-up parameters.
@@ -167,6 +169,7 @@ struct Shelf {
     line: Line,
     idle: ByKey<Vec<Idle>>,
     greetings: ByKey<Greeting>,
+    held: HashMap<PrincipalId, Arc<Held>>,
 }
 
 /// The connections to one database.
@@ -187,6 +190,7 @@ pub struct Pool {
 struct Slot {
     pool: Weak<Pool>,
     metrics: Arc<Metrics>,
+    held: Arc<Held>,
     /// A session has the connection.
     lent: bool,
     /// The number of the thread on which the connection's events arrive.
@@ -199,14 +203,14 @@ impl Drop for Slot {
         if let Some(pool) = self.pool.upgrade() {
             pool.open.fetch_sub(1, Ordering::Relaxed);
             if self.lent {
-                pool.give_back(pool.shelf.lock(), self.home);
+                pool.give_back(pool.shelf.lock(), &self.held, self.home);
             }
         }
     }
 }
 
 /// The right to a connection before there is one; given back when dropped.
-struct Right<'a>(&'a Pool);
+struct Right<'a>(&'a Pool, &'a Held);
 
 impl Right<'_> {
     /// The right goes with the connection from now on.
@@ -219,7 +223,7 @@ impl Right<'_> {
 
 impl Drop for Right<'_> {
     fn drop(&mut self) {
-        self.0.give_back(self.0.shelf.lock(), threads::number());
+        self.0.give_back(self.0.shelf.lock(), self.1, threads::number());
     }
 }
 
@@ -239,10 +243,11 @@ impl Pool {
         background: Handle,
     ) -> Self {
         let line = Line::new(connections_max);
+        let (idle, greetings, held) = Default::default();
         Self {
             connections_max,
             wait_max,
-            shelf: Mutex::new(Shelf { line, idle: ByKey::default(), greetings: ByKey::default() }),
+            shelf: Mutex::new(Shelf { line, idle, greetings, held }),
             hasher: RandomState::new(),
             waiting: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
@@ -254,9 +259,11 @@ impl Pool {
     /// The key of connections that begin with these parameters: the same one for all sessions, as long as it is known, so
     /// that finding it compares no parameters.
     #[must_use]
-    pub fn key(&self, parameters: Vec<(String, String)>) -> Key {
-        let key = Key::new(&self.hasher, parameters);
-        let shelf = self.shelf.lock();
+    pub fn key(&self, principal: &PrincipalId, all: Vec<(String, String)>) -> Key {
+        let hash = self.hasher.hash_one(&all);
+        let mut shelf = self.shelf.lock();
+        let held = Arc::clone(shelf.held.entry(principal.clone()).or_default());
+        let key = Key(Arc::new(Parameters { hash, all, held }));
         shelf.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
     }
 
@@ -282,8 +289,8 @@ impl Pool {
     }
 
     /// Gives a right back, and wakes the one whose it is now: rather one on thread `home`.
-    fn give_back(&self, mut shelf: MutexGuard<'_, Shelf>, home: usize) {
-        let next = shelf.line.give_back(home);
+    fn give_back(&self, mut shelf: MutexGuard<'_, Shelf>, held: &Held, home: usize) {
+        let next = shelf.line.give_back(held, home);
         self.note_waiting(&shelf);
         drop(shelf);
         if let Some(next) = next {
@@ -295,10 +302,11 @@ impl Pool {
     pub fn take(self: &Arc<Self>, key: &Key) -> Option<Leased> {
         loop {
             let mut shelf = self.shelf.lock();
-            let idle = shelf.line.is_free().then(|| shelf.take_near(key, threads::number()))??;
-            shelf.line.take();
+            let is_free = shelf.line.is_free(key.held());
+            let idle = is_free.then(|| shelf.take_near(key, threads::number()))??;
+            shelf.line.take(key.held());
             drop(shelf);
-            let right = Right(self);
+            let right = Right(self, key.held());
             if let Some(pooled) = idle.into_fresh() {
                 return Some(right.lend(pooled));
             }
@@ -312,13 +320,13 @@ impl Pool {
         connect: impl Fn() -> F,
     ) -> Result<Leased, AcquireError<E>> {
         let began = Instant::now();
-        let served = self.wait_in_line().await;
+        let served = self.wait_in_line(key.held()).await;
         self.metrics.pool_wait.observe_since(began);
         if !served {
             self.metrics.pool_timeouts.add(1);
             return Err(AcquireError::Busy);
         }
-        let right = Right(self);
+        let right = Right(self, key.held());
         loop {
             match self.next(key) {
                 Next::Take(idle) => {
@@ -341,21 +349,21 @@ impl Pool {
             return Next::Take(idle);
         }
         if self.open.load(Ordering::Relaxed) < self.connections_max {
-            return Next::Connect(self.slot(), None);
+            return Next::Connect(self.slot(key), None);
         }
         if let Some(idle) = shelf.take_any(key) {
             return Next::Take(idle);
         }
         // Whoever holds a permit has a place: another key's connection that nobody uses goes.
         let evicted = shelf.take_oldest();
-        Next::Connect(self.slot(), evicted)
+        Next::Connect(self.slot(key), evicted)
     }
 
-    fn slot(self: &Arc<Self>) -> Slot {
+    fn slot(self: &Arc<Self>, key: &Key) -> Slot {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.metrics.pool_connections.add(1);
         let (pool, metrics) = (Arc::downgrade(self), Arc::clone(&self.metrics));
-        Slot { pool, metrics, lent: false, home: threads::number() }
+        Slot { pool, metrics, held: Arc::clone(key.held()), lent: false, home: threads::number() }
     }
 
     fn welcome(
@@ -416,7 +424,7 @@ impl Pool {
         let idle = Idle { pooled, since: now };
         let mut shelf = self.shelf.lock();
         if worn {
-            self.give_back(shelf, home);
+            self.give_back(shelf, key.held(), home);
             return self.part(Some(idle));
         }
         let of_key = match shelf.idle.get_mut(key) {
@@ -426,7 +434,7 @@ impl Pool {
         of_key.push(idle);
         let stale = of_key.first().is_some_and(|first| age(first.since) > IDLE_MAX);
         let stale = stale.then(|| of_key.remove(0));
-        self.give_back(shelf, home);
+        self.give_back(shelf, key.held(), home);
         self.part(stale);
     }
 
@@ -441,10 +449,11 @@ impl Pool {
 impl Shelf {
     /// Keys come and go with principals and settings.
     fn forget_keys(&mut self) {
-        let Self { idle, greetings, .. } = self;
+        let Self { idle, greetings, held, .. } = self;
         if greetings.len() > KEYS_MAX {
             idle.retain(|_, of_key| !of_key.is_empty());
             greetings.retain(|key, _| idle.contains_key(key));
+            held.retain(|_, held| Arc::strong_count(held) > 1);
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use writ_edge_core::SessionNames;
 use writ_edge_core::catalog::{NAMES_QUERY, parse_names};
 use writ_edge_core::policy_gate::PolicyGate;
+use writ_model::PrincipalId;
 use writ_model::config::BEHIND_POOLER;
 use writ_model::sqlstate::{self, SqlState};
 
@@ -105,6 +106,7 @@ fn not_acting(database: &str, reason: &str) -> Refused {
 /// The connection of a session to its database, or its place among those that share some.
 pub(super) async fn link(
     served: &Arc<Served>,
+    principal: &PrincipalId,
     parameters: Vec<(String, String)>,
 ) -> Result<(Link, Greeting), Refused> {
     let Some(pool) = served.pool() else {
@@ -114,7 +116,7 @@ pub(super) async fn link(
         let side = Side::new(stream, leftover);
         return Ok((Link::Own { side, cancel_key }, greeting));
     };
-    let key = pool.key(parameters);
+    let key = pool.key(principal, parameters);
     let greeting = match pool.greeting(&key) {
         Some(greeting) => greeting,
         None => {
@@ -136,7 +138,7 @@ pub(crate) fn no_connection(served: &Served, error: AcquireError<Refused>) -> Re
         AcquireError::Busy => Refused::new(
             SqlState("53300"),
             format!(
-                "no connection to {database} became free in {} s: all that sessions share are in use",
+                "no connection to {database} became free in {} s: all that this principal can use are in use",
                 QUEUE_WAIT_MAX.as_secs()
             ),
             "end transactions sooner, or give the database more with `writ databases add --connections-max`",

@@ -14,7 +14,10 @@ fn pool_waiting(max: usize, wait_max: Duration) -> Arc<Pool> {
 }
 
 fn key(pool: &Pool, principal: &str) -> Key {
-    pool.key(vec![("writ.principal".to_owned(), principal.to_owned())])
+    pool.key(
+        &principal.parse().expect("an id"),
+        vec![("writ.principal".to_owned(), principal.to_owned())],
+    )
 }
 
 async fn acquire(
