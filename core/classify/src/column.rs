@@ -178,10 +178,14 @@ pub(crate) fn judge(sample: &ColumnSample) -> Judged {
         Sort::Blob => match hint {
             Some(kind) => named(kind, 70),
             // Results of these types cannot be screened either.
-            None if matches!(type_name(sample).as_str(), "bytea" | "tsvector") => {
+            None if matches!(type_name(sample).as_str(), "bytea" | "tsvector")
+                || values.iter().any(|value| encoded::is_undecodable(value)) =>
+            {
                 is(Kind::Unclassified, 70, "values of this type cannot be decoded")
             }
-            None => hidden(&values).unwrap_or(Judged::Unsure("the values cannot be read")),
+            None => hidden(&values)
+                .or_else(|| encoded::embedded(&values))
+                .unwrap_or(Judged::Unsure("the values cannot be read")),
         },
         // Tokens are often UUIDs, and nothing about them shows it.
         Sort::Nothing if hint == Some(Kind::Key) && sample.type_name == "uuid" => {
@@ -477,7 +481,7 @@ fn document(hint: Option<Kind>, values: &[&str]) -> Judged {
     let keys = |v: &&&str| {
         v.split('"').skip(1).step_by(2).any(|k| hints::tag(k).is_some_and(Kind::is_about_people))
     };
-    let found = hidden(values);
+    let found = hidden(values).or_else(|| encoded::embedded(values));
     if found.is_none() && values.iter().filter(keys).count() > 0 {
         return is(Kind::FreeText, 70, "a key in a sampled document names something personal");
     }

@@ -19,12 +19,31 @@ pub(crate) fn judge(values: &[&str]) -> Option<Judged> {
     let is_sensitive = |bytes: Vec<u8>| embedded::find(&printable(&bytes)).is_some();
     let has_sensitive = |v: &&str| decoded(v).chain(percent_decoded(v)).any(is_sensitive);
     if values.iter().any(has_sensitive) {
-        let reason = "an encoded value contains personal data or a secret";
-        return Some(Judged::Is(Kind::FreeText, 80, reason.to_owned()));
+        return Some(sensitive());
     }
     let is_text = |value: &str| decoded(value).any(|bytes| is_text(&bytes));
     (percent(values, is_text) >= ENCODED_PERCENT)
         .then(|| Judged::Is(Kind::Unclassified, 70, "the values are encoded text".to_owned()))
+        .or_else(|| embedded(values))
+}
+
+/// Returns a verdict if a part of a value, such as a field of a document, is encoded text with something sensitive in it.
+pub(crate) fn embedded(values: &[&str]) -> Option<Judged> {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/-_".contains(c);
+    let parts = values.iter().flat_map(|value| value.split(is_separator));
+    let mut texts = parts.filter(|part| part.len() >= ENCODED_BYTES_MIN).flat_map(decoded);
+    texts
+        .any(|bytes| is_text(&bytes) && embedded::find(&printable(&bytes)).is_some())
+        .then(sensitive)
+}
+
+/// Returns whether a value of a domain or a composite type is printed like `bytea` or `tsvector`, or has such a field.
+pub(crate) fn is_undecodable(value: &str) -> bool {
+    value.contains("\\x") || value.starts_with('\'')
+}
+
+fn sensitive() -> Judged {
+    Judged::Is(Kind::FreeText, 80, "an encoded value contains personal data or a secret".to_owned())
 }
 
 fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {

@@ -214,9 +214,9 @@ pub(crate) fn plain(letter: char) -> &'static str {
 
 /// What the words of a column's name say, and the phrase that says it. `joined`: `_first_second_`, without accents.
 pub(crate) fn tag(joined: &str) -> Option<(&'static str, Kind)> {
-    let says = |phrase: &&str| match phrase.chars().next() {
-        Some(first) if first >= WITHOUT_BLANKS => joined.contains(phrase),
-        _ => joined.contains(&format!("_{phrase}_")),
+    let says = |phrase: &&str| {
+        let is_word = || joined.contains(&format!("_{phrase}_"));
+        joined.contains(phrase) && (phrase.starts_with(|c| c >= WITHOUT_BLANKS) || is_word())
     };
     let found = WORDS.iter().flat_map(|(kind, phrases)| {
         phrases.split_whitespace().filter(says).map(|phrase| (phrase, *kind))
@@ -224,12 +224,7 @@ pub(crate) fn tag(joined: &str) -> Option<(&'static str, Kind)> {
     let alone = ALONE.iter().copied().filter(|(whole, _)| *whole == joined);
     let ends = |ending: &&(&str, Kind)| joined.trim_end_matches('_').ends_with(ending.0);
     let found = found.chain(alone).chain(ENDINGS.iter().filter(ends).copied());
-    let is_thing = || {
-        THINGS.split_whitespace().any(|thing| match thing.chars().next() {
-            Some(first) if first >= WITHOUT_BLANKS => joined.contains(thing),
-            _ => joined.contains(&format!("_{thing}_")),
-        })
-    };
+    let is_thing = || THINGS.split_whitespace().any(|thing| says(&thing));
     found
         .max_by_key(|(phrase, _)| phrase.len())
         .filter(|(_, kind)| *kind != Kind::Name || !is_thing())

@@ -68,6 +68,10 @@ fn values_that_cannot_be_screened_are_masked() {
     };
     for (kind, values, expected) in [
         ("bytea", rows(|n| format!("\\x{}", n.digits(12))), "unclassified"),
+        ("public.blob", rows(|n| format!("\\x{}", n.digits(12))), "unclassified"),
+        ("public.pair", rows(|n| format!("(x,\"\\\\x{}\")", n.digits(12))), "unclassified"),
+        ("jsonb", each(emails(), &|v| format!("{{\"v\": \"{}\"}}", base64(v))), "pii.free_text"),
+        ("jsonb", rows(|n| format!("{{\"v\": \"{}\"}}", n.token(&BASE62[..16], 32))), "-"),
         ("tsvector", one_of(&["'liam':1 'smith':2"]), "unclassified"),
         ("text", each(emails(), &|v| hex::encode(v)), "pii.free_text"),
         ("text", each(emails(), &|v| v.replace('@', "%40")), "pii.free_text"),

@@ -51,7 +51,8 @@ pub(crate) fn column(table: &str, name: &str, kind: &str, values: Vec<String>) -
         "bool" => 'B',
         "status_enum" => 'E',
         "inet" | "cidr" => 'I',
-        "uuid" | "jsonb" | "bytea" => 'U',
+        "uuid" | "jsonb" | "bytea" | "public.blob" => 'U',
+        "public.pair" => 'C',
         "_text" => 'A',
         _ => 'S',
     };
