@@ -70,7 +70,7 @@ pub struct Relation {
     pub parents: Vec<u32>,
     /// Whether it has user triggers or rules (other than a view's own), so that a write runs unseen code.
     pub has_triggers: bool,
-    /// Whether row security is on.
+    /// Whether row security is on; for a view, whether it is a `security_barrier`.
     pub row_security: bool,
     /// `reltuples`: the planner's row estimate; negative where never analysed.
     pub row_estimate: f32,

@@ -46,7 +46,7 @@ impl Walk<'_> {
         let Some(row) = row else { return };
         let Some(NodeEnum::ColumnRef(named)) = &row.node else { return };
         let entry = match parse::strings(&named.fields).as_slice() {
-            [alias] => self.entry(None, alias),
+            [alias] => self.sole_row(alias),
             _ => None,
         };
         let Some(entry) = entry.filter(|entry| entry.replaced && entry.places.is_empty()) else {

@@ -187,9 +187,7 @@ impl Walk<'_> {
             let kept = copies::assigns(&mut update.target_list, alone);
             walk.keeps_rows(kept);
             walk.push(entry.clone());
-            for item in &mut update.from_clause {
-                walk.range(item);
-            }
+            walk.ranges_of_write(&mut update.from_clause, update.where_clause.as_deref_mut());
             walk.assignments(&mut update.target_list, found.as_ref(), &entry);
             walk.changed_where(&mut update.where_clause, &mut update.from_clause, &entry);
             walk.returning(update.returning_clause.as_mut(), &entry);
@@ -210,9 +208,7 @@ impl Walk<'_> {
             walk.write_target(found.as_ref(), &entry, &all_columns(found.as_ref()));
             walk.removing = before;
             walk.push(entry.clone());
-            for item in &mut delete.using_clause {
-                walk.range(item);
-            }
+            walk.ranges_of_write(&mut delete.using_clause, delete.where_clause.as_deref_mut());
             walk.changed_where(&mut delete.where_clause, &mut delete.using_clause, &entry);
             walk.returning(delete.returning_clause.as_mut(), &entry);
         });
@@ -251,6 +247,8 @@ impl Walk<'_> {
             }
             merge.join_condition.children(walk);
             let mut columns = Vec::new();
+            // A WHEN NOT MATCHED clause sees only the source or only the target.
+            let before = walk.set_partly_visible(true);
             for clause in &mut merge.merge_when_clauses {
                 let Some(NodeEnum::MergeWhenClause(clause)) = clause.node.as_mut() else {
                     continue;
@@ -267,6 +265,7 @@ impl Walk<'_> {
                     clause.children(walk);
                 }
             }
+            walk.set_partly_visible(before);
             walk.write_target(found.as_ref(), &entry, &columns);
             walk.returning(merge.returning_clause.as_mut(), &entry);
         });

@@ -6,13 +6,16 @@
 //! - In function bodies and views, a name counts as a read of everything that it could mean in any enclosing scope.
 //! - A name that could mean a masked column of a write's target is either qualified with the inner relation that was chosen for
 //!   it, so that PostgreSQL cannot choose otherwise, or it counts as a read of the target.
+//!
+//! The rewrite changes how a name is written only if the new spelling matches exactly the same entries. Otherwise PostgreSQL
+//! could bind it to something that was never analysed.
 
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::{ColumnMasks, OpaqueReason};
+use writ_model::OpaqueReason;
 
-use crate::scope::{Entry, Hit, Source};
+use crate::scope::{Entry, Hit, Source, UNKNOWN_ALIAS};
 use crate::walk::{COMPARISONS_MAX, Walk};
 use crate::{mask, parse};
 
@@ -59,9 +62,12 @@ impl Walk<'_> {
                 let Some(nearest) = entries.likely.first() else {
                     return self.opaque(OpaqueReason::UnknownColumn(fields.join(".")));
                 };
-                self.qualified(&entries, (!star).then_some(last));
+                self.qualified(&entries, (!star).then_some(last), &fields);
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
+                    if self.find_entries(None, table).0.all().count() != entries.all().count() {
+                        self.refuse(format!("{table} names two things here: give one an alias"));
+                    }
                     column.fields.drain(..qualifier.len() - 1);
                 }
             }
@@ -94,12 +100,12 @@ impl Walk<'_> {
     fn star(&mut self) {
         let Some(level) = self.levels.last() else { return };
         for entry in level.entries.clone().iter().filter(|e| e.unqualified) {
-            self.read_entry(entry, None);
+            self.read_row(entry);
         }
     }
 
     /// Resolves `alias.name`, or `alias.*` if `name` is `None`.
-    fn qualified(&mut self, entries: &Matches, name: Option<&str>) {
+    fn qualified(&mut self, entries: &Matches, name: Option<&str>, written: &[String]) {
         let Some(nearest) = entries.likely.first() else { return };
         // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
         // PL/pgSQL does not: a variable has the field, or the function fails.
@@ -107,7 +113,7 @@ impl Walk<'_> {
         let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
         let may_call = !entries.all().all(is_variable);
         let is_function = name.is_some_and(|name| {
-            may_call && !self.is_proven_column(entries, name) && self.attribute_call(name)
+            may_call && !Self::is_proven_column(entries, name) && self.attribute_call(name)
         });
         let is_trusted = |entry: &&Rc<Entry>| !entry.target || nearest.replaced;
         let shadowed = entries.shadowed.iter();
@@ -116,41 +122,47 @@ impl Walk<'_> {
             .collect();
         for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
             match name.map(|name| entry.hit(name)) {
-                None => self.read_entry(entry, None),
-                Some(Hit::Column(column)) => self.read_column(entry, &column, at == 0),
+                None => self.read_row(entry),
+                Some(Hit::Column(column)) => {
+                    self.read_column(entry, &column, (at == 0).then_some(written));
+                }
                 Some(Hit::Maybe | Hit::Derived) => {}
-                Some(Hit::System(_) | Hit::None) if is_function => self.read_entry(entry, None),
-                Some(Hit::System(column)) => self.system_column(entry, &column, at == 0),
-                Some(Hit::None) => {}
+                Some(Hit::System(column)) if !is_function && !self.is_type(&column) => {
+                    self.system_column(entry, &column, at == 0);
+                }
+                // A function of the whole row, or a cast of it.
+                Some(Hit::System(_) | Hit::None) => self.read_entry(entry, None),
             }
         }
         let lacks = |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == Hit::None);
         if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
-            self.read_entry(nearest, None);
             self.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
         }
     }
 
     /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
-    fn is_proven_column(&self, entries: &Matches, name: &str) -> bool {
+    fn is_proven_column(entries: &Matches, name: &str) -> bool {
         let has_column = |entry: &Rc<Entry>| match entry.hit(name) {
             Hit::Column(_) => !matches!(entry.source, Source::Relation { columns: None, .. }),
             Hit::Derived => true,
             Hit::System(_) | Hit::Maybe | Hit::None => false,
         };
-        // PostgreSQL gives a name to a FROM item without an alias, such as `coalesce(…)`. The qualifier may be that name.
-        let is_unnamed = |entry: &Rc<Entry>| {
-            entry.alias.is_empty() && matches!(entry.source, Source::Derived(_))
-        };
         entries.all().all(has_column)
-            && !self.levels.iter().flat_map(|level| &level.entries).any(is_unnamed)
+    }
+
+    /// Records a use of the whole row as one value.
+    fn read_row(&mut self, entry: &Entry) {
+        if !entry.places.is_empty() {
+            self.refuse("system columns beside whole rows of a masked relation");
+        }
+        self.read_entry(entry, None);
     }
 
     /// Records a read of a column. In RETURNING, a masked column of the target is replaced by its mask if the target is the
-    /// nearest match.
-    fn read_column(&mut self, entry: &Entry, column: &str, is_nearest: bool) {
-        if let (true, Some(masks)) = (self.returning && entry.target && is_nearest, self.masks)
-            && let Some(masked) = self.masked_value(entry, column, masks)
+    /// nearest match. `nearest` is then the reference as the client wrote it, which the mask repeats.
+    fn read_column(&mut self, entry: &Entry, column: &str, nearest: Option<&[String]>) {
+        if let (true, Some(written)) = (self.returning && entry.target, nearest)
+            && let Some(masked) = self.masked_value(entry, column, written)
         {
             self.replacement = Some(masked);
             let shown = Entry { target: false, ..entry.clone() };
@@ -160,14 +172,18 @@ impl Walk<'_> {
         self.read_entry(entry, Some(column));
     }
 
-    fn masked_value(&self, entry: &Entry, column: &str, masks: &ColumnMasks) -> Option<NodeEnum> {
+    fn masked_value(&self, entry: &Entry, column: &str, written: &[String]) -> Option<NodeEnum> {
+        let masks = self.masks?;
         let Source::Relation { schema, name, only, .. } = &entry.source else { return None };
         let relation = self.catalog.relation(schema, name)?;
         if relation.definition.is_some() {
             return None;
         }
         let mask = mask::of(self.catalog, masks, relation, *only).remove(column)?;
-        mask::value_of(&entry.alias, relation.column(column)?, &mask)
+        match masks.is_restricted() {
+            true => mask::constant_of(relation, relation.column(column)?, &mask),
+            false => mask::value_of(written, relation.column(column)?, &mask),
+        }
     }
 
     fn system_column(&mut self, entry: &Entry, column: &str, is_nearest: bool) {
@@ -217,16 +233,15 @@ impl Walk<'_> {
         };
         for (at, entry) in counted(&columns.entries).iter().enumerate() {
             match entry.hit(name) {
-                Hit::Column(column) => self.read_column(entry, &column, at == 0),
+                Hit::Column(column) => {
+                    self.read_column(entry, &column, (at == 0).then_some(&[name.to_owned()]));
+                }
                 Hit::System(column) => self.system_column(entry, &column, at == 0),
                 Hit::Derived | Hit::Maybe | Hit::None => {}
             }
         }
         for entry in counted(&rows) {
-            if !entry.places.is_empty() {
-                self.refuse("system columns beside whole rows of a masked relation");
-            }
-            self.read_entry(&entry, None);
+            self.read_row(&entry);
         }
     }
 
@@ -253,7 +268,7 @@ impl Walk<'_> {
                 }
                 outermost = depth;
             }
-            found.is_column |= is_here && !found.may_be_other && !level.in_from;
+            found.is_column |= is_here && !found.may_be_other && !level.partly_visible;
         }
         self.reaches(outermost);
         found
@@ -285,7 +300,8 @@ impl Walk<'_> {
         let namesakes = self.find_entries(None, &entry.alias).0;
         let is_nearest = namesakes.likely.first().is_some_and(|first| Rc::ptr_eq(first, entry));
         let is_other_target = |other: &Rc<Entry>| other.target && !Rc::ptr_eq(other, entry);
-        if entry.alias.is_empty() || !is_nearest || namesakes.all().any(is_other_target) {
+        let has_name = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
+        if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
             return false;
         }
         // If the column is missing after all, PostgreSQL reads the qualified name as a call.
@@ -294,6 +310,13 @@ impl Walk<'_> {
         reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
         self.is_changed = true;
         true
+    }
+
+    /// Returns the entry whose whole row `name` is, if the name has no other meaning that is known.
+    pub(crate) fn sole_row(&mut self, name: &str) -> Option<Rc<Entry>> {
+        let is_column = self.columns_named(name).entries.all().next().is_some();
+        let rows = self.entries_named(None, name);
+        rows.likely.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
     }
 
     /// Returns the nearest entry of that name.
@@ -313,6 +336,8 @@ impl Walk<'_> {
         let (mut found, mut nearest_depth) = (Matches::default(), self.levels.len());
         let mut is_settled = false;
         for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+            let is_unknown = |e: &&Rc<Entry>| schema.is_none() && e.alias == UNKNOWN_ALIAS;
+            found.shadowed.extend(level.entries.iter().filter(is_unknown).cloned());
             let mut here = level.entries.iter().rev().filter(named).cloned().peekable();
             if here.peek().is_none() {
                 continue;
@@ -321,7 +346,7 @@ impl Walk<'_> {
                 nearest_depth = depth;
             }
             if is_settled { &mut found.shadowed } else { &mut found.likely }.extend(here);
-            is_settled |= !level.in_from;
+            is_settled |= !level.partly_visible;
         }
         (found, nearest_depth)
     }

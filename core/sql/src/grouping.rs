@@ -24,12 +24,7 @@ const UNGROUPABLE: [&str; 10] =
 impl Walk<'_> {
     /// Adds to GROUP BY what depends on a key that is in it.
     pub(crate) fn group_dependents(&mut self, select: &mut pb::SelectStmt) {
-        let sets = |item: &Node| matches!(item.node, Some(NodeEnum::GroupingSet(_)));
-        // A column of a set is NULL in the rows of the others: none may be added to all of them.
-        if self.masks.is_none()
-            || select.group_clause.is_empty()
-            || select.group_clause.iter().any(sets)
-        {
+        if self.masks.is_none() || select.group_clause.is_empty() {
             return;
         }
         let Some(level) = self.levels.last().cloned() else { return };
@@ -40,25 +35,35 @@ impl Walk<'_> {
                 return;
             }
             let Some(relation) = self.keyed(entry) else { continue };
-            let items = select.group_clause.iter();
+            let items = select.group_clause.iter().flat_map(listed);
             let grouped: BTreeSet<String> = items
                 .filter_map(|item| real(entry, grouped_by(item, select, &level.entries)?))
                 .collect();
-            if !self.has_key_in(entry, relation, &grouped) {
+            // A column inside a grouping set has to stay NULL in the rows of the other sets.
+            let is_own = |item: &Node| {
+                grouped_by(item, select, &level.entries).is_some_and(|by| real(entry, by).is_some())
+            };
+            let in_sets = select.group_clause.iter().any(|item| is_in_set(item, &is_own));
+            if in_sets || !self.has_key_in(entry, relation, &grouped) {
                 continue;
             }
-            let mut used = Used { entry, columns: BTreeSet::new(), nodes: 0 };
+            let mut used = Used { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
             used.all_of(select);
             looked_through = used.nodes * entry.cost();
+            if used.whole_row && relation.columns.iter().all(is_groupable) {
+                used.columns.extend(relation.columns.iter().map(|column| column.name.clone()));
+                let node = mask::expression(&format!("{}.*", quoted(&entry.alias)));
+                select.group_clause.push(Node { node });
+            }
             for (at, column) in relation.columns.iter().enumerate() {
                 if !used.columns.contains(&column.name) || grouped.contains(&column.name) {
                     continue;
                 }
                 let shown = entry.renames.get(at).unwrap_or(&column.name);
-                if UNGROUPABLE.contains(&element(&column.type_name)) {
-                    aggregate_outputs(&mut select.target_list, entry, column, shown);
-                } else {
+                if is_groupable(column) {
                     select.group_clause.push(reference(&entry.alias, shown));
+                } else {
+                    aggregate_outputs(&mut select.target_list, entry, column, shown);
                 }
             }
             let places = entry.places.iter().filter(|place| used.columns.contains(**place));
@@ -92,6 +97,24 @@ impl Walk<'_> {
                 && key.columns.iter().all(holds)
         })
     }
+}
+
+/// Returns the expressions of a GROUP BY item: `GROUP BY (a, b)` means `GROUP BY a, b`.
+fn listed(item: &Node) -> &[Node] {
+    match &item.node {
+        Some(NodeEnum::RowExpr(row))
+            if row.row_format() == pb::CoercionForm::CoerceImplicitCast =>
+        {
+            &row.args
+        }
+        _ => std::slice::from_ref(item),
+    }
+}
+
+/// Returns whether `item` is a grouping set with an expression that is `wanted`.
+fn is_in_set(item: &Node, wanted: &dyn Fn(&Node) -> bool) -> bool {
+    let Some(NodeEnum::GroupingSet(set)) = &item.node else { return false };
+    set.content.iter().flat_map(listed).any(|inner| wanted(inner) || is_in_set(inner, wanted))
 }
 
 /// Returns the expression that a GROUP BY item stands for: the item itself, or the output column that it names or numbers.
@@ -167,9 +190,9 @@ fn aggregate_outputs(targets: &mut [Node], entry: &Entry, column: &Column, shown
     }
 }
 
-/// The type of an array's elements, and of anything else the type itself.
-fn element(type_name: &str) -> &str {
-    type_name.split_once('[').map_or(type_name, |(element, _)| element)
+fn is_groupable(column: &Column) -> bool {
+    let element = column.type_name.split('[').next().unwrap_or_default();
+    !UNGROUPABLE.contains(&element)
 }
 
 fn reference(alias: &str, column: &str) -> Node {
@@ -182,6 +205,8 @@ fn reference(alias: &str, column: &str) -> Node {
 struct Used<'a> {
     entry: &'a Entry,
     columns: BTreeSet<String>,
+    /// Whether the row is used as one value, as in `to_json(t)`.
+    whole_row: bool,
     /// How many were looked at.
     nodes: usize,
 }
@@ -203,6 +228,7 @@ impl Used<'_> {
         let Some(NodeEnum::ColumnRef(column)) = &column.node else { return };
         let names = parse::strings(&column.fields);
         let star = column.fields.last().is_some_and(|field| parse::string(field).is_none());
+        self.whole_row |= !star && names == [self.entry.alias.as_str()];
         let here = match names.as_slice() {
             [_] => true,
             [table, _] => *table == self.entry.alias,
@@ -219,6 +245,9 @@ impl Used<'_> {
 impl Visitor for Used<'_> {
     fn node(&mut self, node: &mut Node) {
         self.nodes += 1;
+        if let Some(NodeEnum::FuncCall(call)) = &node.node {
+            self.whole_row |= !call.args.iter().all(is_one);
+        }
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(_)) => self.note(node),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),

@@ -342,8 +342,8 @@ impl Analysis {
         !masks.is_empty() && mask::touched(catalog.into(), masks, &self.facts)
     }
 
-    /// A relation with masked columns that gets another name, in a text that does more.
-    fn moves_among_others(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<String> {
+    /// Returns the refusal of a text that renames a relation with masked columns and does more.
+    fn moves_among_others(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<OpaqueReason> {
         if self.facts.statements < 2 {
             return None;
         }
@@ -353,7 +353,12 @@ impl Analysis {
             // One column alone, or all with their relation.
             let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
             let loses = masked.keys().any(goes);
-            loses.then(|| format!("{}.{}", relation.schema, relation.name))
+            let moved = format!("{}.{}", relation.schema, relation.name);
+            loses.then(|| {
+                OpaqueReason::Rewrite(format!(
+                    "{moved} gets another name, or a column of it does, among other statements, which would find no masks under it: send that one by itself"
+                ))
+            })
         })
     }
 
@@ -448,10 +453,7 @@ impl Analysis {
         let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
         let tells = work::may_tell(catalog, masks, &self.facts);
         if let Some(moved) = self.moves_among_others(catalog, masks) {
-            let why = format!(
-                "{moved} gets another name, or a column of it does, among other statements, which would find no masks under it: send that one by itself"
-            );
-            return Err(OpaqueReason::Rewrite(why));
+            return Err(moved);
         }
         let filled = !masks.is_empty() && self.reads_what_code_filled(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
@@ -473,12 +475,15 @@ impl Analysis {
             };
             let changes = Changes::default();
             let mut walk = Walk::new(Seen::new(catalog, &changes), names, Some(masks));
+            walk.known_reads = Some(&self.facts.reads);
             walk_all(&mut walk, &mut tree);
             if walk.too_deep {
                 return Ok(None);
             }
-            if let Some(reason) = walk.refusal.take() {
-                return Err(reason);
+            // Policy has judged the facts of the client's text. The rewrite must not add anything that it would object to.
+            let added = walk.facts.opaque.difference(&self.facts.opaque).next();
+            if let Some(reason) = walk.refusal.as_ref().or(added) {
+                return Err(reason.clone());
             }
             if !walk.defined_over.is_empty() {
                 if self.facts.statements > 1 {

@@ -1,6 +1,6 @@
 //! What replaces a masked relation: a subselect with a masked value in place of each value to hide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::{ColumnMask, MaskKind};
@@ -75,8 +75,9 @@ pub(crate) struct MaskedSource<'a> {
     pub(crate) only: bool,
     /// The system columns to pass through.
     pub(crate) places: &'a [&'static str],
-    /// Whether masks must be constants that do not refer to their columns.
-    pub(crate) constants: bool,
+    /// The masked columns whose masks are computed from their values. The other masks are constants, so the session's role
+    /// needs no privilege on a masked column that the statement does not read.
+    pub(crate) computed: BTreeSet<&'a String>,
 }
 
 impl MaskedSource<'_> {
@@ -102,12 +103,12 @@ impl MaskedSource<'_> {
 
     fn text(&self) -> String {
         let relation = self.relation;
-        let table = format!("{}.{}", quoted(&relation.schema), quoted(&relation.name));
+        let table = qualified_name(relation);
         let keys = system::keys_of(&relation.schema, &relation.name);
         let shown = |column: &Column| {
             let name = quoted(&column.name);
             match self.masked.get(&column.name) {
-                Some(mask) if self.constants => {
+                Some(mask) if !self.computed.contains(&column.name) => {
                     format!("{} AS {name}", kinds::constant_value(column, mask, &table))
                 }
                 // Which statistics there are depends on the data: none are shown to be.
@@ -146,6 +147,16 @@ pub(crate) fn sampled(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
     Some(subselect)
 }
 
+/// Keeps the client's conditions out of a view's definition, as `security_barrier` does. They could otherwise run on rows that
+/// the view hides. PostgreSQL never moves a condition into a query that has an OFFSET.
+pub(crate) fn behind_barrier(mut definition: Box<pb::SelectStmt>) -> Box<pb::SelectStmt> {
+    if definition.limit_offset.is_none() && definition.limit_count.is_none() {
+        definition.limit_offset = Some(Box::new(Node { node: expression("0") }));
+        definition.set_limit_option(pb::LimitOption::Count);
+    }
+    definition
+}
+
 fn named(name: &str) -> pb::Alias {
     pb::Alias { aliasname: name.to_owned(), colnames: Vec::new() }
 }
@@ -163,9 +174,23 @@ pub(crate) fn oid(oid: u32) -> Option<NodeEnum> {
     expression(&format!("{oid}::pg_catalog.oid"))
 }
 
-/// The expression that stands for a masked column of the entry called `alias`.
-pub(crate) fn value_of(alias: &str, column: &Column, mask: &ColumnMask) -> Option<NodeEnum> {
-    expression(&value(column, mask, &format!("{}.{}", quoted(alias), quoted(&column.name))))
+/// Returns the expression that replaces `written`, a reference to a masked column.
+pub(crate) fn value_of(written: &[String], column: &Column, mask: &ColumnMask) -> Option<NodeEnum> {
+    let parts: Vec<String> = written.iter().map(|part| quoted(part)).collect();
+    expression(&value(column, mask, &parts.join(".")))
+}
+
+/// The same for a role that may not read the column.
+pub(crate) fn constant_of(
+    relation: &Relation,
+    column: &Column,
+    mask: &ColumnMask,
+) -> Option<NodeEnum> {
+    expression(&kinds::constant_value(column, mask, &qualified_name(relation)))
+}
+
+fn qualified_name(relation: &Relation) -> String {
+    format!("{}.{}", quoted(&relation.schema), quoted(&relation.name))
 }
 
 pub(crate) fn expression(text: &str) -> Option<NodeEnum> {

@@ -69,6 +69,17 @@ impl Walk<'_> {
         std::mem::replace(&mut self.places, asked.0)
     }
 
+    /// The same for the FROM or USING list of a write, as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
+    pub(crate) fn ranges_of_write(&mut self, items: &mut [Node], condition: Option<&mut Node>) {
+        let mut asked = Asked::default();
+        if let Some(condition) = condition.filter(|_| self.masks.is_some() && !items.is_empty()) {
+            asked.node(condition);
+        }
+        let around = std::mem::replace(&mut self.places, asked.0);
+        items.iter_mut().for_each(|item| self.range(item));
+        self.places = around;
+    }
+
     /// Writes out `*` where it would show system columns that were added.
     pub(crate) fn write_out_stars(&mut self, select: &mut pb::SelectStmt) {
         let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();

@@ -9,7 +9,9 @@ use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
 use crate::children::{Children, Visitor};
 use crate::mask::MaskedSource;
 use crate::names::Resolved;
-use crate::scope::{Entry, Level, NAMES_PER_COMPARISON, Source, WRITTEN_COLUMN_COST};
+use crate::scope::{
+    Entry, Level, NAMES_PER_COMPARISON, Source, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST,
+};
 use crate::splice::Splice;
 use crate::walk::Walk;
 use crate::{mask, outputs, parse, syntax};
@@ -127,12 +129,14 @@ impl Walk<'_> {
 
     /// One item of a FROM clause. May replace the node.
     pub(crate) fn range(&mut self, node: &mut Node) {
-        let mark = |walk: &mut Self, in_from| {
-            walk.levels.last_mut().is_some_and(|l| std::mem::replace(&mut l.in_from, in_from))
-        };
-        let before = mark(self, true);
+        let before = self.set_partly_visible(true);
         self.range_item(node);
-        mark(self, before);
+        self.set_partly_visible(before);
+    }
+
+    /// Sets [`Level::partly_visible`] for the current level, and returns its previous value.
+    pub(crate) fn set_partly_visible(&mut self, on: bool) -> bool {
+        self.levels.last_mut().is_some_and(|l| std::mem::replace(&mut l.partly_visible, on))
     }
 
     fn range_item(&mut self, node: &mut Node) {
@@ -240,6 +244,9 @@ impl Walk<'_> {
             self.operator_named("=");
         }
         if join.is_natural {
+            if left.iter().chain(right).any(|entry| !entry.places.is_empty()) {
+                self.refuse("system columns beside a NATURAL JOIN of a masked relation: use USING");
+            }
             self.natural(left, right);
             self.natural(right, left);
         }
@@ -431,6 +438,7 @@ impl Walk<'_> {
         }
         let inner = match (&found.definition, reaches && !stored) {
             (Some(definition), true) => match self.expand_view(found, definition) {
+                Ok(select) if found.row_security => Some(mask::behind_barrier(select)),
                 Ok(select) => Some(select),
                 Err(reason) => {
                     self.refusal.get_or_insert(reason);
@@ -440,17 +448,15 @@ impl Walk<'_> {
             _ => None,
         };
         let places = self.places_of(found);
-        let source = MaskedSource {
-            relation: found,
-            masked: &masked,
-            only,
-            places: &places,
-            // Only superusers may read `subconninfo`, and everyone the rest of that catalog.
-            constants: match found.is_system() {
-                true => found.name == "pg_subscription",
-                false => masks.is_restricted(),
-            },
+        let has_no_privilege = masks.is_restricted() && !found.is_system();
+        let is_read = |column: &&String| {
+            let mut reads = self.known_reads.into_iter().flatten();
+            reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
         };
+        let computed =
+            masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
+        let source =
+            MaskedSource { relation: found, masked: &masked, only, places: &places, computed };
         match source.subselect(inner, relation) {
             Ok(node) => Some(node),
             Err(reason) => {
@@ -476,6 +482,6 @@ fn function_name(functions: &[Node]) -> String {
         Some(NodeEnum::FuncCall(call)) => {
             call.funcname.last().and_then(parse::string).unwrap_or_default().to_owned()
         }
-        _ => String::new(),
+        _ => UNKNOWN_ALIAS.to_owned(),
     }
 }

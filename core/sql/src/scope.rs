@@ -12,6 +12,9 @@ pub(crate) const NAMES_PER_COMPARISON: usize = 64;
 /// How many comparisons it counts for to write a column into the text.
 pub(crate) const WRITTEN_COLUMN_COST: usize = 8;
 
+/// The alias of a FROM item such as `coalesce(…)`, which PostgreSQL names by its own rules. Any qualifier may mean it.
+pub(crate) const UNKNOWN_ALIAS: &str = "\0";
+
 /// What a range entry stands for.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
@@ -179,9 +182,9 @@ pub(crate) struct Level {
     pub(crate) entries: Vec<Rc<Entry>>,
     /// Whether the level cannot be seen just now: a FROM subquery without LATERAL does not see it.
     pub(crate) hidden: bool,
-    /// Whether its FROM clause is being read. PostgreSQL hides some entries from ON, TABLESAMPLE and LATERAL items, so a match
-    /// in this level does not end the search for a name.
-    pub(crate) in_from: bool,
+    /// Whether PostgreSQL may hide some entries from the clause at hand: ON, TABLESAMPLE, a LATERAL item or MERGE's WHEN. A
+    /// match in this level then does not end the search for a name.
+    pub(crate) partly_visible: bool,
     /// Whether names of output columns are in scope just now (ORDER BY, GROUP BY, DISTINCT ON).
     pub(crate) outputs: bool,
     /// Whether it uses columns of a query around it, which may run it for each row.

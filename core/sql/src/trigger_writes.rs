@@ -29,8 +29,13 @@ pub fn trigger_writes(
 ) -> Vec<RelationUse> {
     use StatementKind as K;
     let fires = [K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn];
-    let written = facts.writes.iter().map(|write| write.oid);
-    let triggers: Vec<_> = written.flat_map(|oid| triggers_of(catalog, oid)).collect();
+    let written = facts.writes.iter().map(|write| write.oid).collect();
+    let cascades = [K::Update, K::Delete, K::Merge, K::Truncate];
+    let written = match facts.rows.upserts || cascades.iter().any(|k| facts.kinds.contains(k)) {
+        true => with_cascades(catalog, written),
+        false => written,
+    };
+    let triggers: Vec<_> = written.into_iter().flat_map(|oid| triggers_of(catalog, oid)).collect();
     if triggers.is_empty() || !fires.iter().any(|kind| facts.kinds.contains(kind)) {
         return Vec::new();
     }
@@ -42,6 +47,16 @@ pub fn trigger_writes(
         Some(RelationUse { oid, schema, name, columns, through_view: false })
     };
     writes.into_iter().filter_map(used).collect()
+}
+
+/// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
+fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
+    let mut open: Vec<u32> = relations.iter().copied().collect();
+    while let Some(oid) = open.pop() {
+        let acting = catalog.keys(oid).filter(|key| key.acts && key.referenced == oid);
+        open.extend(acting.map(|key| key.relation).filter(|child| relations.insert(*child)));
+    }
+    relations
 }
 
 /// A function to analyse, with the relation whose trigger runs it and the trigger's arguments.
@@ -78,7 +93,8 @@ fn follow<'c>(mut calls: Vec<Call<'c>>, catalog: &'c Catalog, names: &Names) -> 
             None => writes_by_words(call, text, catalog),
         };
         for (oid, columns) in found {
-            calls.extend(triggers_of(catalog, oid));
+            let reached = with_cascades(catalog, BTreeSet::from([oid]));
+            calls.extend(reached.into_iter().flat_map(|oid| triggers_of(catalog, oid)));
             writes.entry(oid).or_default().extend(columns);
         }
     }

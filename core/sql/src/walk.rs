@@ -35,6 +35,8 @@ pub(crate) struct Walk<'a> {
     pub(crate) names: Cow<'a, Names>,
     /// The masks to apply; `None` in a pass that only notes facts.
     pub(crate) masks: Option<&'a ColumnMasks>,
+    /// What the analysis found the text to read; `None` in a pass that only notes facts.
+    pub(crate) known_reads: Option<&'a BTreeSet<RelationUse>>,
     pub(crate) facts: StatementFacts,
     reads: Uses,
     writes: Uses,
@@ -121,6 +123,7 @@ impl<'a> Walk<'a> {
             catalog,
             names: Cow::Borrowed(names),
             masks,
+            known_reads: None,
             facts: StatementFacts::default(),
             reads: Uses::new(),
             writes: Uses::new(),

@@ -8,33 +8,11 @@ use writ_model::{MaskKind, Relation};
 
 use super::{Back, GIVEN, MASKS_AS_DATA, Seen, as_text, given_text, inner, unbounded};
 use crate::change::assigned;
-use crate::children::{Visitor, descend};
 use crate::given::{filled, listed_behind, place};
 use crate::kinds::{self, literal};
 use crate::mask::quoted;
 use crate::parse;
 use crate::walk::Walk;
-
-/// Columns that a query takes from the only relation in its FROM, by its alias.
-struct Behind(String);
-
-impl Visitor for Behind {
-    fn node(&mut self, node: &mut Node) {
-        match node.node.as_mut() {
-            Some(NodeEnum::ColumnRef(column)) if column.fields.len() == 1 => {
-                let alias = pb::String { sval: self.0.clone() };
-                column.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
-            }
-            // Its names are its own.
-            None | Some(NodeEnum::SelectStmt(_)) => {}
-            Some(inner) => drop(descend(inner, self)),
-        }
-    }
-
-    fn range_var(&mut self, _: &mut pb::RangeVar) {}
-
-    fn select(&mut self, _: &mut pb::SelectStmt) {}
-}
 
 impl Walk<'_> {
     /// New rows: one that is made of masks is no record of anything, and is refused where the table has real values.
@@ -88,17 +66,16 @@ impl Walk<'_> {
 
 /// What each row is made of where a query takes them from VALUES behind it.
 fn cells_behind(select: &pb::SelectStmt) -> Option<Vec<Node>> {
-    let mut behind = Behind(listed_behind(select)?.0.aliasname.clone());
+    listed_behind(select)?;
     let cell = |target: &Node| {
         let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
-        let mut value = Node::clone(target.val.as_deref()?);
+        let value = Node::clone(target.val.as_deref()?);
         let is_star = match &value.node {
             Some(NodeEnum::ColumnRef(column)) => {
                 column.fields.last().and_then(parse::string).is_none()
             }
             _ => false,
         };
-        behind.node(&mut value);
         (!is_star).then_some(value)
     };
     select.target_list.iter().map(cell).collect()

@@ -15,13 +15,13 @@ fn a_table() {
     check(
         "SELECT ssn FROM customers c WHERE id = 1",
         expect![
-            "SELECT ssn FROM (SELECT id, name, CASE WHEN email IS NULL THEN NULL::varchar(40) ELSE '***@***.***'::varchar(40) END AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) c WHERE id = 1"
+            "SELECT ssn FROM (SELECT id, name, '***@***.***'::varchar(40) AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) c WHERE id = 1"
         ],
     );
     check(
         "SELECT c.d FROM public.customers c(a, b, c, d)",
         expect![
-            "SELECT c.d FROM (SELECT id, name, CASE WHEN email IS NULL THEN NULL::varchar(40) ELSE '***@***.***'::varchar(40) END AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) c(a, b, c, d)"
+            "SELECT c.d FROM (SELECT id, name, '***@***.***'::varchar(40) AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) c(a, b, c, d)"
         ],
     );
 }
@@ -31,7 +31,7 @@ fn copy_of_a_table() {
     check(
         "COPY public.customers (id, ssn) TO stdout",
         expect![
-            "COPY (SELECT id, ssn FROM (SELECT id, name, CASE WHEN email IS NULL THEN NULL::varchar(40) ELSE '***@***.***'::varchar(40) END AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM ONLY public.customers) customers) TO STDOUT"
+            "COPY (SELECT id, ssn FROM (SELECT id, name, '***@***.***'::varchar(40) AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM ONLY public.customers) customers) TO STDOUT"
         ],
     );
 }
@@ -41,7 +41,7 @@ fn a_view_over_a_view() {
     check(
         "SELECT * FROM top_people",
         expect![
-            "SELECT * FROM (SELECT people.secret FROM (SELECT customers.id, customers.ssn AS secret FROM (SELECT id, name, CASE WHEN email IS NULL THEN NULL::varchar(40) ELSE '***@***.***'::varchar(40) END AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) customers) people) top_people"
+            "SELECT * FROM (SELECT people.secret FROM (SELECT customers.id, customers.ssn AS secret FROM (SELECT id, name, '***@***.***'::varchar(40) AS email, CASE WHEN ssn IS NULL THEN NULL::varchar(5) ELSE '***-*'::varchar(5) END AS ssn, born, balance FROM public.customers) customers) people) top_people"
         ],
     );
 }
@@ -116,5 +116,5 @@ fn nothing_masked_is_read() {
         assert!(found.rewrite == writ_sql::Rewrite::Unchanged || found.is_precaution, "{text}");
     }
     let unused = outcome("SELECT id, name FROM customers", &Names::default());
-    assert!(unused.contains("END AS ssn"), "{unused}");
+    assert!(unused.contains("'***-*'::varchar(5) AS ssn"), "{unused}");
 }

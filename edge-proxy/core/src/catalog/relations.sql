@@ -19,7 +19,10 @@ SELECT pg_catalog.json_build_object(
             WHERE r.ev_class OPERATOR(pg_catalog.=) c.oid
               AND r.rulename OPERATOR(pg_catalog.<>) '_RETURN'::pg_catalog.name
               AND r.oid OPERATOR(pg_catalog.>=) 16384::pg_catalog.oid),
-        c.relrowsecurity,
+        c.relrowsecurity OR (c.reloptions IS NOT NULL AND EXISTS (
+          SELECT FROM pg_catalog.pg_options_to_table(c.reloptions) AS o
+          WHERE CASE WHEN o.option_name OPERATOR(pg_catalog.=) 'security_barrier'::pg_catalog.text
+            THEN o.option_value::pg_catalog.bool END)),
         -- ANALYZE leaves small tables out: what was counted as it came in tells whether they have rows.
         CASE WHEN c.reltuples OPERATOR(pg_catalog.<=) 0::pg_catalog.float4
               AND pg_catalog.pg_stat_get_live_tuples(c.oid) OPERATOR(pg_catalog.>) 0::pg_catalog.int8

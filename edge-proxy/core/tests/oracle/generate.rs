@@ -12,7 +12,7 @@ const RELATIONS: [(&str, &[&str]); 7] = [
     ("visits", &["id", "ssn"]),
     ("visits_low", &["id", "ssn"]),
 ];
-const NAMES: [&str; 22] = [
+const NAMES: [&str; 23] = [
     "a",
     "b",
     "c",
@@ -35,10 +35,11 @@ const NAMES: [&str; 22] = [
     "to_json",
     "length",
     "peek",
+    "\"coalesce\"",
 ];
 const SYSTEM_COLUMNS: [&str; 5] = ["xmin", "xmax", "cmin", "ctid", "tableoid"];
-/// Functions of one row, which can be written as `row.function`.
-const ROW_FUNCTIONS: [&str; 5] = ["to_json", "to_jsonb", "row_to_json", "concat", "peek"];
+/// Functions and casts of one row, which can be written as `row.function`.
+const ROW_FUNCTIONS: [&str; 6] = ["to_json", "to_jsonb", "row_to_json", "concat", "peek", "whole"];
 const DEPTH_MAX: usize = 3;
 
 /// Something in a FROM clause.
@@ -60,11 +61,18 @@ pub(crate) struct Generator {
     state: u64,
     /// How many functions `f0(int)`, `f1(int)`, … exist.
     pub(crate) functions: usize,
+    /// Whether the text is a body that PostgreSQL stores as a tree. It stores `(row).column` as `row.column`, which reads one
+    /// column, but still demands the privilege on the whole row. The judge would be wrong there.
+    in_stored_body: bool,
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { state: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1, functions: 0 }
+        Self {
+            state: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
+            functions: 0,
+            in_stored_body: false,
+        }
     }
 
     fn below(&mut self, count: usize) -> usize {
@@ -95,10 +103,13 @@ impl Generator {
 
     /// Returns the definition of function number `n`, whose parameter has a colliding name too.
     pub(crate) fn function(&mut self, n: usize) -> String {
+        let language = self.below(3);
+        self.in_stored_body = language == 1;
         let (parameter, query) =
             (self.name(), self.query(&Scope { depth: 1, ..Scope::default() }, 1).0);
         let value = format!("(SELECT q::text FROM ({query}) q LIMIT 1)");
-        let body = match self.below(3) {
+        self.in_stored_body = false;
+        let body = match language {
             0 => format!("LANGUAGE sql AS $$SELECT {value}$$"),
             1 => format!("LANGUAGE sql RETURN {value}"),
             _ => format!(
@@ -129,7 +140,8 @@ impl Generator {
                 "INSERT INTO {table} AS {alias} (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET {open} = {value}{returning}"
             ),
             2 => format!(
-                "MERGE INTO {table} AS {alias} USING {other} ON {condition} WHEN MATCHED THEN UPDATE SET {open} = {value}"
+                "MERGE INTO {table} AS {alias} USING {other} ON {condition} WHEN {} THEN UPDATE SET {open} = {value}",
+                self.pick(&["MATCHED", "NOT MATCHED BY SOURCE"])
             ),
             _ => format!(
                 "UPDATE {table} AS {alias} SET {open} = {value} FROM {other} WHERE {condition}{returning}"
@@ -177,6 +189,14 @@ impl Generator {
             0 if !scope.with.is_empty() => {
                 let with = self.pick(&scope.with);
                 (with.name, with.columns)
+            }
+            1 if self.below(4) == 0 => {
+                // PostgreSQL chooses the name of this item.
+                let name = "\"coalesce\"".to_owned();
+                return (
+                    "coalesce('x')".to_owned(),
+                    vec![Entry { columns: vec![name.clone()], name }],
+                );
             }
             7 | 8 => {
                 let (query, columns) = self.query(scope, 2);
@@ -226,15 +246,17 @@ impl Generator {
     fn reference(&mut self, scope: &Scope) -> String {
         let Entry { name, columns } = self.pick(&scope.entries);
         let column = self.pick(&columns);
-        match self.below(16) {
+        match self.below(18) {
             0..=2 => name,
             3..=5 => column,
             6 => self.pick(&SYSTEM_COLUMNS).to_owned(),
             7 => format!("{name}.{}", self.pick(&SYSTEM_COLUMNS)),
-            8 => format!("({name}).{column}"),
-            9 => format!("{column}({name})"),
+            8 if !self.in_stored_body => format!("({name}).{column}"),
+            9 if !self.in_stored_body => format!("{column}({name})"),
             10 => format!("{name}.{}", self.pick(&ROW_FUNCTIONS)),
             11 => format!("ROW({name}.*)"),
+            12 => format!("public.{name}.{column}"),
+            13 => format!("json_populate_record({name}, '{{}}')"),
             _ => format!("{name}.{column}"),
         }
     }

@@ -26,6 +26,7 @@ CREATE VIEW contacts AS SELECT id, ssn AS name, tier FROM customers;
 CREATE TABLE visits (id int PRIMARY KEY, ssn text) PARTITION BY RANGE (id);
 CREATE TABLE visits_low PARTITION OF visits FOR VALUES FROM (0) TO (10);
 CREATE FUNCTION peek(anyelement) RETURNS text STABLE LANGUAGE sql AS 'SELECT max(ssn) FROM public.customers';
+CREATE DOMAIN whole AS customers;
 INSERT INTO customers VALUES (1, 'Liam', '123-45-6789', 'gold');
 INSERT INTO products VALUES (1, 'lamp', 5);
 INSERT INTO orders VALUES (1, 1, 'ring twice');
@@ -44,6 +45,15 @@ const PERMISSION_DENIED: &str = "42501";
 const BATCH: usize = 1_000;
 const FUNCTIONS: usize = 40;
 
+fn ordinary_masks() -> ColumnMasks {
+    let mut masks = ColumnMasks::default();
+    for (table, column) in MASKED {
+        let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.name".parse().expect("a tag") };
+        masks.insert("public", table, column, mask);
+    }
+    masks
+}
+
 struct World {
     server: Server,
     masks: ColumnMasks,
@@ -53,12 +63,7 @@ impl World {
     fn start() -> Option<Self> {
         let server = Server::start()?;
         assert_eq!(server.script(SCHEMA), "");
-        let mut masks = ColumnMasks::default();
-        for (table, column) in MASKED {
-            let mask =
-                ColumnMask { kind: MaskKind::Redact, tag: "pii.name".parse().expect("a tag") };
-            masks.insert("public", table, column, mask);
-        }
+        let mut masks = ordinary_masks();
         masks.restrict();
         let world = Self { server, masks };
         // The role may write too, so that its read privileges also judge statements that write. It also gets what is not masked
@@ -90,7 +95,7 @@ impl World {
             || analysis.oracles(catalog, &self.masks).into_iter().next().is_some();
         match rewrite.filter(|_| !is_opaque)? {
             Rewrite::Unchanged => Some(text.to_owned()),
-            Rewrite::Text(sql) => Some(with_constant_masks(sql)),
+            Rewrite::Text(sql) => Some(sql),
         }
     }
 
@@ -111,16 +116,6 @@ impl World {
     }
 }
 
-/// A restricted session never writes, so the masks in RETURNING are the ordinary ones, which keep NULL. Makes them constants.
-fn with_constant_masks(mut sql: String) -> String {
-    const END: &str = " IS NULL THEN NULL::text ELSE '***'::text END";
-    while let Some(end) = sql.find(END) {
-        let start = sql[..end].rfind("CASE WHEN ").expect("a mask");
-        sql.replace_range(start..end + END.len(), "'***'::text");
-    }
-    sql
-}
-
 #[derive(Debug, Default)]
 struct Tally {
     valid: usize,
@@ -133,7 +128,7 @@ struct Tally {
     broken: Vec<String>,
 }
 
-fn judge(world: &World, texts: &[String], tally: &mut Tally) {
+fn judge(world: &World, functions: &[String], texts: &[String], tally: &mut Tally) {
     let catalog = world.catalog();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
     let invalid = world.errors("owner", &texts);
@@ -148,7 +143,11 @@ fn judge(world: &World, texts: &[String], tally: &mut Tally) {
     let sent: Vec<&str> = forwarded.iter().map(|(_, sql)| sql.as_str()).collect();
     for (n, code) in world.errors(ROLE, &sent) {
         let list = if code == PERMISSION_DENIED { &mut tally.leaks } else { &mut tally.broken };
-        list.push(format!("{code}: {}\n  became {}", forwarded[n].0, forwarded[n].1));
+        let (text, sql) = &forwarded[n];
+        let is_called = |(n, _): &(usize, &String)| text.contains(&format!("f{n}("));
+        let called: String =
+            functions.iter().enumerate().filter(is_called).map(|f| &**f.1).collect();
+        list.push(format!("{code}: {text}\n  became {sql}\n{called}"));
     }
 }
 
@@ -170,10 +169,11 @@ fn generated_statements_read_no_masked_column() {
         generator.functions = 0;
         let function = |n| format!("DROP FUNCTION IF EXISTS f{n}; {};\n", generator.function(n));
         // Definitions that are not valid fail, and so do the statements that call them.
-        world.server.script(&(0..FUNCTIONS).map(function).collect::<String>());
+        let functions: Vec<String> = (0..FUNCTIONS).map(function).collect();
+        world.server.script(&functions.concat());
         generator.functions = FUNCTIONS;
         let texts: Vec<String> = (0..BATCH).map(|_| generator.statement()).collect();
-        judge(&world, &texts, &mut tally);
+        judge(&world, &functions, &texts, &mut tally);
     }
     let Tally { valid, dangerous, refused, mut leaks, mut broken } = tally;
     let (leaked, failed) = (leaks.len(), broken.len());
@@ -194,6 +194,10 @@ fn ordinary_statements_keep_working_and_known_bypasses_do_not() {
         "SELECT c.to_json FROM customers c",
         "SELECT c.id, c.name, count(*) FROM customers c JOIN orders o ON o.customers = c.id GROUP BY c.id",
         "SELECT c.tier, c.id FROM customers c GROUP BY 2",
+        "SELECT c, to_json(c.*), (c).tier, count(*) FROM customers c GROUP BY c.id",
+        "SELECT c.tier FROM customers c, orders o GROUP BY (c.id, o.id), ROLLUP (o.customers)",
+        "SELECT public.customers.id FROM public.customers WHERE id IN (SELECT public.customers.id FROM public.customers)",
+        "DELETE FROM customers a USING customers b WHERE a.ctid < b.ctid AND a.tier = b.tier",
         "SELECT id, ssn FROM customers WHERE id = 1 FOR UPDATE",
         "SELECT ctid, xmin, * FROM customers",
         "SELECT * FROM contacts",
@@ -209,6 +213,67 @@ fn ordinary_statements_keep_working_and_known_bypasses_do_not() {
     ];
     assert_eq!(world.errors(ROLE, &bypasses).len(), bypasses.len(), "control");
     assert_eq!(bypasses.map(|text| world.forwarded(text, &catalog)), [None, None, None]);
+}
+
+#[test]
+fn a_name_keeps_its_meaning_when_the_rewrite_changes_its_spelling() {
+    let Some(mut world) = World::start() else { return };
+    let catalog = world.catalog();
+    // ON cannot see the first item of this FROM list, so a name there means the target of the UPDATE.
+    let hidden = |alias: &str, first: &str, value: &str| {
+        format!(
+            "UPDATE customers {alias} SET tier = 'x' RETURNING (SELECT (SELECT 1 FROM {first}, products p JOIN products q \
+             ON {value}::text <> '') FROM customers m (z))"
+        )
+    };
+    let texts = [
+        hidden("z", "customers z", "json_populate_record(z, '{}')"),
+        hidden("customers", "public.customers", "public.customers.ssn"),
+        hidden("c", "(SELECT) c", "c.whole"),
+        "MERGE INTO customers z USING customers m (z) ON false WHEN NOT MATCHED BY SOURCE AND z::text > '' THEN DELETE".to_owned(),
+        "INSERT INTO customers (id, ssn) SELECT 2, peek FROM (VALUES (1)) v".to_owned(),
+        r#"SELECT (SELECT current_setting("coalesce".name) FROM coalesce('role')) FROM pg_settings "coalesce""#.to_owned(),
+    ];
+    for masks in [world.masks.clone(), ordinary_masks()] {
+        world.masks = masks;
+        let sent = texts.each_ref().map(|text| world.forwarded(text, &catalog));
+        let [row, schema, cast, merge, insert, setting] = sent;
+        assert!(row.is_none_or(|sql| !sql.contains("z.*")));
+        assert!(insert.is_none_or(|sql| !sql.contains("v.peek")));
+        assert_eq!([schema, cast, merge, setting], [None, None, None, None]);
+    }
+    let returning = "UPDATE customers c SET tier = 'x' RETURNING (SELECT ssn FROM abs(1) c)";
+    let sent = world.forwarded(returning, &catalog).expect("forwarded");
+    assert!(sent.contains("ssn IS NULL") && !sent.contains("c.ssn"), "{sent}");
+}
+
+#[test]
+fn a_security_barrier_holds_when_its_view_is_inlined() {
+    let Some(world) = World::start() else { return };
+    // The view hides the only product, whose name is no number.
+    let probe = "SELECT * FROM cheap WHERE name::int = 0";
+    let errors = || {
+        let sent = world.forwarded(probe, &world.catalog()).expect("forwarded");
+        world.errors(ROLE, &[&sent]).len()
+    };
+    let definition = "CREATE VIEW cheap WITH (security_barrier = on) AS SELECT id, name FROM products \
+                      WHERE price IN (SELECT id + 0 FROM customers GROUP BY id HAVING random() >= 0);";
+    assert_eq!(world.server.script(definition), "");
+    assert_eq!(errors(), 0);
+    assert_eq!(world.server.script("ALTER VIEW cheap RESET (security_barrier);"), "");
+    assert_eq!(errors(), 1, "control: without a barrier the condition sees hidden rows");
+}
+
+#[test]
+fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
+    let Some(mut world) = World::start() else { return };
+    let catalog = world.catalog();
+    world.masks = ordinary_masks();
+    let texts = ["SELECT id, tier FROM customers", "SELECT id, ssn FROM customers"];
+    let sent = texts.map(|text| world.forwarded(text, &catalog).expect(text));
+    assert_ne!(sent[0], texts[0], "it is rewritten");
+    let errors = world.errors(ROLE, &sent.each_ref().map(String::as_str));
+    assert_eq!(errors, [(1, PERMISSION_DENIED.to_owned())].into());
 }
 
 #[test]
