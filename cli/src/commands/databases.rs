@@ -138,7 +138,7 @@ impl Reach {
         match self {
             Self::By(edge) => format!("{edge} has reached it and looks at its columns"),
             Self::Not(edges) => format!(
-                "NOT reached yet by {}: the edge's log says why; look at host, port, role, password and --tls, and add it again",
+                "NOT reached yet by {}: a very large catalog takes a few more seconds to read. Otherwise the edge's log says why; check host, port, role, password and --tls, and add it again",
                 edges.join(", ")
             ),
             Self::Pooler => BEHIND_POOLER.to_owned(),

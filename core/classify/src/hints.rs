@@ -1,5 +1,8 @@
 //! What a column's name says.
 
+use std::sync::LazyLock;
+
+use crate::phrases::Phrases;
 use crate::tags::Kind;
 use crate::world;
 
@@ -421,15 +424,15 @@ pub(crate) fn tag(name: &str) -> Option<Kind> {
     if words.iter().any(|w| OTHER_THINGS.contains(&w.as_str())) {
         return None;
     }
-    // The longest phrase says most: `ip_address` is no street.
-    let mut phrases: Vec<&(&str, Kind)> =
-        PHRASES.iter().chain(&MORE_PHRASES).chain(&NUMBER_PHRASES).collect();
-    phrases.sort_by_key(|(phrase, _)| std::cmp::Reverse(phrase.len()));
+    static KNOWN: LazyLock<Phrases> = LazyLock::new(|| {
+        Phrases::new([&PHRASES[..], &MORE_PHRASES, &NUMBER_PHRASES].concat(), |_| true)
+    });
     // Without its stroke it would be a longitude.
     let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");
     let words: Vec<&str> = words.iter().map(|w| if pay(w) { "lohn" } else { w }).collect();
     let joined = joined(&words);
-    let here = phrases.into_iter().copied().find(|(phrase, _)| joined_has(&joined, phrase));
+    // The longest phrase says most: `ip_address` is no street.
+    let here = KNOWN.longest(&joined);
     let (phrase, kind) =
         here.into_iter().chain(world::tag(&joined)).max_by_key(|(phrase, _)| phrase.len())?;
     // `tax_id` is one; `address_id` only says which one.
@@ -441,10 +444,6 @@ pub(crate) fn tag(name: &str) -> Option<Kind> {
 /// Whether a table is named after what people earn.
 pub(crate) fn pay(table: &str) -> bool {
     tag(table) == Some(Kind::Salary) || world::is_pay_slip(&joined(&words(table)))
-}
-
-fn joined_has(joined: &str, phrase: &str) -> bool {
-    joined.contains(&format!("_{phrase}_"))
 }
 
 /// Whether the name says that the column holds nothing personal.

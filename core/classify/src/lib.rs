@@ -19,6 +19,7 @@ mod numbers;
 mod pattern;
 mod people;
 mod phones;
+mod phrases;
 mod scan;
 mod shapes;
 mod table;

@@ -1,5 +1,8 @@
 //! What columns of people are called around the world. Latin letters stand without their accents.
 
+use std::sync::LazyLock;
+
+use crate::phrases::Phrases;
 use crate::tags::Kind;
 
 /// Words by what they say, as one run of words joined by `_`. Those in scripts without blanks are found inside of longer ones.
@@ -212,19 +215,29 @@ pub(crate) fn plain(letter: char) -> &'static str {
     }
 }
 
+/// Returns whether a phrase is in a script that separates words.
+fn is_word(phrase: &str) -> bool {
+    !phrase.starts_with(|first| first >= WITHOUT_BLANKS)
+}
+
 /// What the words of a column's name say, and the phrase that says it. `joined`: `_first_second_`, without accents.
 pub(crate) fn tag(joined: &str) -> Option<(&'static str, Kind)> {
-    let says = |phrase: &&str| {
-        let is_word = || joined.contains(&format!("_{phrase}_"));
-        joined.contains(phrase) && (phrase.starts_with(|c| c >= WITHOUT_BLANKS) || is_word())
-    };
-    let found = WORDS.iter().flat_map(|(kind, phrases)| {
-        phrases.split_whitespace().filter(says).map(|phrase| (phrase, *kind))
+    static KNOWN: LazyLock<Phrases> = LazyLock::new(|| {
+        let of_kind = |(kind, phrases): &(Kind, &'static str)| {
+            phrases.split_whitespace().map(|phrase| (phrase, *kind)).collect::<Vec<_>>()
+        };
+        // Of two phrases of the same length, the later one counts.
+        Phrases::new(WORDS.iter().flat_map(of_kind).rev().collect(), is_word)
     });
+    let says = |phrase: &str| match is_word(phrase) {
+        true => joined.contains(&format!("_{phrase}_")),
+        false => joined.contains(phrase),
+    };
+    let found = KNOWN.longest(joined).into_iter();
     let alone = ALONE.iter().copied().filter(|(whole, _)| *whole == joined);
     let ends = |ending: &&(&str, Kind)| joined.trim_end_matches('_').ends_with(ending.0);
     let found = found.chain(alone).chain(ENDINGS.iter().filter(ends).copied());
-    let is_thing = || THINGS.split_whitespace().any(|thing| says(&thing));
+    let is_thing = || THINGS.split_whitespace().any(says);
     found
         .max_by_key(|(phrase, _)| phrase.len())
         .filter(|(_, kind)| *kind != Kind::Name || !is_thing())

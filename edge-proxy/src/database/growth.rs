@@ -92,6 +92,11 @@ impl Look {
         Self { quiet: before.quiet.saturating_add(1), ..self }
     }
 
+    /// When it began.
+    pub(super) fn at(&self) -> Instant {
+        self.at
+    }
+
     /// How many rows there were.
     pub(super) fn rows(&self) -> u64 {
         self.rows

@@ -25,6 +25,8 @@ const PAGES_ROWS_MIN: f32 = 20_000.0;
 const SCATTER_ROWS: f32 = 4_000.0;
 /// How many filled tables are looked at again in one reading: sessions may wait for it.
 const OUTGROWN_MAX: usize = 8;
+/// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
+const EMPTY_AGAIN_MAX: usize = 200;
 /// What was found among fewer rows than this may turn out otherwise.
 const SETTLED_ROWS_MIN: u64 = 100;
 /// What the server says where it waited too long for a lock.
@@ -194,7 +196,12 @@ impl Findings {
             self.outgrown.contains(&relation.oid) || !self.holds_for(relation)
         };
         let mut due: Vec<&Relation> = tables().filter(is_due).collect();
-        due.sort_by_key(|relation| (self.holds_for(relation), Reverse(relation.oid)));
+        // In a large database the first pass takes a while. Tables that are known to have rows are needed soonest.
+        let can_wait = |relation: &Relation| {
+            relation.row_estimate <= 0.0
+                && self.from_before.as_ref().is_some_and(|tables| tables.contains(&relation.oid))
+        };
+        due.sort_by_cached_key(|r| (self.holds_for(r), can_wait(r), Reverse(r.oid)));
         due
     }
 
@@ -261,10 +268,12 @@ impl Findings {
         self.outgrown.extend(outgrown.map(|(oid, _)| *oid).take(OUTGROWN_MAX));
     }
 
-    /// Notes tables that were empty, so that they are looked at again.
+    /// Schedules the empty tables whose samples are oldest to be sampled again.
     pub(super) fn note_empty(&mut self) {
         let empty = self.examined.iter().filter(|(_, examined)| examined.seen == Seen::Empty);
-        self.outgrown.extend(empty.map(|(oid, _)| *oid));
+        let mut empty: Vec<_> = empty.map(|(oid, examined)| (examined.look.at(), *oid)).collect();
+        empty.sort_unstable();
+        self.outgrown.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));
     }
 
     /// What is known of all tables of a catalog, in the order of their oids; and whether somebody has looked at all of them.

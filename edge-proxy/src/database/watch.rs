@@ -20,11 +20,16 @@ use writ_proto::node::Clock;
 use super::census::{Census, CensusPorts};
 use super::examiner::Examination;
 use super::reading::{locked, read_catalog};
-use super::{Classifier, DatabaseView, ReadFailure, ask, grants, only_text, open_reader};
+use super::{CONNECT, Classifier, DatabaseView, ReadFailure, ask, grants, only_text, open};
 use crate::upstream::{Credentials, Target, Upstream};
 
 /// How often the database is asked whether its catalog changed.
 const POLL_EVERY: Duration = Duration::from_secs(1);
+/// That check reads a row for each column. In a larger database it runs proportionally less often, up to [`POLL_EVERY_MAX`].
+const COLUMNS_PER_POLL: u32 = 40_000;
+const POLL_EVERY_MAX: Duration = Duration::from_secs(10);
+/// The server's bound on reading the catalog. With 10,000 tables that takes about two seconds.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a new catalog waits for what is in its new tables. Who made one is waiting, and so may be others.
 const LOOK_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The same for the first catalog: no statement is decided without it. Less than sessions wait for it.
@@ -144,6 +149,13 @@ impl DatabaseWatch {
     }
 }
 
+/// Returns the pause between two checks of a catalog that is too large to check every second.
+fn longer_pause(catalog: &Catalog) -> Option<Duration> {
+    let columns: usize = catalog.relations().iter().map(|relation| relation.columns.len()).sum();
+    let pause = POLL_EVERY * u32::try_from(columns).unwrap_or(u32::MAX) / COLUMNS_PER_POLL;
+    (pause > POLL_EVERY).then(|| pause.min(POLL_EVERY_MAX))
+}
+
 /// The one task that asks the database what it contains.
 struct Reader {
     database: Database,
@@ -183,6 +195,9 @@ impl Reader {
                 waiting.push(reply);
             }
             let answer = self.read().await.map_err(|error| error.to_string());
+            if let Some(pause) = answer.as_ref().ok().and_then(|view| longer_pause(&view.catalog)) {
+                ticks.reset_after(pause);
+            }
             let now = answer.as_ref().err().cloned();
             if now != trouble {
                 let database = self.database.name.as_str();
@@ -221,7 +236,7 @@ impl Reader {
 
     async fn connect(&self) -> Result<Upstream, ReadFailure> {
         let target = Target { database: &self.database, credentials: &self.credentials };
-        let opened = open_reader(target).await;
+        let opened = open(target, &CONNECT, CATALOG_TIMEOUT).await;
         let is_pooler = matches!(opened, Err(ReadFailure::Pooler));
         self.observed.is_behind_pooler.store(is_pooler, Ordering::Relaxed);
         let mut upstream = opened?;

@@ -153,3 +153,29 @@ fn no_rows_prove_nothing_under_row_security_or_on_a_standby() {
     assert_eq!(without_rows(&plain, true), Seen::Hidden);
     assert_eq!(without_rows(&Relation { row_security: true, ..plain }, false), Seen::Hidden);
 }
+
+#[test]
+fn a_large_database_is_sampled_in_the_order_of_need_and_in_bounded_rounds() {
+    let empty = |oid| table(oid, &format!("t{oid}"), &[("t", 'S')]);
+    let mut tables: Vec<Relation> = (20_000..21_000).map(empty).collect();
+    tables[7].row_estimate = 50.0;
+    let mut findings = Findings::default();
+    let catalog = Catalog::new(150_000, tables.clone(), vec![]);
+    assert_eq!(findings.due(&catalog)[0].oid, 20_007, "the table with rows");
+    tables.push(empty(30_000));
+    let catalog = Catalog::new(150_000, tables.clone(), vec![]);
+    assert_eq!(findings.due(&catalog)[0].oid, 30_000, "a new table, which a session may wait for");
+
+    let mut sampled = BTreeSet::new();
+    tables.iter().for_each(|t| findings.add(t.oid, examined(t, Seen::Empty, None)));
+    for _ in 0..tables.len().div_ceil(EMPTY_AGAIN_MAX) {
+        findings.note_empty();
+        let due = findings.due(&catalog);
+        assert_eq!(due.len(), EMPTY_AGAIN_MAX);
+        for table in due {
+            findings.add(table.oid, examined(table, Seen::Empty, None));
+            sampled.insert(table.oid);
+        }
+    }
+    assert_eq!(sampled.len(), tables.len(), "every table has its turn");
+}

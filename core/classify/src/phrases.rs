@@ -1,0 +1,31 @@
+//! Finds known phrases in a column's name in one pass. A large database has 100,000 names to check against 1,000 phrases.
+
+use aho_corasick::AhoCorasick;
+
+use crate::tags::Kind;
+
+/// A list of phrases, each with what it indicates.
+pub(crate) struct Phrases {
+    phrases: Vec<(&'static str, Kind)>,
+    searcher: AhoCorasick,
+}
+
+impl Phrases {
+    /// `is_word` tells whether a phrase has to stand between underscores, or may be part of a longer word.
+    pub(crate) fn new(phrases: Vec<(&'static str, Kind)>, is_word: fn(&str) -> bool) -> Self {
+        let pattern = |(phrase, _): &(&str, Kind)| match is_word(phrase) {
+            true => format!("_{phrase}_"),
+            false => (*phrase).to_owned(),
+        };
+        let searcher = AhoCorasick::new(phrases.iter().map(pattern)).expect("a short list");
+        Self { phrases, searcher }
+    }
+
+    /// Returns the longest phrase in `joined`; of several, the first in the list.
+    pub(crate) fn longest(&self, joined: &str) -> Option<(&'static str, Kind)> {
+        let places = self.searcher.find_overlapping_iter(joined).map(|m| m.pattern().as_usize());
+        let found = places.filter_map(|place| Some((place, *self.phrases.get(place)?)));
+        let best = found.min_by_key(|(place, (phrase, _))| (usize::MAX - phrase.len(), *place));
+        best.map(|(_, phrase)| phrase)
+    }
+}
