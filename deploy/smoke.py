@@ -33,6 +33,7 @@ import smoke_lake
 import smoke_late
 import smoke_operations
 import smoke_logins
+import smoke_masking
 import smoke_pooling
 import smoke_regions
 import smoke_results
@@ -954,6 +955,9 @@ smoke_lake.add_last(step, sys.modules[__name__])
 smoke_operations.add_last(step, sys.modules[__name__])
 smoke_cluster.add_last(step, sys.modules[__name__])
 smoke_regions.add_last(step, sys.modules[__name__])
+if os.environ.get("SMOKE_LANE") == "masking":
+    STEPS.clear()
+    smoke_masking.add(step, sys.modules[__name__])
 collector = None
 
 

@@ -183,7 +183,8 @@ fn generated_statements_read_no_masked_column() {
     println!("broken:\n{}", shortest(&mut broken));
     assert!(leaks.is_empty(), "{}", shortest(&mut leaks));
     assert!(3 * dangerous > valid, "control: without the rewrite, the judge objects");
-    assert!(3 * (refused + failed) < 2 * valid, "refusing everything would pass too");
+    // A third of the statements call a function that reads a masked column, or use one of a write's target.
+    assert!(5 * refused < 2 * valid && 50 * failed < valid, "refusing everything would pass too");
 }
 
 #[test]
