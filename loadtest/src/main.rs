@@ -37,9 +37,14 @@ struct Args {
     /// Client counts.
     #[arg(long, value_delimiter = ',', default_value = "1,8,32")]
     clients: Vec<u32>,
-    /// pgbench query modes; `simple-quoted` is `simple` with texts of which each is analysed, `connect` is `simple` with a
-    /// connection for each, `tpcb-simple` (`-extended`, `-prepared`) pgbench's own transaction with writes.
-    #[arg(long, value_delimiter = ',', default_value = "simple,simple-quoted,extended,prepared")]
+    /// pgbench query modes. `simple-quoted` is `simple` with a string literal, and `connect` is `simple` with a connection for
+    /// each query. `masked-simple` (`-extended`, `-prepared`) reads a masked column. `tpcb-simple` (`-extended`, `-prepared`) is
+    /// pgbench's own transaction with writes.
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "simple,simple-quoted,extended,prepared,masked-simple,masked-extended"
+    )]
     modes: Vec<String>,
     /// Rows of the streamed result; 0 leaves streaming out.
     #[arg(long, default_value_t = 1_000_000)]

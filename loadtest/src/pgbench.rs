@@ -13,8 +13,10 @@ use crate::target::Target;
 /// At one client every transaction's latency is logged for percentiles; above, the log itself would be measured.
 const LOG_LATENCY_CLIENTS_MAX: u32 = 1;
 
-/// `simple` with the number in quotes: ever new texts that may share nothing, so that the edge analyses each of them.
+/// `simple` with the number in quotes, as drivers that interpolate their parameters send it.
 const QUOTED_MODE: &str = "simple-quoted";
+/// `masked-simple` and its like: a point query that reads a masked column.
+const MASKED_PREFIX: &str = "masked-";
 /// The rows of `pgbench -i -s 10`.
 const ACCOUNTS: u32 = 1_000_000;
 
@@ -31,13 +33,16 @@ fn script(mode: &str, scratch: &Path) -> Result<Vec<String>> {
     if mode == CONNECT_MODE {
         return Ok(["-S", "-C", "-M", "simple"].map(str::to_owned).to_vec());
     }
-    if mode != QUOTED_MODE {
-        return Ok(["-S", "-M", mode].map(str::to_owned).to_vec());
-    }
-    let path = scratch.join("quoted.sql");
-    let query = "SELECT abalance FROM pgbench_accounts WHERE aid = ':aid';";
+    let (query, protocol) = match mode.strip_prefix(MASKED_PREFIX) {
+        Some(protocol) => ("SELECT email FROM loadtest_people WHERE aid = :aid;", protocol),
+        None if mode == QUOTED_MODE => {
+            ("SELECT abalance FROM pgbench_accounts WHERE aid = ':aid';", "simple")
+        }
+        None => return Ok(["-S", "-M", mode].map(str::to_owned).to_vec()),
+    };
+    let path = scratch.join("point.sql");
     std::fs::write(&path, format!("\\set aid random(1, {ACCOUNTS})\n{query}\n"))?;
-    Ok(vec!["-f".into(), path.display().to_string(), "-M".into(), "simple".into()])
+    Ok(vec!["-f".into(), path.display().to_string(), "-M".into(), protocol.into()])
 }
 
 /// pgbench's threads. It waits for a Parse with the whole thread: where transactions hold connections that others of the thread
