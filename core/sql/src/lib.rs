@@ -342,7 +342,7 @@ impl Analysis {
         !masks.is_empty() && mask::touched(catalog.into(), masks, &self.facts)
     }
 
-    /// Returns the refusal of a text that renames a relation with masked columns and does more.
+    /// Returns the refusal of a query string that renames a masked relation among other statements.
     fn moves_among_others(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<OpaqueReason> {
         if self.facts.statements < 2 {
             return None;
