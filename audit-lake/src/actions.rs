@@ -1,8 +1,8 @@
 //! The actions of the table's log: each as the lake writes it, and whether one that is there is so. Readers believe every
 //! field of them.
 
-use deltalake::kernel::StructType;
-use deltalake::kernel::engine::arrow_conversion::TryIntoKernel;
+use arrow::datatypes::{DataType, Fields, TimeUnit};
+use arrow::error::ArrowError;
 use serde_json::{Value, json};
 
 use crate::columns;
@@ -56,15 +56,62 @@ pub(crate) fn protocol() -> Value {
 }
 
 /// The table's columns as Delta has them.
-pub(crate) fn schema(version: u32) -> Result<StructType, arrow::error::ArrowError> {
-    columns::schema_of(version).as_ref().try_into_kernel()
+fn schema(version: u32) -> Result<Value, ArrowError> {
+    struct_type(columns::schema_of(version).fields())
+}
+
+fn struct_type(fields: &Fields) -> Result<Value, ArrowError> {
+    let fields = fields.iter().map(|field| {
+        Ok(json!({
+            "name": field.name(),
+            "type": delta_type(field.data_type())?,
+            "nullable": field.is_nullable(),
+            "metadata": {},
+        }))
+    });
+    Ok(json!({ "type": "struct", "fields": fields.collect::<Result<Vec<_>, ArrowError>>()? }))
+}
+
+/// Returns a type in the Delta protocol's "Schema Serialization Format".
+fn delta_type(data_type: &DataType) -> Result<Value, ArrowError> {
+    Ok(match data_type {
+        DataType::Utf8 => "string".into(),
+        DataType::Int64 => "long".into(),
+        DataType::Boolean => "boolean".into(),
+        DataType::Binary => "binary".into(),
+        DataType::Timestamp(TimeUnit::Microsecond, Some(_)) => "timestamp".into(),
+        DataType::Struct(fields) => struct_type(fields)?,
+        DataType::List(item) => json!({
+            "type": "array",
+            "elementType": delta_type(item.data_type())?,
+            "containsNull": item.is_nullable(),
+        }),
+        other => return Err(ArrowError::SchemaError(format!("no Delta type for {other}"))),
+    })
+}
+
+/// Returns the actions of commit 0, which creates an empty table with the current columns.
+pub(crate) fn create_table(id: &str, millis: i64) -> Result<[Value; 3], ArrowError> {
+    let metadata = with_new_columns(&json!({
+        "id": id,
+        "name": "records",
+        "description": "Audit records of Writ",
+        "format": { "provider": "parquet", "options": {} },
+        "partitionColumns": [],
+        "createdTime": millis,
+        "configuration": {},
+    }))?;
+    Ok([
+        json!({ "commitInfo": { "timestamp": millis, "operation": "CREATE TABLE" } }),
+        json!({ "protocol": protocol() }),
+        json!({ "metaData": metadata }),
+    ])
 }
 
 /// What the table is, with the columns of today.
-pub(crate) fn with_new_columns(metadata: &Value) -> Result<Value, arrow::error::ArrowError> {
+pub(crate) fn with_new_columns(metadata: &Value) -> Result<Value, ArrowError> {
     let mut metadata = metadata.clone();
-    let schema = serde_json::to_value(schema(columns::VERSION)?).unwrap_or_default();
-    metadata["schemaString"] = schema.to_string().into();
+    metadata["schemaString"] = schema(columns::VERSION)?.to_string().into();
     Ok(metadata)
 }
 
@@ -158,9 +205,7 @@ pub(crate) fn version_of(metadata: &Value) -> Result<u32, String> {
     as_written(&found, &plain)?;
     let found: Value = serde_json::from_str(of("schemaString").as_str().unwrap_or_default())
         .map_err(|error| format!("its schema: {error}"))?;
-    let is = |version: &u32| {
-        schema(*version).is_ok_and(|known| serde_json::to_value(known).is_ok_and(|k| k == found))
-    };
+    let is = |version: &u32| schema(*version).is_ok_and(|known| known == found);
     let version = (1..=columns::VERSION).find(is);
     version.ok_or_else(|| "its schema is not the lake's".to_owned())
 }

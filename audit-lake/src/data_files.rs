@@ -290,7 +290,7 @@ mod tests {
         let rows = [Row { record: vec![7; 100], ..Row::default() }];
         let part = || Ok(columns::batch(&rows).expect("a batch"));
         let files = || std::fs::read_dir(directory.path()).expect("a directory").count();
-        let full = || Err(StoreError::Location("the disk is full".to_owned()));
+        let full = || Err(StoreError::State("the disk is full".to_owned()));
         write(directory.path(), (0, 2), [part(), full()]).expect_err("full");
         assert_eq!(files(), 0);
         let listed = write(directory.path(), (0, 2), [part(), part()]).expect("written");

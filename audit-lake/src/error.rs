@@ -106,9 +106,6 @@ pub enum StoreError {
         /// Why.
         source: std::io::Error,
     },
-    /// The Delta table.
-    #[error("the Delta table: {0}")]
-    Delta(#[from] deltalake::DeltaTableError),
     /// Parquet.
     #[error("Parquet: {0}")]
     Parquet(#[from] parquet::errors::ParquetError),
@@ -176,9 +173,6 @@ pub enum StoreError {
     /// Texts may not be erased.
     #[error("nothing is erased: {0}")]
     NotErased(String),
-    /// A path that is no URL.
-    #[error("`{0}` is not a directory or URL that the lake can use")]
-    Location(String),
 }
 
 impl From<StoreError> for IngestError {

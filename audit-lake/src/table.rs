@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use deltalake::DeltaTableBuilder;
-use deltalake::operations::create::CreateBuilder;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use writ_audit::{ChainHash, ChainState, Frontier, Retirement, SignedRetirement, SourceHead};
@@ -193,7 +191,7 @@ impl Table {
         std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
         let directory = directory.canonicalize().map_err(file_error(&directory))?;
         if is_new(&directory)? {
-            create(&directory).await?;
+            create(&directory)?;
         }
         let mut log =
             log::open(&directory).map_err(|(path, source)| StoreError::File { path, source })?;
@@ -449,19 +447,7 @@ impl Table {
         if let Some(mirror) = &self.mirror {
             mirror.commit(self.next_version(), text, change.added().map(|added| &added.file))?;
         }
-        let directory = self.directory.join(log::DIRECTORY);
-        let name = log::commit_name(self.next_version());
-        let (from, to) = (directory.join(format!("{name}.tmp")), directory.join(name));
-        let write = || -> std::io::Result<()> {
-            let mut file = std::fs::File::create(&from)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()
-        };
-        write().map_err(file_error(&from))?;
-        // Unlike a rename, a link fails where that commit is there already.
-        std::fs::hard_link(&from, &to).map_err(file_error(&to))?;
-        std::fs::remove_file(&from).map_err(file_error(&from))?;
-        sync(&directory)
+        write_commit_file(&self.directory, self.next_version(), text)
     }
 
     /// Removes the files that were replaced so long ago, by a clock that nobody sets.
@@ -488,20 +474,32 @@ fn is_new(directory: &Path) -> Result<bool, StoreError> {
     }
 }
 
-async fn create(directory: &Path) -> Result<(), StoreError> {
-    let url = url::Url::from_directory_path(directory)
-        .map_err(|()| StoreError::Location(directory.display().to_string()))?;
-    let table = DeltaTableBuilder::from_url(url)?.build()?;
-    let schema = actions::schema(columns::VERSION)?;
-    CreateBuilder::new()
-        .with_log_store(table.log_store())
-        .with_table_name("records")
-        .with_comment("Audit records of Writ; see docs/lake-tables.md")
-        .with_columns(schema.fields().cloned())
-        .await?;
+/// Writes commit 0 of a new table.
+fn create(directory: &Path) -> Result<(), StoreError> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let millis = i64::try_from(now.as_millis()).unwrap_or_default();
+    let actions = actions::create_table(&uuid::Uuid::new_v4().to_string(), millis)?;
+    let text: String = actions.iter().map(|action| format!("{action}\n")).collect();
     let log = directory.join(log::DIRECTORY);
-    sync(&log.join(log::commit_name(0)))?;
-    sync(&log)
+    std::fs::create_dir_all(&log).map_err(file_error(&log))?;
+    write_commit_file(directory, 0, &text)
+}
+
+/// Writes a commit atomically and durably. Fails if that version already exists.
+fn write_commit_file(table: &Path, version: u64, text: &str) -> Result<(), StoreError> {
+    let directory = table.join(log::DIRECTORY);
+    let name = log::commit_name(version);
+    let (from, to) = (directory.join(format!("{name}.tmp")), directory.join(name));
+    let write = || -> std::io::Result<()> {
+        let mut file = std::fs::File::create(&from)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    write().map_err(file_error(&from))?;
+    // Unlike a rename, a link fails if the commit already exists.
+    std::fs::hard_link(&from, &to).map_err(file_error(&to))?;
+    std::fs::remove_file(&from).map_err(file_error(&from))?;
+    sync(&directory)
 }
 
 /// Makes a file or a directory's entries survive a power loss: an acknowledged record is forgotten by its source.

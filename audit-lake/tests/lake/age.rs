@@ -80,11 +80,7 @@ async fn an_old_lake_is_small_opens_and_is_proven() {
     let parts: Vec<usize> = sealed[0].split('|').map(|n| n.parse().expect("a number")).collect();
     assert!(parts[0] > 100 && parts[1] == 1 && parts[2] >= COMMITS * 2, "{parts:?}");
     lake.close().await.expect("closed");
-    let url = url::Url::from_directory_path(files.lake().join("records")).expect("url");
-    let table = deltalake::open_table(url).await.expect("opened");
-    let snapshot = table.snapshot().expect("a snapshot");
-    let rows: usize = snapshot.log_data().iter().filter_map(|file| file.num_records()).sum();
-    assert_eq!(rows, COMMITS * 2 + 4);
+    assert_eq!(crate::delta_reader::read_with_delta_rs(&files.lake()).rows, COMMITS * 2 + 4);
     assert!(total(&files.lake()) < 1_500, "{} files", total(&files.lake()));
 
     let snapshots = files_of(&files.lake().join("snapshots"), "json");

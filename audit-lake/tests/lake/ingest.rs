@@ -212,12 +212,8 @@ async fn the_delta_library_reads_what_the_lake_wrote() {
     }
     lake.close().await.expect("closed");
     let expected = Table::open(&files.lake()).await.expect("opened").files.len();
-    let url = url::Url::from_directory_path(files.lake().join("records")).expect("url");
-    let table = deltalake::open_table(url).await.expect("opened");
-    let snapshot = table.snapshot().expect("snapshot");
-    assert_eq!(snapshot.log_data().iter().count(), expected);
-    let rows: usize = snapshot.log_data().iter().filter_map(|file| file.num_records()).sum();
-    assert_eq!(rows, 40);
+    let table = crate::delta_reader::read_with_delta_rs(&files.lake());
+    assert_eq!((table.files, table.rows), (expected, 40));
 }
 
 #[tokio::test]

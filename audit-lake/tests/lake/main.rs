@@ -7,6 +7,7 @@ mod asked;
 mod believed;
 mod bucket;
 mod clocks;
+mod delta_reader;
 mod derived;
 mod disk;
 mod endless;

@@ -75,10 +75,8 @@ async fn a_lake_of_the_first_version_is_intact_and_goes_on() {
     assert!(report.is_intact(), "{report}");
     assert_eq!((report.records, report.sealed), (31, 31));
 
-    let url = url::Url::from_directory_path(files.lake().join("records")).expect("url");
-    let table = deltalake::open_table(url).await.expect("other programs read it too");
-    let schema = table.snapshot().expect("a snapshot").schema();
-    assert!(schema.fields().any(|field| field.name() == columns::RECEIVED_COLUMN));
+    let table = crate::delta_reader::read_with_delta_rs(&files.lake());
+    assert!(table.columns.iter().any(|name| name == columns::RECEIVED_COLUMN));
 
     // What an old file may lack, a new one may not.
     let new = parquet_files(&files.lake()).pop().expect("a file");
