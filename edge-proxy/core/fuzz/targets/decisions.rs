@@ -1,6 +1,0 @@
-//! See `tests/fuzzing`.
-#![no_main]
-
-use writ_edge_fuzz::{fuzzing, run};
-
-libfuzzer_sys::fuzz_target!(|data: &[u8]| run(fuzzing::decisions, data));
