@@ -72,6 +72,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "writ-audit-lake",
         ],
     ),
+    ("writ-testkit", &["writ-model"]),
+    (
+        "writ-edge-testkit",
+        &["writ-model", "writ-sql", "writ-policy", "writ-audit", "writ-edge-core"],
+    ),
+    ("xtask", &[]),
     ("writ-loadtest", &["writ-model", "writ-proto"]),
 ];
 
@@ -92,7 +98,7 @@ const IMPURE: &[&str] =
     &["tokio", "tonic", "hyper", "openraft", "rocksdb", "object_store", "reqwest"];
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// What `cargo metadata` says. Its own crate would turn on a feature of serde_json, and with it all crates above would be
