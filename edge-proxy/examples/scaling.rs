@@ -2,17 +2,12 @@
 //! edge takes part (the facts and decisions of texts, the spool with its chain and its files), sockets do not: client and
 //! server are in the process. Prints a line of Markdown for each mode: transactions in a second, and the ratio of each round.
 
-#[path = "../core/tests/gates/mod.rs"]
-mod gates;
-#[path = "../core/tests/hot/mod.rs"]
-mod hot;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hot::{Hot, MODES, Mode};
+use writ_edge_testkit::workload::{Hot, MODES, Mode};
 use writ_edge_core::policy_gate::state::DatabaseState;
 use writ_edge_proxy::journal::SpoolJournal;
 use writ_edge_proxy::metrics::Metrics;
@@ -87,7 +82,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     });
     let journal = SpoolJournal::new(spool, Arc::new(Metrics::default()), None);
-    let bench = Bench { journal, state: gates::state(), time };
+    let bench = Bench { journal, state: writ_edge_testkit::gates::state(), time };
     println!(
         "| mode | one thread | two threads | ratio, smallest / median / largest |\n|---|---|---|---|"
     );

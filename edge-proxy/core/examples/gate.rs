@@ -1,13 +1,10 @@
 //! How long the gate takes with a text: one that it has never seen (tree, facts, decision, and the text to send where columns are
 //! masked), one that differs from known ones in a number, and one that it knows. Prints Markdown; medians, in microseconds.
 
-#[path = "../tests/gates/mod.rs"]
-mod gates;
-
 use std::hint::black_box;
 use std::time::Instant;
 
-use gates::{NOW, PolicyGate, gate};
+use writ_edge_testkit::gates::{NOW, PolicyGate, gate};
 use writ_edge_core::Gate;
 
 /// Texts of each kind that are measured one by one.

@@ -1,12 +1,7 @@
 //! Runs transactions of one mode through a session, for a profiler or a counter of instructions:
 //! `hot_path MODE own|pooled COUNT`; modes are simple, extended, prepared and varied. The caches are warm when `counted` begins.
 
-#[path = "../tests/gates/mod.rs"]
-mod gates;
-#[path = "../tests/hot/mod.rs"]
-mod hot;
-
-use hot::{Hot, MODES};
+use writ_edge_testkit::workload::{Hot, MODES};
 
 const USAGE: &str = "usage: hot_path simple|extended|prepared|varied own|pooled COUNT";
 const WARMING_TRANSACTIONS: u64 = 200;

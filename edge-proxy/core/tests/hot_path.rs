@@ -1,12 +1,9 @@
 //! What a statement that was decided before costs in allocations: counted, so that one more is seen when it comes.
 
-mod gates;
-mod hot;
-
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use hot::{Hot, MODES, Mode};
+use writ_edge_testkit::workload::{Hot, MODES, Mode};
 
 /// Counts allocations of the thread that makes them.
 struct Counting;

@@ -2,7 +2,7 @@
 
 use writ_sql::{Charset, in_ascii};
 
-use crate::server::Server;
+use writ_testkit::PostgresServer;
 
 /// Each encoding that is read, and those whose characters may have more than one byte.
 const SINGLE: &str = "LATIN1 LATIN2 LATIN3 LATIN4 LATIN5 LATIN6 LATIN7 LATIN8 LATIN9 LATIN10 ISO_8859_5 ISO_8859_6 \
@@ -37,7 +37,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 
 #[test]
 fn every_character_is_read_as_the_server_reads_it() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     let told = server.script(&conversions());
     let mut compared = 0;
     for line in told.lines() {
@@ -72,7 +72,7 @@ fn a_text_in_ascii_means_the_same() {
 
 #[test]
 fn the_server_reads_a_text_in_ascii_alike_whatever_the_encoding() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     let text = "SELECT encode(convert_to('é漢' || $$ü\\$$ || E'\\\\ß', 'UTF8'), 'hex')";
     let expected = server.script(text);
     assert!(expected.starts_with("c3a9"), "{expected}");

@@ -5,11 +5,11 @@ use writ_model::mask::ColumnMask;
 use writ_sql::{MASKS_AS_DATA, Names, Rewrite, analyze};
 
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
-use crate::server::Server;
+use writ_testkit::PostgresServer;
 
 #[test]
 fn what_any_kind_shows_changes_nothing_when_it_comes_back() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
     for kind in KINDS {
@@ -64,7 +64,7 @@ fn of_people() -> ColumnMasks {
 }
 
 /// Runs a text as the edge would, and undoes it. Returns what it says, and the people that there are then.
-fn run(server: &Server, text: &str) -> String {
+fn run(server: &PostgresServer, text: &str) -> String {
     let (catalog, names) = (server.catalog(), Names::default());
     let analysis = analyze(text, &catalog, &names);
     let sent = match analysis.rewrite(&catalog, &names, &of_people()) {
@@ -133,7 +133,7 @@ const SAVED: &[&str] = &[
 
 #[test]
 fn a_record_is_saved_without_its_masks() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     let gold = format!("{ANN}|gold\n{BO}");
     for text in SAVED {
@@ -176,7 +176,7 @@ fn a_record_is_saved_without_its_masks() {
 /// Types whose masks are compared as texts.
 #[test]
 fn masks_of_types_without_equality_come_back_too() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     let schema = "CREATE SCHEMA ext; CREATE EXTENSION citext SCHEMA ext;
         CREATE TABLE people (id int PRIMARY KEY, mail ext.citext, doc json, paper xml);
         INSERT INTO people VALUES (1, 'Ann@x', '{}', '<a/>');";
@@ -212,7 +212,7 @@ fn masks_of_types_without_equality_come_back_too() {
 
 #[test]
 fn what_nobody_was_shown_is_written_as_it_is() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     let (catalog, names) = (server.catalog(), Names::default());
     for (text, changed) in [
@@ -228,7 +228,7 @@ fn what_nobody_was_shown_is_written_as_it_is() {
 
 #[test]
 fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     for text in [
         "UPDATE people SET tier = name",
@@ -252,7 +252,7 @@ fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
 
 #[test]
 fn whether_there_is_a_value_is_masked_where_the_mask_is_null() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     let (catalog, names) = (server.catalog(), Names::default());
     for (kind, shows) in [("null", false), ("redact", true), ("hash", true)] {
@@ -273,7 +273,7 @@ fn whether_there_is_a_value_is_masked_where_the_mask_is_null() {
 
 #[test]
 fn masks_are_no_data_of_their_own() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
     for text in [
         "INSERT INTO people VALUES (3, '***', NULL, '1980-01-01', 1, true, 'x')",
@@ -309,7 +309,7 @@ CREATE VIEW shouted AS SELECT id, upper(name) AS name, tier FROM people;";
 
 #[test]
 fn a_record_is_saved_through_a_view() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&format!("{PEOPLE}{VIEWS}")), "");
     let gold = format!("{ANN}|gold\n{BO}");
     for text in [
@@ -340,7 +340,7 @@ fn a_record_is_saved_through_a_view() {
 /// Each value of a mask that may be meant is compared with others; with all others, a form with hundreds of fields would stop the edge.
 #[test]
 fn the_text_that_saves_a_wide_record_grows_with_its_columns() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     let columns = |count: usize, word: &str| {
         (0..count).map(|n| format!("c{n} {word}")).collect::<Vec<_>>().join(", ")
     };

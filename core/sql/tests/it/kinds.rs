@@ -5,7 +5,7 @@ use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks};
 use writ_sql::{MASK_KEY_SETTINGS, Names, Rewrite, analyze};
 
-use crate::server::Server;
+use writ_testkit::PostgresServer;
 
 /// Column, type, and values that a careless expression would fail on or show.
 pub(crate) const TYPES: &[(&str, &str, &[&str])] = &[
@@ -153,7 +153,7 @@ pub(crate) fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> S
 }
 
 /// What a session that has a mask key prints. The edge gives the key when it connects.
-pub(crate) fn with_key(server: &Server, key: &str, script: &str) -> String {
+pub(crate) fn with_key(server: &PostgresServer, key: &str, script: &str) -> String {
     let [inner, outer] = MASK_KEY_SETTINGS;
     let pad = |byte: u8| -> String {
         let mut block = [0_u8; 64];
@@ -169,7 +169,7 @@ pub(crate) fn with_key(server: &Server, key: &str, script: &str) -> String {
 
 #[test]
 fn no_kind_fails_on_any_value_of_any_type() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
     let nulls: Vec<String> = TYPES
@@ -209,7 +209,7 @@ fn no_kind_fails_on_any_value_of_any_type() {
 }
 
 /// What one masked column shows of each of its values.
-fn shown(server: &Server, catalog: &Catalog, column: &str, kind: &str) -> Vec<String> {
+fn shown(server: &PostgresServer, catalog: &Catalog, column: &str, kind: &str) -> Vec<String> {
     let masks = masks(&[(column, kind)]);
     let text = format!("SELECT {column} FROM kinds WHERE row < 20 ORDER BY row");
     let out = with_key(server, "key", &format!("{};", rewritten(catalog, &masks, &text)));
@@ -283,7 +283,7 @@ const SHOWN: &[(&str, &str, &[&str])] = &[
 
 #[test]
 fn what_kinds_show() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
     for (column, kind, want) in SHOWN {
@@ -338,7 +338,7 @@ fn looks(column: &str) -> Vec<String> {
 
 #[test]
 fn values_that_a_mask_makes_equal_are_not_told_apart() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
     for (column, kind, other) in ALIKE {
@@ -378,7 +378,7 @@ fn values_that_a_mask_makes_equal_are_not_told_apart() {
 
 #[test]
 fn the_server_shows_the_mask_key_to_nobody() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let masks = masks(&[("a", "hash")]);
     let text = rewritten(&server.catalog(), &masks, "SELECT a FROM kinds");
@@ -402,7 +402,7 @@ fn the_server_shows_the_mask_key_to_nobody() {
 
 #[test]
 fn an_index_on_another_column_still_serves() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     assert_eq!(
         server.script("CREATE INDEX by_row ON kinds (row); CREATE INDEX by_a ON kinds (a);"),
@@ -426,7 +426,7 @@ fn an_index_on_another_column_still_serves() {
 
 #[test]
 fn changes_return_masked_values_of_every_kind() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(&schema()), "");
     let catalog = server.catalog();
     for kind in ["redact", "null", "partial(0,4)", "token", "noise(100)"] {

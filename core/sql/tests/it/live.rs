@@ -7,7 +7,7 @@ use writ_sql::{Names, Rewrite, SystemColumn, analyze, sensitive_system_columns};
 
 use crate::generate::Generator;
 use crate::leaks::LEAKS;
-use crate::server::Server;
+use writ_testkit::PostgresServer;
 use crate::shop::masks;
 use crate::variants::spellings;
 
@@ -71,7 +71,7 @@ fn follow_up(text: &str) -> &'static str {
 const TIDY: &str = "VACUUM (FULL, ANALYZE) customers, orders, app.customers, plain, kinds, events, \"Odd \"\"Table\"";
 
 /// What each text prints in one of the worlds.
-fn answers(server: &Server, world: &str, texts: &[String]) -> Vec<String> {
+fn answers(server: &PostgresServer, world: &str, texts: &[String]) -> Vec<String> {
     assert_eq!(server.script(TIDY), "");
     let script: String = texts
         .iter()
@@ -104,7 +104,7 @@ fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> Option<Strin
 
 #[test]
 fn masked_cells_do_not_interfere() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let (catalog, masks) = (server.catalog(), masks());
     let masked: Vec<(String, String)> = LEAKS
@@ -138,7 +138,7 @@ fn setting((name, default): (&str, u64)) -> u64 {
 
 #[test]
 fn generated_statements_do_not_tell_masked_cells_apart() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let (catalog, masks) = (server.catalog(), masks());
     let (count, seed) = (setting(GENERATED), setting(SEED));
@@ -194,7 +194,7 @@ fn may_fail(text: &str) -> bool {
 
 #[test]
 fn every_type_has_a_mask() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
     let relation = catalog.relation("public", "kinds").expect("the table");
@@ -231,7 +231,7 @@ fn system_masks() -> ColumnMasks {
 }
 
 /// Each text is understood, and what replaces it runs.
-fn all_understood(server: &Server, texts: &[String]) {
+fn all_understood(server: &PostgresServer, texts: &[String]) {
     let (catalog, masks) = (server.catalog(), system_masks());
     // pg_dump sets an empty search path first.
     let names = Names { search_path: vec!["public".to_owned()], ..Names::default() };
@@ -251,7 +251,7 @@ fn all_understood(server: &Server, texts: &[String]) {
 
 #[test]
 fn psql_describes_everything() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     assert_eq!(server.script(&WORLDS.concat()), "");
     let from = server.log().len();
@@ -342,7 +342,7 @@ const INTROSPECTION: &[&str] = &[
 
 #[test]
 fn introspection_is_understood() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let texts: Vec<String> = INTROSPECTION.iter().map(|t| (*t).to_owned()).collect();
     all_understood(&server, &texts);
@@ -352,7 +352,7 @@ fn introspection_is_understood() {
 
 #[test]
 fn sensitive_system_columns_are_masked() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     assert_eq!(server.script(&format!("{} ANALYZE;", WORLDS.concat())), "");
     let control = server.script("SELECT * FROM pg_stats");
@@ -377,7 +377,7 @@ fn sensitive_system_columns_are_masked() {
 
 /// Runs the texts in two worlds, with masks and without: only without may they differ.
 fn only_unmasked_worlds_differ(masks: &ColumnMasks, texts: &[&str], fill: &str, worlds: [&str; 2]) {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
     let rewrites = texts.iter().map(|text| {
@@ -445,7 +445,7 @@ fn plans_of_prepared_statements_show_no_costs() {
 
 #[test]
 fn pg_dump_is_understood() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     assert_eq!(server.script(&WORLDS.concat()), "");
     let from = server.log().len();
@@ -463,7 +463,7 @@ fn pg_dump_is_understood() {
 /// `json_populate_record(c, …)` has the type of `c`, which is a subselect where something is masked.
 #[test]
 fn a_row_stands_for_its_type() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let (catalog, masks) = (server.catalog(), masks());
     let run = |text: &str| server.script(&rewritten(&catalog, &masks, text).expect("a rewrite"));

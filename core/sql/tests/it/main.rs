@@ -18,7 +18,6 @@ mod reach;
 mod redacted;
 mod rewrite;
 mod scripts;
-mod server;
 mod shop;
 mod syntax;
 mod total;

@@ -3,7 +3,7 @@
 use writ_model::ColumnMasks;
 use writ_sql::{Names, Rewrite, analyze};
 
-use crate::server::Server;
+use writ_testkit::PostgresServer;
 use crate::shop::analysis;
 
 const PLAIN: &[&str] = &[
@@ -159,7 +159,7 @@ const ASKED_LATE: &[&str] = &[
 
 #[test]
 fn settings_whose_names_come_later_are_looked_at_by_the_server() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     let catalog = server.catalog();
     let run = |text: &str| {
         let analysis = analyze(text, &catalog, &Names::default());

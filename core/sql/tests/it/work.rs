@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason};
 use writ_sql::{Names, Rewrite, analyze, hide_work, unclassified};
 
-use crate::server::Server;
+use writ_testkit::PostgresServer;
 use crate::shop::{catalog, masks};
 
 /// Functions that a query can call: those with arguments or results of the server's inside it cannot.
@@ -22,7 +22,7 @@ FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespa
 
 #[test]
 fn somebody_has_said_of_every_function_and_relation_of_the_server_what_it_tells() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     let callable = server.script(CALLABLE);
     let callable: BTreeSet<&str> = callable.lines().collect();
     assert!(callable.contains("pg_current_wal_insert_lsn") && callable.len() > 2_000);
@@ -160,7 +160,7 @@ const LOOKS: [&str; 5] = [
 
 #[test]
 fn a_right_guess_looks_like_a_wrong_one() {
-    let Some(server) = Server::start() else { return };
+    let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
     let masks = hiding(&catalog);

@@ -1,0 +1,9 @@
+//! Integration tests of column classification.
+
+mod categories;
+mod common;
+mod keys;
+mod look_alikes;
+mod scan;
+mod sensitive;
+mod tables;

@@ -1,0 +1,77 @@
+//! Deep rules: what compiles can be decided with, on any thread, and what does not ends nothing.
+
+use crate::common::*;
+use writ_model::Verdict;
+use writ_policy::{DEPTH_MAX, Policies, PolicyFile, PolicyProblem};
+
+/// The stack of a thread where nobody says: less than a deep rule takes.
+const STACK_BYTES: usize = 2 * 1024 * 1024;
+
+fn rule(condition: &str) -> String {
+    format!("permit (principal, action, resource) when {{ {condition} }};")
+}
+
+/// Compiles and decides on a small thread.
+fn connects(text: String) -> Result<Verdict, Vec<PolicyProblem>> {
+    let work = move || {
+        let file = PolicyFile { name: "site.cedar".to_owned(), text };
+        let policies = Policies::compile(&[file]).map_err(|error| error.problems)?;
+        Ok(connect(&policies, &dana(), "prod").verdict)
+    };
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
+    thread.expect("a thread").join().expect("it lives")
+}
+
+/// One expression `levels` deep or a little more, in each way to get deep. All are true.
+fn deep(levels: usize) -> Vec<(&'static str, String)> {
+    let person = "principal == User::\"dana\"";
+    let nest =
+        |open: &str, times: usize| format!("{}true{}", open.repeat(times), ")".repeat(times));
+    vec![
+        ("and", vec!["true"; levels].join(" && ")),
+        ("or", format!("{} || true", vec![person; levels].join(" || "))),
+        ("brackets", nest("(", levels)),
+        // Two levels each.
+        ("and in brackets", nest("(true && ", levels / 2)),
+        ("if", format!("{}true", "if false then false else ".repeat(levels))),
+        ("plus", format!("0 < {}", vec!["1"; levels].join(" + "))),
+        ("sets", format!("{}1{} != []", "[".repeat(levels), "]".repeat(levels))),
+        ("records", format!("{}1{} != {{}}", "{a: ".repeat(levels), "}".repeat(levels))),
+        ("conditions", format!("true }} {} when {{ true", "when { true } ".repeat(levels))),
+    ]
+}
+
+#[test]
+fn what_compiles_can_be_decided_with() {
+    // The rule around it has a few levels of its own.
+    for (way, condition) in deep(DEPTH_MAX - 10) {
+        match connects(rule(&condition)) {
+            Ok(verdict) => assert_eq!(verdict, Verdict::Allow, "{way}"),
+            // Comparing with an empty literal is what Cedar's validator does not like.
+            Err(problems) => {
+                assert!(matches!(way, "sets" | "records"), "{way}: {problems:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn what_goes_too_deep_is_a_problem_with_a_place() {
+    for levels in [DEPTH_MAX + 10, 100_000] {
+        for (way, condition) in deep(levels) {
+            let problems = connects(rule(&condition)).expect_err(way);
+            assert!(problems[0].message.contains("goes deeper than"), "{way}: {problems:?}");
+            assert!(problems[0].column > DEPTH_MAX, "{way}: {problems:?}");
+        }
+    }
+}
+
+#[test]
+fn long_lists_are_not_deep() {
+    let people: Vec<String> = (0..2_000).map(|n| format!("User::\"u{n}\"")).collect();
+    let listed =
+        format!("principal is User && [{}, User::\"dana\"].contains(principal)", people.join(", "));
+    assert_eq!(connects(rule(&listed)), Ok(Verdict::Allow));
+    let many = rule("principal == User::\"nobody\"").repeat(300) + &rule("true");
+    assert_eq!(connects(many), Ok(Verdict::Allow));
+}

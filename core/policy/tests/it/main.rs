@@ -1,0 +1,8 @@
+//! Integration tests of policy compilation and evaluation.
+
+mod common;
+mod compile;
+mod depth;
+mod guardrails;
+mod pack;
+mod rules;

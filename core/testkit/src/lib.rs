@@ -1,0 +1,5 @@
+//! Test helpers that several crates share.
+
+mod postgres;
+
+pub use postgres::PostgresServer;

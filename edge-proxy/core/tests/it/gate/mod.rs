@@ -1,0 +1,12 @@
+//! Tests of the gate that decides statements by policy.
+
+mod application_name;
+mod basis;
+mod budgets;
+mod decision_cache;
+mod decision_replay;
+mod default_pack;
+mod records;
+mod renames;
+mod roles;
+mod row_limits;

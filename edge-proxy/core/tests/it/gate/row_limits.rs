@@ -1,0 +1,60 @@
+//! How many rows may be changed without an approval in production: by a key any, by a condition so many as are counted.
+
+use writ_edge_testkit::gates::*;
+
+fn ruled(gate: &mut PolicyGate, text: &str) -> (&'static str, Option<u64>) {
+    let ruling = gate.rule(text.as_bytes(), NOW);
+    (ruling.decision.verdict.as_str(), ruling.decision.limits.rows_affected_max)
+}
+
+#[test]
+fn a_change_is_bounded_by_its_key_or_by_a_count() {
+    let shipped = "UPDATE orders SET status = 'shipped' WHERE id > 100 AND status = 'paid'";
+    let merged = |on: &str| {
+        format!("MERGE INTO orders o USING (VALUES (1)) v(x) ON {on} WHEN MATCHED THEN DELETE")
+    };
+    for (text, person, agent) in [
+        ("UPDATE orders SET status = 'x' WHERE id = 1", ("allow", None), ("allow", None)),
+        ("INSERT INTO orders VALUES (1, 'x')", ("allow", None), ("allow", None)),
+        ("SELECT status FROM orders", ("allow", None), ("allow", None)),
+        (shipped, ("allow", Some(1_000)), ("allow", Some(100))),
+        ("DELETE FROM orders WHERE id > 0", ("allow", Some(1_000)), ("allow", Some(100))),
+        (&merged("o.id = v.x"), ("allow", Some(1_000)), ("allow", Some(100))),
+        (&merged("true"), ("hold", None), ("deny", None)),
+        (&merged("v.x = 1"), ("hold", None), ("deny", None)),
+        ("DELETE FROM orders", ("hold", None), ("deny", None)),
+        ("EXPLAIN ANALYZE DELETE FROM orders WHERE id > 0", ("hold", None), ("deny", None)),
+        ("BEGIN; DELETE FROM orders WHERE id > 0; COMMIT", ("hold", None), ("deny", None)),
+        ("BEGIN; DELETE FROM orders WHERE id = 1; COMMIT", ("allow", None), ("allow", None)),
+    ] {
+        let found = ruled(&mut gate("user:dana"), text);
+        assert_eq!(found, person, "{text}");
+        let found = ruled(&mut gate("agent:copilot"), text);
+        assert_eq!(found.0, agent.0, "{text}");
+        assert!(agent.0 == "deny" || found.1 == agent.1, "{text}: {found:?}");
+    }
+}
+
+#[test]
+fn what_was_undone_asks_for_an_approval_when_it_comes_again() {
+    let text = "DELETE FROM orders WHERE id > 0";
+    let mut dana = gate("user:dana");
+    // Remembered, and by its facts too.
+    for text in [text, text, text, "DELETE FROM orders WHERE id > 1"] {
+        assert_eq!(ruled(&mut dana, text), ("allow", Some(1_000)));
+    }
+    let stamp = dana.stamp();
+    assert!(dana.note_undone(text.as_bytes(), 4_001, NOW));
+    assert_ne!(dana.stamp(), stamp, "what was prepared of it is ruled on again");
+    for _ in 0..3 {
+        assert_eq!(ruled(&mut dana, text), ("hold", None));
+    }
+    // Of this text and in this session alone.
+    assert_eq!(ruled(&mut dana, "DELETE FROM orders WHERE id > 1"), ("allow", Some(1_000)));
+    let mut other = gate_on(Arc::clone(dana.state()), "user:dana", NOW).expect("may connect");
+    assert_eq!(ruled(&mut other, text), ("allow", Some(1_000)));
+    // An agent's limit is its limit.
+    let mut agent = gate("agent:copilot");
+    assert!(!agent.note_undone(text.as_bytes(), 4_001, NOW));
+    assert_eq!(ruled(&mut agent, text), ("allow", Some(100)));
+}

@@ -1,0 +1,21 @@
+//! Tests of the session state machine, with a scripted client and server.
+
+mod approval_binding;
+mod async_messages;
+mod cancel_requests;
+mod copy_in;
+mod ddl_race;
+mod encodings;
+mod function_call;
+mod guardrails;
+mod name_rebinding;
+mod operations;
+mod pipelines;
+mod pool_waits;
+mod pooling;
+mod pre_approval;
+mod rate_limits;
+mod result_screening;
+mod retained_access;
+mod rollback_oracle;
+mod scripted;

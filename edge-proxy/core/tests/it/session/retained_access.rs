@@ -1,0 +1,157 @@
+//! What a session took while its principal saw more: cursors and temporary tables do not outlive the right (E3).
+
+use std::sync::Mutex;
+
+use writ_edge_testkit::gates::{
+    Arc, Client, Current, DatabaseState, EdgeConfig, Epoch, KnownColumns, NOW, PolicyGate,
+    SessionNames, Timestamp,
+};
+use writ_edge_testkit::rig::{MemoryJournal, complete, field, query, ready};
+use writ_edge_core::{Cx, EndReason, Outbox, Session};
+
+/// A state that another one can take the place of.
+struct Switched(Mutex<Arc<DatabaseState>>);
+
+impl Current for Switched {
+    fn state(&self) -> Option<Arc<DatabaseState>> {
+        Some(Arc::clone(&self.0.lock().expect("no panic")))
+    }
+
+    fn last_heard(&self, _: Timestamp) -> Timestamp {
+        NOW
+    }
+}
+
+fn hex(text: &str) -> Vec<u8> {
+    text.bytes().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+}
+
+/// The session of an administrator.
+struct Real {
+    current: Arc<Switched>,
+    session: Session<PolicyGate>,
+    journal: MemoryJournal,
+    out: Outbox,
+    /// What the server says that names mean.
+    names: [Vec<u8>; 8],
+}
+
+impl Real {
+    fn new(temp_relations: &[&str]) -> Self {
+        let current = Arc::new(Switched(Mutex::new(writ_edge_testkit::gates::state())));
+        let client = Client {
+            principal: "user:ada".parse().expect("id"),
+            address: None,
+            application_name: String::new(),
+        };
+        let names = SessionNames {
+            role: "app".into(),
+            search_path: ["pg_temp_3", "pg_catalog", "public"].map(Into::into).into(),
+            temp_relations: temp_relations.iter().map(|name| (*name).to_owned()).collect(),
+            temp_active: vec![],
+            standard_conforming_strings: true,
+            ..SessionNames::default()
+        };
+        let gate = PolicyGate::connect(Arc::clone(&current) as _, client, names, NOW);
+        let profile = writ_edge_testkit::rig::Rig::new().session.profile().clone();
+        Self {
+            current,
+            session: Session::new(gate.expect("may connect"), profile, "UTF8"),
+            journal: MemoryJournal::default(),
+            out: Outbox::default(),
+            names: [
+                hex("app"),
+                hex(r#"["pg_temp_3","pg_catalog","public"]"#),
+                b"on".to_vec(),
+                hex(&format!("{temp_relations:?}")),
+                hex("public"),
+                hex("[]"),
+                hex("public"),
+                b"UTF8".to_vec(),
+            ],
+        }
+    }
+
+    /// Sends a query, and has it answered where it goes on. Returns what the client sees of a refusal.
+    fn run(&mut self, text: &str) -> Option<String> {
+        let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|at| at == part);
+        let mut cx = Cx { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        // It waits for its record, and for what names mean.
+        while self.session.on_client(&query(text), &mut cx) == 0 && self.session.ended().is_none() {
+            if has(&cx.out.to_upstream().split(), b"writ_probe") {
+                let names =
+                    [writ_edge_testkit::rig::answer(&self.names.each_ref().map(Vec::as_slice)), ready(b'I')];
+                self.session.on_upstream(&names.concat(), &mut cx);
+            }
+            self.session.on_durable(u64::MAX);
+            self.session.on_database_fresh();
+        }
+        let refused = has(&cx.out.to_upstream().split(), b"writ_refused");
+        let answer = if refused { writ_edge_testkit::rig::error("42601") } else { complete("FETCH 1") };
+        cx.out.to_client.clear();
+        self.session.on_upstream(&[answer, ready(b'I')].concat(), &mut cx);
+        field(&cx.out.to_client.split(), b'M')
+    }
+
+    /// From now on another epoch holds, in which the administrator is in this group.
+    fn regroup(&self, group: &str) {
+        let mut current = self.current.0.lock().expect("no panic");
+        let mut config = EdgeConfig::clone(&current.config);
+        config.epoch = Epoch(config.epoch.0 + 1);
+        let ada = config.principals.get_mut(&"user:ada".parse().expect("id")).expect("there");
+        ada.groups = [group.parse().expect("group")].into();
+        *current = Arc::new(DatabaseState::new(
+            Arc::new(config),
+            Arc::clone(&current.policies),
+            current.database.clone(),
+            Arc::clone(&current.catalog),
+            KnownColumns::clone(&current.known),
+        ));
+    }
+}
+
+const RAW: &str = "DECLARE c CURSOR WITH HOLD FOR SELECT ssn FROM customers";
+
+#[test]
+fn a_cursor_does_not_outlive_the_right_that_it_was_opened_with() {
+    let mut real = Real::new(&[]);
+    assert_eq!(real.run(RAW), None);
+    assert_eq!(real.run("FETCH 1 FROM c"), None);
+    // Another epoch with the same rights changes nothing.
+    real.regroup("admins");
+    assert_eq!(real.run("FETCH 1 FROM c"), None);
+    real.regroup("developers");
+    let refused = real.run("FETCH 1 FROM c").expect("refused");
+    assert!(refused.contains("cursor c was opened when"), "{refused}");
+    assert_eq!(real.run("CLOSE c"), None);
+    assert_eq!(real.run(RAW), None);
+    assert_eq!(real.run("FETCH 1 FROM c"), None, "opened again, it is masked");
+    real.regroup("admins");
+    assert_eq!(real.run("FETCH 1 FROM c"), None, "who may see more may go on with less");
+}
+
+#[test]
+fn a_cursor_over_what_nobody_masks_goes_on() {
+    let mut real = Real::new(&[]);
+    assert_eq!(real.run("DECLARE c CURSOR WITH HOLD FOR SELECT status FROM orders"), None);
+    real.regroup("developers");
+    assert_eq!(real.run("FETCH 1 FROM c"), None);
+}
+
+#[test]
+fn temporary_tables_do_not_keep_what_is_masked_now() {
+    for (text, ends) in [
+        ("INSERT INTO mine SELECT ssn FROM customers", true),
+        ("INSERT INTO mine SELECT status FROM orders", false),
+    ] {
+        let mut real = Real::new(&["mine"]);
+        assert_eq!(real.run(text), None, "{text}");
+        real.regroup("admins");
+        real.run("SELECT * FROM mine");
+        assert_eq!(real.session.ended(), None, "{text}");
+        real.regroup("developers");
+        real.run("SELECT * FROM mine");
+        let expected = ends.then_some(EndReason::Revoked);
+        assert_eq!(real.session.ended(), expected, "{text}");
+    }
+}

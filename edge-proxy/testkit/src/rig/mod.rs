@@ -1,0 +1,571 @@
+//! A session core under test: a gate that decides by the text's first word, a journal in memory, and the server's part
+//! played by the test.
+
+mod frames;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+pub use frames::*;
+use writ_audit::record::{DecisionKind, TextValue};
+use writ_audit::{EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementProfile};
+use writ_edge_core::ahead::{ApprovedChange, Footing};
+use writ_edge_core::gate::{
+    AsciiText, BitsLeft, Definitions, Left, OwnReading, Rest, Ruling, Seen, SessionNames, Stamp,
+    TouchedColumn, Watch,
+};
+use writ_edge_core::messages::Hidden;
+use writ_edge_core::screen::{Detect, Screen};
+use writ_edge_core::{Backend, Cx, Effect, Gate, Journal, JournalFull, Outbox, Session};
+use writ_model::facts::{Copies, CursorUse, SessionEffect};
+use writ_model::sqlstate::{self, SqlState};
+use writ_model::{
+    BasisDigest, Budget, Decision, Denial, DurationMs, Epoch, HoldTerms, Limits, OpaqueReason,
+    RelationUse, StatementFacts, StatementKind, Tag, Timestamp, Verdict,
+};
+
+/// Decides by the first word of the text: `deny`, `hold`, `mask`, `strict`, `set`; anything else is allowed.
+pub struct WordGate {
+    pub epoch: u64,
+    pub names: Arc<SessionNames>,
+    pub stamp: u64,
+    pub limits: Limits,
+    pub left: Left,
+    pub charged: std::cell::RefCell<Vec<(u64, u64)>>,
+    /// What undone guesses may tell, and what was counted of them, in bits.
+    pub bits_max: Option<u64>,
+    pub bits: std::cell::Cell<u64>,
+    pub detect: Secrets,
+    /// Whatever the epoch says: as a catalog or the time may.
+    pub refuses_all: bool,
+    /// What texts are decided on, where that is something else than the epoch.
+    pub basis: Option<BasisDigest>,
+    /// What has to be locked before an approved text runs.
+    pub locks: Option<Vec<String>>,
+    pub hidden_in_messages: Option<Arc<Hidden>>,
+    /// Changes that may run.
+    pub approved: Vec<Arc<ApprovedChange>>,
+    /// What all names stand for.
+    pub footing: Footing,
+    pub watched: Watched,
+}
+
+/// What others change, and what is masked.
+pub struct Watched {
+    pub definitions: Definitions,
+    pub hides: bool,
+    pub look_takes: writ_model::DurationMs,
+    /// Whether results are described by masked columns.
+    pub described: bool,
+    /// What names stand for from the next reading on.
+    pub footing: Option<Footing>,
+    /// The columns that texts use.
+    pub touched: Arc<[TouchedColumn]>,
+    /// The rule that decides.
+    pub rule: &'static str,
+}
+
+/// What a text sets and reads of settings.
+fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
+    if word == "SET" {
+        facts.kinds = [StatementKind::Set].into();
+        facts.settings.extend(shown.split(' ').nth(1).map(str::to_owned));
+    }
+    if shown.contains("current_setting") {
+        facts.functions.insert("pg_catalog.current_setting".to_owned());
+    }
+}
+
+/// What a word says of rows.
+fn note_rows(word: &str, facts: &mut StatementFacts) {
+    if word.starts_with("keep") {
+        facts.rows.copies = Copies::Kept;
+        facts.kinds = [StatementKind::Insert].into();
+    }
+    facts.rows.upserts |= word == "offer";
+    if word.starts_with("two") {
+        facts.statements = 2;
+    }
+    if word.starts_with("late") {
+        facts.functions.insert("public.late".to_owned());
+    }
+    if word == "end" || word.starts_with("keep") || word.starts_with("read") {
+        facts.reads.insert(RelationUse {
+            oid: if word == "end" { 1 } else { 20_000 },
+            schema: "public".into(),
+            name: "t".into(),
+            columns: [].into(),
+            through_view: false,
+        });
+    }
+}
+
+impl Default for WordGate {
+    fn default() -> Self {
+        Self {
+            epoch: 1,
+            names: Arc::default(),
+            stamp: 1,
+            limits: Limits::default(),
+            left: Left::default(),
+            charged: std::cell::RefCell::default(),
+            bits_max: None,
+            bits: std::cell::Cell::default(),
+            detect: Secrets::default(),
+            refuses_all: false,
+            basis: None,
+            locks: None,
+            hidden_in_messages: None,
+            approved: vec![],
+            footing: Footing::default(),
+            watched: Watched {
+                definitions: Definitions::Known,
+                hides: false,
+                look_takes: writ_model::DurationMs(0),
+                described: false,
+                footing: None,
+                touched: Arc::from([]),
+                rule: "word",
+            },
+        }
+    }
+}
+
+pub fn verdict(word: &str) -> Verdict {
+    match word {
+        "deny" | "CALL" | "REVOKE" => {
+            Verdict::Deny(Denial { reason: "no".into(), next_step: "ask".into() })
+        }
+        "hold" | "latehold" | "DROP" => Verdict::Hold(HoldTerms {
+            approvers: vec!["dba".parse().expect("group")],
+            quorum: 1,
+            expires: DurationMs(300_000),
+            reason: "it deletes everything".into(),
+        }),
+        _ => Verdict::Allow,
+    }
+}
+
+pub fn profile(text: &str, epoch: u64) -> EncodedStatement {
+    EncodedStatement::from(&StatementProfile {
+        text: TextValue::Clear(text.into()),
+        kinds: vec![],
+        reads: vec![],
+        writes: vec![],
+        functions: vec![],
+        opaque: vec![],
+        decision: DecisionKind::Allow,
+        rules: vec![],
+        reason: String::new(),
+        epoch: Epoch(epoch),
+        masked_columns: vec![],
+        rewritten: false,
+    })
+}
+
+/// Finds `SECRETS`.
+#[derive(Default)]
+pub struct Secrets(Vec<Tag>);
+
+impl Detect for Secrets {
+    fn tags(&self) -> &[Tag] {
+        &self.0
+    }
+
+    fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>)) {
+        const WORD: &[u8] = b"SECRETS";
+        let mut at = 0;
+        while let Some(rest) = text.get(at..).filter(|rest| rest.len() >= WORD.len()) {
+            if rest.starts_with(WORD) {
+                each(0, at..at + WORD.len());
+            }
+            at += 1;
+        }
+    }
+}
+
+/// From this epoch on, the text `unknown …` is allowed.
+pub const EPOCH_OF_THE_UNKNOWN: u64 = 77;
+
+impl WordGate {
+    fn facts(&self, shown: &str, word: &str) -> StatementFacts {
+        let mut facts = StatementFacts {
+            extent: writ_model::facts::Extent::Bounded,
+            statements: 1,
+            ..StatementFacts::default()
+        };
+        facts.kinds.extend(match word {
+            "update" | "remask" | "remake" | "guess" | "UPDATE" => Some(StatementKind::Update),
+            "CREATE" => Some(StatementKind::Create),
+            "DROP" => Some(StatementKind::Drop),
+            "ALTER" => Some(StatementKind::Alter),
+            "deallocate" => Some(StatementKind::Prepare),
+            "copyin" => Some(StatementKind::CopyIn),
+            "begin" | "commit" | "savepoint" => Some(StatementKind::Transaction),
+            "characteristics" => Some(StatementKind::Set),
+            "explainmask" => Some(StatementKind::Explain),
+            "lock" => Some(StatementKind::Lock),
+            "declare" | "fetch" | "close" => Some(StatementKind::Cursor),
+            _ => Some(StatementKind::Select),
+        });
+        let last = shown.split(' ').next_back().unwrap_or_default().to_owned();
+        facts.cursors.extend(match word {
+            "declare" => Some(CursorUse::Declare { name: last, hold: false }),
+            "fetch" => Some(CursorUse::Fetch(last)),
+            "close" => Some(CursorUse::Close(Some(last))),
+            _ => None,
+        });
+        // `prepare NAME WORD` is decided by its first word, and what it prepares by its last.
+        let name = shown.split(' ').nth(1).unwrap_or_default().to_owned();
+        match word {
+            "prepare" => facts.prepares.extend([name]),
+            "execute" => facts.executes.extend([name]),
+            "deallocate" => {
+                facts.deallocates.insert((name != "all").then_some(name));
+            }
+            _ => {}
+        }
+        // What somebody makes later.
+        if word == "unknown" && self.epoch < EPOCH_OF_THE_UNKNOWN {
+            facts.opaque.insert(OpaqueReason::UnknownRelation("later".into()));
+        }
+        if matches!(word, "set" | "encode") {
+            facts.session.insert(SessionEffect::Names);
+        }
+        if matches!(word, "define" | "CREATE" | "ALTER") {
+            facts.session.insert(SessionEffect::Definitions);
+        }
+        if matches!(word, "commit" | "rollback") {
+            facts.session.insert(SessionEffect::TransactionEnd);
+        }
+        if word == "rollback" {
+            facts.session.insert(SessionEffect::Undo);
+        }
+        if matches!(word, "end" | "remake" | "uncover") {
+            facts.session.insert(SessionEffect::TransactionEnd);
+            facts.statements = 2;
+        }
+        // `CREATE TABLE b …`
+        if word == "CREATE" {
+            facts.defines.extend(shown.split(' ').nth(2).map(str::to_owned));
+        }
+        note_settings(word, shown, &mut facts);
+        note_rows(word, &mut facts);
+        facts
+    }
+
+    fn ruling(&self, text: &[u8], mut verdict: Verdict, code: SqlState) -> Arc<Ruling> {
+        let shown = String::from_utf8_lossy(text).into_owned();
+        let word = shown.split(' ').next().unwrap_or_default().to_owned();
+        let facts = self.facts(&shown, &word);
+        if !facts.opaque.is_empty() {
+            verdict = self::verdict("deny");
+        }
+        Arc::new(Ruling {
+            text: text.into(),
+            facts: Arc::new(facts),
+            decision: Arc::new(Decision {
+                verdict,
+                rules: vec![self.watched.rule.parse().expect("rule")],
+                epoch: Epoch(self.epoch),
+                strict: word.starts_with("strict") || word == "hold",
+                limits: self.limits.clone(),
+            }),
+            sqlstate: code,
+            masking: writ_edge_core::gate::Masking::default(),
+            rewritten: word
+                .ends_with("mask")
+                .then(|| format!("masked by {}", self.epoch).into_bytes().into_boxed_slice()),
+            qualified: None,
+            profile: profile(&shown, self.epoch),
+            inputs: None,
+            touched: Arc::clone(&self.watched.touched),
+            redact_binds: false,
+            screen: shown
+                .contains("screened")
+                .then(|| Arc::new(Screen { hidden: [0].into(), ..Screen::default() })),
+            estimated: false,
+            guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
+            frees_keys: matches!(word.as_str(), "free" | "offer"),
+            expected: None,
+            // `guess 40`
+            tries: shown.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or(1),
+            written_back: Box::default(),
+            stops: None,
+            ascii: AsciiText::default(),
+        })
+    }
+}
+
+impl Watch for WordGate {
+    fn definitions(&self, _own: bool) -> Definitions {
+        self.watched.definitions
+    }
+    fn is_outdated(&self) -> bool {
+        self.watched.definitions == Definitions::Changed
+    }
+    fn look_takes(&self) -> writ_model::DurationMs {
+        self.watched.look_takes
+    }
+    fn hides_values(&self) -> bool {
+        self.watched.hides
+    }
+    fn hides_described(&self, _description: &[u8]) -> bool {
+        self.watched.described
+    }
+}
+
+impl Gate for WordGate {
+    fn refresh(&mut self, _now: Timestamp) -> Result<(), String> {
+        self.stamp = self.epoch;
+        self.footing = self.watched.footing.take().unwrap_or_else(|| self.footing.clone());
+        Ok(())
+    }
+    fn stamp(&self) -> Stamp {
+        Stamp(self.stamp)
+    }
+    fn rule(&mut self, text: &[u8], _now: Timestamp) -> Arc<Ruling> {
+        let word = String::from_utf8_lossy(text).split(' ').next().unwrap_or_default().to_owned();
+        let word = if self.refuses_all { "deny".to_owned() } else { word };
+        self.ruling(text, verdict(&word), sqlstate::REFUSED)
+    }
+    fn basis(&self, ruling: &Ruling, _executes: &[&[u8]]) -> BasisDigest {
+        let epoch = u8::try_from(ruling.decision.epoch.0).expect("few epochs");
+        self.basis.unwrap_or(BasisDigest([epoch; 32]))
+    }
+    fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
+        self.approved.clone()
+    }
+    fn footing(&self, _rulings: &[&Ruling], _seen: Seen) -> Footing {
+        self.footing.clone()
+    }
+    fn locks(&self, _ruling: &Ruling) -> Option<Vec<String>> {
+        self.locks.clone()
+    }
+    fn rule_execute(
+        &mut self,
+        outer: &Ruling,
+        prepared: &[Option<Arc<Ruling>>],
+        _now: Timestamp,
+    ) -> Arc<Ruling> {
+        let word = |ruling: &Option<Arc<Ruling>>| {
+            let text = ruling.as_ref().map(|r| String::from_utf8_lossy(&r.text).into_owned());
+            text.as_deref().and_then(|t| t.split(' ').next_back()).unwrap_or("deny").to_owned()
+        };
+        let words: Vec<String> = prepared.iter().map(word).collect();
+        let worst = ["deny", "hold"].into_iter().find(|w| words.iter().any(|word| word == w));
+        self.ruling(&outer.text, verdict(worst.unwrap_or_default()), sqlstate::REFUSED)
+    }
+    fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
+        let word = ["unknown", "call", "deny", "hold", "mask", "screened"].get(oid as usize)?;
+        (oid > 0).then(|| format!("{word} {arguments}"))
+    }
+    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<Ruling> {
+        let denial = Denial { reason: what.into(), next_step: next_step.into() };
+        self.ruling(b"", Verdict::Deny(denial), code)
+    }
+    fn hides_rows(&self, _schema: &str, relation: &str) -> bool {
+        relation == "masked"
+    }
+    fn names(&self) -> &Arc<SessionNames> {
+        &self.names
+    }
+    fn set_names(&mut self, names: SessionNames) {
+        self.names = Arc::new(names);
+    }
+    fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String> {
+        types.filter(|oid| *oid == TYPE_WITH_CODE).next().map(|_| "known_email".to_owned())
+    }
+    fn own_catalog_is_outdated(&self) -> bool {
+        false
+    }
+
+    fn set_own_catalog(&mut self, read: Option<OwnReading<'_>>) -> Result<(), String> {
+        match read {
+            Some(read) if !read.json.starts_with(b"{") => Err("not the catalog".into()),
+            _ => Ok(()),
+        }
+    }
+    fn wants_estimate(&self, ruling: &Ruling) -> bool {
+        ruling.text.starts_with(b"expect") && !ruling.estimated
+    }
+    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, _now: Timestamp) -> Arc<Ruling> {
+        let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
+        let mut ruling = Arc::into_inner(self.ruling(text, verdict(word), sqlstate::REFUSED))
+            .expect("just made");
+        ruling.estimated = true;
+        Arc::new(ruling)
+    }
+    fn hidden_in_messages(&self) -> Option<Arc<Hidden>> {
+        self.hidden_in_messages.clone()
+    }
+    fn detect(&self) -> Option<&dyn Detect> {
+        Some(&self.detect)
+    }
+    fn counts_usage(&self) -> bool {
+        !self.limits.budgets.is_empty()
+    }
+    fn charge(&self, _now: Timestamp, taken: (u64, u64), _budgets: &[Budget]) {
+        self.charged.borrow_mut().push(taken);
+    }
+    fn charge_bits(&self, _now: Timestamp, bits: u64) {
+        self.bits.set(self.bits.get() + bits);
+    }
+    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<BitsLeft> {
+        let principal = "user:dana".parse().expect("id");
+        self.bits_max.map(|max| BitsLeft {
+            principal,
+            max,
+            left: max.saturating_sub(self.bits.get()),
+        })
+    }
+    fn left(&self, _budgets: &[Budget], _now: Timestamp) -> Left {
+        let rows: u64 = self.charged.borrow().iter().map(|(rows, _)| rows).sum();
+        let rest = |rest: Rest| Rest { left: rest.left.saturating_sub(rows), ..rest };
+        Left { rows: self.left.rows.map(rest), ..self.left }
+    }
+}
+
+/// Records in memory; `full` refuses intents.
+#[derive(Default)]
+pub struct MemoryJournal {
+    pub seq: u64,
+    pub full: bool,
+    /// `intent ID EFFECT` and `outcome ID SQLSTATE|ok ROWS`.
+    pub lines: Vec<String>,
+}
+
+impl Journal for MemoryJournal {
+    fn intent(&mut self, _at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
+        if self.full {
+            return Err(JournalFull);
+        }
+        self.seq += 1;
+        self.lines.push(format!("intent {} {}", intent.statement, intent.effect.as_str()));
+        Ok(self.seq)
+    }
+    fn outcome(&mut self, _at: Timestamp, outcome: &OutcomeRef<'_>) {
+        self.seq += 1;
+        let state = outcome.sqlstate.unwrap_or("ok");
+        self.lines.push(format!("outcome {} {state} {}", outcome.statement, outcome.rows));
+    }
+}
+
+/// The session and everything around it.
+pub struct Rig {
+    pub session: Session<WordGate>,
+    pub journal: MemoryJournal,
+    pub out: Outbox,
+    pub now: Timestamp,
+    inbox: BytesMut,
+    from_server: Vec<u8>,
+}
+
+impl Rig {
+    pub fn new() -> Self {
+        let profile = SessionProfile {
+            session: "s".parse().expect("id"),
+            principal: "user:dana".parse().expect("id"),
+            on_behalf_of: vec![],
+            client_address: "127.0.0.1:1".into(),
+            application_name: String::new(),
+            database: "shop".parse().expect("id"),
+            environment: "prod".parse().expect("id"),
+            database_role: "app".into(),
+        };
+        Self {
+            session: Session::new(WordGate::default(), profile, "UTF8"),
+            journal: MemoryJournal::default(),
+            out: Outbox::default(),
+            now: Timestamp(1),
+            inbox: BytesMut::new(),
+            from_server: vec![],
+        }
+    }
+
+    /// A session that shares connections.
+    pub fn pooled() -> Self {
+        let rig = Self::new();
+        let profile = rig.session.profile().clone();
+        Self { session: Session::pooled(WordGate::default(), profile, "UTF8"), ..rig }
+    }
+
+    fn step(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut Cx<'_>)) {
+        let mut cx = Cx { now: self.now, journal: &mut self.journal, out: &mut self.out };
+        f(&mut self.session, &mut cx);
+        self.pump();
+    }
+
+    fn pump(&mut self) {
+        let mut cx = Cx { now: self.now, journal: &mut self.journal, out: &mut self.out };
+        let used = self.session.on_client(&self.inbox, &mut cx);
+        let _ = self.inbox.split_to(used);
+    }
+
+    pub fn client(&mut self, bytes: &[u8]) -> &mut Self {
+        self.inbox.extend_from_slice(bytes);
+        self.pump();
+        self
+    }
+
+    pub fn server(&mut self, bytes: &[u8]) -> &mut Self {
+        let bytes = bytes.to_vec();
+        self.step(|session, cx| assert_eq!(session.on_upstream(&bytes, cx), bytes.len()));
+        self
+    }
+
+    /// Bytes of the server that may end in the middle of a message: the rest waits for more.
+    pub fn server_part(&mut self, bytes: &[u8]) -> &mut Self {
+        let mut all = std::mem::take(&mut self.from_server);
+        all.extend_from_slice(bytes);
+        let mut used = 0;
+        self.step(|session, cx| used = session.on_upstream(&all, cx));
+        self.from_server = all.split_off(used);
+        self
+    }
+
+    /// What the client sent and the session has not dealt with.
+    pub fn waiting(&self) -> &[u8] {
+        &self.inbox
+    }
+
+    /// The same of the server's bytes.
+    pub fn waiting_of_server(&self) -> &[u8] {
+        &self.from_server
+    }
+
+    pub fn with(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut Cx<'_>)) -> &mut Self {
+        self.step(f);
+        self
+    }
+
+    pub fn durable(&mut self) -> &mut Self {
+        let seq = self.journal.seq;
+        self.step(|session, _| session.on_durable(seq));
+        // Who only waits for the disk reads no answer of the server's.
+        assert!(self.session.awaits_durable().is_none_or(|next| next > seq));
+        self
+    }
+
+    /// Bytes for the server since the last call.
+    pub fn to_server(&mut self) -> Vec<u8> {
+        self.out.to_upstream().split().to_vec()
+    }
+
+    /// Bytes for the client since the last call.
+    pub fn to_client(&mut self) -> Vec<u8> {
+        self.out.to_client.split().to_vec()
+    }
+
+    pub fn effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.out.effects)
+    }
+}
+
+/// A session that shares connections, and has this one.
+pub fn attached(backend: Backend) -> Rig {
+    let mut rig = Rig::pooled();
+    rig.session.attach(backend, &SessionNames::default(), "UTF8");
+    rig
+}
