@@ -1,5 +1,7 @@
-//! Writes the bindings to libpg_query's parse tree, and the code that turns each C node into the
-//! parser crate's own type and that into bytes, from the field lists that libpg_query carries for its own output.
+//! Generates the bindings to libpg_query's parse tree, the code that converts each C node to the
+//! `pg_query` crate's type, and the code that encodes that type as protobuf.
+//!
+//! The input is the field lists that libpg_query uses for its own output.
 
 #[path = "build/fields.rs"]
 mod fields;
@@ -31,7 +33,8 @@ fn main() {
     fs::write(out.join("encode.rs"), generate::encoders(&nodes)).expect("OUT_DIR can be written");
 }
 
-/// Where the sources of libpg_query are: the parser crate carries them, but names them to nobody.
+/// Returns the directory of libpg_query's sources. The `pg_query` crate bundles them but does not
+/// export their path.
 fn library() -> PathBuf {
     let target = env::var("TARGET").expect("cargo sets TARGET");
     let run = |options: &[&str]| {
@@ -39,7 +42,7 @@ fn library() -> PathBuf {
             .other_options(options.iter().map(|o| (*o).to_owned()).collect::<Vec<_>>())
             .exec()
     };
-    // On a fresh machine nothing is there yet that only tests or other platforms need.
+    // On a fresh machine, the dependencies of tests and other platforms are not downloaded yet.
     let metadata = run(&["--offline", "--locked", "--filter-platform", &target])
         .or_else(|_| run(&["--locked", "--filter-platform", &target]))
         .expect("cargo metadata names the parser crate");

@@ -1,10 +1,11 @@
-//! Reads what libpg_query's sources say about each node: its C name, its fields and their sorts.
+//! Reads the description of each node from libpg_query's sources: its C name, its fields and their
+//! types.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-/// How one field is carried over.
+/// The type of a field, which determines how it is converted.
 pub(crate) enum Sort {
     Plain(&'static str),
     Char,
@@ -14,7 +15,7 @@ pub(crate) enum Sort {
     Node,
     Pointer(String),
     Inline(String),
-    /// No field of a raw parse tree: a tree that has it is not understood.
+    /// A field that no raw parse tree has. A tree that contains it is rejected.
     Unsupported,
     /// A field of the message that the C code leaves empty.
     Empty,
@@ -43,13 +44,13 @@ pub(crate) struct Arm {
     pub(crate) field: String,
 }
 
-/// All that the generator needs.
+/// The input of the code generator.
 pub(crate) struct Library {
     pub(crate) nodes: Vec<Node>,
     pub(crate) arms: Vec<Arm>,
     /// For each message: the names of its fields, and their numbers on the wire.
     pub(crate) messages: BTreeMap<String, Vec<(String, u32)>>,
-    /// For each C enum: its values and the numbers that stand for them in the message.
+    /// For each C enum: its values, and their numbers in the protobuf message.
     pub(crate) enums: Vec<(String, Vec<(String, String)>)>,
 }
 
@@ -108,7 +109,7 @@ fn messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
     all
 }
 
-/// The bodies `_outX(OUT_TYPE(Message, …) out, const CType *node) { WRITE_…; }`.
+/// Parses the bodies `_outX(OUT_TYPE(Message, …) out, const CType *node) { WRITE_…; }`.
 fn nodes(source: &str) -> Vec<Node> {
     let mut all: Vec<Node> = Vec::new();
     for line in source.lines().map(str::trim) {
@@ -144,7 +145,7 @@ fn field(line: &str) -> Field {
         "WRITE_SPECIFIC_NODE_PTR_FIELD" => (3, Sort::Pointer(argument(1))),
         "WRITE_SPECIFIC_NODE_FIELD" => (3, Sort::Inline(argument(1))),
         "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, Sort::Unsupported),
-        other => panic!("{other}: a sort of field that this build script does not know"),
+        other => panic!("{other}: unknown field type in libpg_query's sources"),
     };
     Field { name: argument(name), c_name: argument(name + 2), sort }
 }

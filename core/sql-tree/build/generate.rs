@@ -104,7 +104,8 @@ fn value(field: &Field) -> String {
     }
 }
 
-/// One function per tag keeps each one's variables off the stack of the others.
+/// Generates the dispatch table. Each tag has its own function, so that no stack frame holds the
+/// variables of all node types.
 fn table(out: &mut String, library: &Library) {
     for arm in library.arms.iter().filter(|a| !BY_HAND.contains(&a.message.as_str())) {
         let node = library.nodes.iter().find(|n| n.message == arm.message);
@@ -129,7 +130,7 @@ fn table(out: &mut String, library: &Library) {
     let _ = writeln!(out, "        _ => return None,\n    }})\n}}");
 }
 
-/// How each message of a tree is written.
+/// Generates the protobuf encoder of each message.
 pub(crate) fn encoders(library: &Library) -> String {
     let mut out = String::new();
     let nodes = library.nodes.iter().map(|node| node.message.as_str());

@@ -1,7 +1,8 @@
-//! C nodes to values. The functions for single nodes are written by the build script.
+//! Converts C parse tree nodes to Rust values. The build script generates the functions for
+//! individual node types.
 //!
-//! Every function here is unsafe for one reason: its pointers must be null or point into a parse tree
-//! whose memory lives until the function returns.
+//! Every function here is unsafe for one reason: its pointers must be null or point into a parse
+//! tree whose memory lives until the function returns.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char};
@@ -10,18 +11,18 @@ use pg_query::{NodeEnum, protobuf as pb};
 
 use crate::c;
 
-/// Something that a raw parse tree does not have; its name.
+/// The name of something that a raw parse tree should not contain.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Odd(pub(crate) &'static str);
 
 pub(crate) const TOO_DEEP: Odd = Odd("depth");
 
 thread_local! {
-    /// How many more levels the tree may have below the node at hand.
+    /// The number of levels that the tree may still have below the current node.
     static LEVELS_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 
-/// One level of the tree, for as long as its node is converted.
+/// A guard that uses up one level of the depth limit while a node is converted.
 struct Level;
 
 impl Level {
@@ -37,7 +38,7 @@ impl Drop for Level {
     }
 }
 
-/// Where a node's value goes: nodes are large, so each is built where it stays.
+/// The destination of a converted node. Nodes are large, so each is built in place.
 type Slot = Option<NodeEnum>;
 
 type Converter = unsafe fn(*const c::Node, &mut Slot) -> Result<(), Odd>;
@@ -66,7 +67,7 @@ mod generated {
 /// The version number that the library's own output carries.
 const VERSION: i32 = c::PG_VERSION_NUM as i32;
 
-/// The statements of a text.
+/// Converts the list of statements at the root of a parse tree.
 pub(crate) unsafe fn statements(
     tree: *const c::List,
     depth_max: usize,
@@ -109,7 +110,7 @@ unsafe fn items<'a>(
 unsafe fn list(list: *const c::List) -> Result<Vec<pb::Node>, Odd> {
     // SAFETY: as promised to this function.
     let items = unsafe { items(list)? };
-    // Nodes are large: no more room than is needed, as collecting results would take.
+    // Nodes are large, so allocate exactly. Collecting results would over-allocate.
     let mut nodes = Vec::with_capacity(items.len());
     for item in items {
         let slot = &mut nodes.push_mut(pb::Node { node: None }).node;
@@ -137,18 +138,18 @@ unsafe fn pointer(at: *const c::Node) -> Result<Option<Box<pb::Node>>, Odd> {
     Ok(Some(boxed))
 }
 
-/// A text, or an empty one for null.
+/// Copies a C string. Null becomes the empty string.
 unsafe fn text(text: *const c_char) -> Result<String, Odd> {
     if text.is_null() {
         return Ok(String::new());
     }
     // SAFETY: not null, so it is a C string of the tree.
     let text = unsafe { CStr::from_ptr(text) };
-    // Names are cut after 63 bytes, but between characters; anything else is not to be guessed at.
+    // PostgreSQL truncates names to 63 bytes at a character boundary, so invalid UTF-8 is an error.
     text.to_str().map(str::to_owned).map_err(|_| Odd("text that is not UTF-8"))
 }
 
-/// A one-letter text, or an empty one for zero.
+/// Converts a C character to a one-letter string. Zero becomes the empty string.
 fn letter(letter: c_char) -> String {
     match u8::try_from(letter) {
         Ok(0) | Err(_) => String::new(),

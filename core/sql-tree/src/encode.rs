@@ -1,5 +1,8 @@
-//! A tree as the bytes that the printer reads, in one pass. The parser crate's own encoder measures each node once more for each
-//! node above it: a chain of two thousand operators took seconds. Here a length is filled in once what it measures is written.
+//! Encodes a parse tree as protobuf for the deparser, in one pass.
+//!
+//! The `pg_query` crate's encoder measures each node again for each of its ancestors, so a chain of
+//! two thousand operators took seconds. This encoder fills in each length after it has written the
+//! message.
 
 use pg_query::{NodeEnum, protobuf as pb};
 
@@ -7,17 +10,17 @@ use pg_query::{NodeEnum, protobuf as pb};
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
 const LENGTH_FIRST: u64 = 2;
-/// A length is written in so many bytes, whatever it is: the most that a reader takes.
+/// The fixed size of an encoded length, in bytes. This is the most that a decoder accepts.
 const LENGTH_BYTES: usize = 5;
 
 /// A node, or a tree of them.
 pub(crate) trait Message {
-    /// Appends its fields.
+    /// Appends the message's fields to `out`.
     fn write(&self, out: &mut Vec<u8>);
 }
 
 trait Field {
-    /// Appends it under its number, unless it has the value that a missing field has.
+    /// Appends the field with its field number, unless it has the default value.
     fn put(&self, number: u32, out: &mut Vec<u8>);
 }
 
@@ -123,7 +126,7 @@ macro_rules! integers {
     ($($sort:ty),*) => { $(
         impl Field for $sort {
             fn put(&self, number: u32, out: &mut Vec<u8>) {
-                // One that is negative is written with all 64 bits.
+                // A negative value is written with all 64 bits.
                 let value = *self as u64;
                 if value != 0 {
                     key(number, VARINT, out);

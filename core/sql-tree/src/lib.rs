@@ -1,9 +1,11 @@
-//! SQL text to the parse tree of PostgreSQL's own grammar, without a detour over encoded bytes; and back.
+//! Parses SQL with PostgreSQL's own grammar, and prints parse trees as SQL.
 //!
-//! The parser crate hands its tree out as protobuf, which costs several times what parsing does. This
-//! crate reads the C structs where the parser left them and builds the same values. All unsafe code of
-//! the analysis is here; its soundness rests on two things only: that the bindings are made from the
-//! headers that the library is compiled from, and that a node's tag tells its type.
+//! The `pg_query` crate returns its tree through protobuf, which costs several times as much as
+//! parsing. This crate reads the parser's C structs directly and builds the same values.
+//!
+//! All unsafe code of the SQL analysis is here. Its soundness rests on two assumptions: the
+//! bindings are generated from the headers that the library is compiled from, and a node's tag
+//! identifies its type.
 
 #[allow(
     non_camel_case_types,
@@ -40,28 +42,28 @@ unsafe extern "C" {
     fn free(memory: *mut c_void);
 }
 
-/// Why a text has no parse tree.
+/// The reason why SQL could not be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ParseError {
-    /// The text has a zero byte, which no statement can have.
+    /// The input contains a zero byte, which is not valid in SQL.
     ZeroByte,
-    /// The grammar does not know the text.
+    /// The input has a syntax error.
     Syntax {
-        /// The parser's own words.
+        /// The parser's error message.
         message: String,
-        /// Where in the text, in characters from 1; 0 where it is not known.
+        /// The 1-based character position of the error, or 0 if it is unknown.
         position: u32,
     },
     /// The tree is deeper than was allowed.
     TooDeep,
-    /// The tree has something that no raw parse tree should have; names it.
+    /// The tree contains something that a raw parse tree should not. The field names it.
     Odd(&'static str),
 }
 
 impl std::fmt::Display for ParseError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::ZeroByte => f.write_str("the text has a zero byte"),
+            Self::ZeroByte => f.write_str("the query string contains a zero byte"),
             Self::Syntax { message, .. } => f.write_str(message),
             Self::TooDeep => f.write_str("the statement is nested too deeply"),
             Self::Odd(what) => write!(f, "the parse tree has an unexpected {what}"),
@@ -71,7 +73,8 @@ impl std::fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// The parser's memory for one text. While it lives, this thread parses nothing else.
+/// The parser's memory context for one input. The thread must not parse anything else while it
+/// exists.
 struct Memory(c::MemoryContext);
 
 impl Memory {
@@ -96,7 +99,7 @@ pub fn parse(text: &str) -> Result<pb::ParseResult, ParseError> {
     parse_within(text, usize::MAX)
 }
 
-/// The same, for a tree of at most `depth_max` nodes from its root to any leaf.
+/// Like [`parse`], but fails if a path from the root to a leaf has more than `depth_max` nodes.
 pub fn parse_within(text: &str, depth_max: usize) -> Result<pb::ParseResult, ParseError> {
     let text = CString::new(text).map_err(|_| ParseError::ZeroByte)?;
     let memory = Memory::enter();
@@ -117,7 +120,7 @@ pub fn parse_within(text: &str, depth_max: usize) -> Result<pb::ParseResult, Par
     })
 }
 
-/// A tree in the library's own encoding, in a time that grows with its size alone.
+/// Encodes a tree in libpg_query's protobuf format, in linear time.
 #[must_use]
 pub fn encode(tree: &pb::ParseResult) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1024);
@@ -125,9 +128,10 @@ pub fn encode(tree: &pb::ParseResult) -> Vec<u8> {
     bytes
 }
 
-/// The text of a tree, or the printer's own words why there is none: it has 2 MiB of stack, however large the thread's is.
+/// Prints a tree as SQL, or returns the deparser's error message. The deparser uses at most 2 MiB
+/// of stack, whatever the size of the thread's stack.
 ///
-/// The printer has faults: who relies on the text parses it again.
+/// The deparser has bugs. A caller that relies on the result must parse it again and compare.
 pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
     let mut bytes = encode(tree);
     let encoded = c::PgQueryProtobuf { len: bytes.len(), data: bytes.as_mut_ptr().cast() };
@@ -137,7 +141,7 @@ pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
         return Err(error.to_string());
     }
     if printed.query.is_null() {
-        return Err("there is no memory for the text".to_owned());
+        return Err("out of memory while printing the statement".to_owned());
     }
     // SAFETY: a C string that the library allocated for the caller; it is read before it is freed, and freed once.
     unsafe {
@@ -150,7 +154,7 @@ pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
 struct Failure;
 
 impl Failure {
-    /// The parser's error as a value; frees the original.
+    /// Converts the parser's error, if any, and frees the original.
     fn take(error: *mut c::PgQueryError) -> Option<ParseError> {
         if error.is_null() {
             return None;

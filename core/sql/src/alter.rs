@@ -1,4 +1,4 @@
-//! ALTER TABLE: which of its commands look at rows, and what they change.
+//! Analyses ALTER TABLE: the columns that each subcommand reads, and the changes that it makes.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::walk::Walk;
 
 use pb::AlterTableType as T;
 
-/// Whether a command looks at no row in a way that an error could show.
+/// Returns true if a subcommand reads no row values that an error could reveal.
 fn is_quiet(command: pb::AlterTableType) -> bool {
     matches!(
         command,
@@ -66,7 +66,7 @@ impl Walk<'_> {
         }
         let relation = alter.relation.clone();
         let found = self.altered(relation.as_ref(), false);
-        // Constraints may name what the text adds before them, or with them.
+        // A constraint may name columns that the same or an earlier subcommand adds.
         let mut added: Vec<String> = Vec::new();
         for command in &mut alter.cmds {
             let Some(NodeEnum::AlterTableCmd(command)) = command.node.as_mut() else { continue };
@@ -78,7 +78,7 @@ impl Walk<'_> {
             }
             let keeping = match command.subtype() {
                 T::AtAddConstraint | T::AtAddColumn => Keeping::of_element(command.def.as_deref()),
-                // What is masked because it is masked in the parent is not any more.
+                // Columns that inherit their masks from the parent lose them.
                 T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
                     Keeping::Code
                 }
@@ -90,7 +90,7 @@ impl Walk<'_> {
                     walk.push(Entry { source: Source::Known(added.clone()), ..Entry::derived("") });
                 }
                 if let Some(definition) = command.def.as_deref_mut() {
-                    // Rows that are there get values of the type.
+                    // Existing rows get values of this type.
                     if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
                         column.type_name.children(walk);
                     }
@@ -113,7 +113,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The parent's indexes, keys and bounds are built and checked over the rows of what becomes a partition.
+    /// Records the reads of ATTACH PARTITION. The parent's indexes, keys and bounds are built and
+    /// checked over the rows of the new partition.
     fn attached(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
         let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
             Some(NodeEnum::PartitionCmd(part)) => {
@@ -125,7 +126,8 @@ impl Walk<'_> {
         self.partition_added(parent);
     }
 
-    /// What refers to a row of the partition keeps it there, and the error quotes the key.
+    /// Records the reads of DETACH PARTITION. A foreign key that references one of its rows makes
+    /// the command fail, and the error quotes the key.
     fn detached(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
         let catalog = self.catalog;
@@ -137,7 +139,7 @@ impl Walk<'_> {
         self.reads_rows(Some(parent), &columns);
     }
 
-    /// Notes which columns of the rows that are there a command looks at.
+    /// Records the columns of existing rows that a subcommand reads.
     fn rows_of_command(&mut self, found: Option<&Relation>, command: &mut pb::AlterTableCmd) {
         if is_quiet(command.subtype()) {
             return;
@@ -145,7 +147,7 @@ impl Walk<'_> {
         let is_type = command.subtype() == T::AtAlterColumnType;
         let column = found.and_then(|f| Some((f, f.column(&command.name)?))).filter(|_| is_type);
         if column.is_some_and(|(of, c)| self.only_widens(of, c, command.def.as_deref())) {
-            // What it is made of is the column itself, which is not looked at.
+            // The USING expression is only the column itself, so it does not count as a read.
             if let Some(NodeEnum::ColumnDef(to)) =
                 command.def.as_deref_mut().and_then(|d| d.node.as_mut())
             {

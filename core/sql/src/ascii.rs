@@ -1,7 +1,7 @@
-//! A text in ASCII alone that means the same, character for character.
+//! Converts SQL to equivalent SQL that contains only ASCII characters.
 //!
-//! ASCII bytes are the same characters in every encoding that a client can have, so that nobody can read such a text
-//! otherwise than the analysis did, whatever `client_encoding` has become meanwhile (E1).
+//! ASCII bytes mean the same in every client encoding. PostgreSQL therefore reads the result
+//! exactly as the analysis did, even if `client_encoding` has changed in the meantime (E1).
 
 use std::fmt::Write as _;
 
@@ -9,8 +9,8 @@ use pg_query::protobuf::{ScanToken, Token};
 
 use crate::parse;
 
-/// Writes `text` in ASCII. `None` where no such text is known: with characters above ASCII inside of `U&''` beside a
-/// UESCAPE, or where it does not parse.
+/// Converts `text` to ASCII. Returns `None` if it does not parse, or if it has non-ASCII characters
+/// in a `U&''` literal with a UESCAPE clause.
 #[must_use]
 pub fn in_ascii(text: &str) -> Option<String> {
     if text.is_ascii() {
@@ -46,7 +46,7 @@ fn written(text: &str) -> Option<String> {
                 out.truncate(out.len() - 1);
                 out.push_str("nchar");
             }
-            // What stands before it may be a letter: `date'…'`.
+            // The preceding character may be a letter: `date'…'`.
             out.push_str(" E'");
             string(piece, &mut out)?;
             out.push('\'');
@@ -71,7 +71,7 @@ fn comment(piece: &str, out: &mut String) {
     out.extend(piece.chars().map(|c| if c.is_ascii() { c } else { '?' }));
 }
 
-/// A character of `U&''` or `U&""`.
+/// Writes one character of a `U&''` or `U&""` literal.
 fn unicode(character: char, out: &mut String) {
     if character.is_ascii() {
         out.push(character);
@@ -81,7 +81,8 @@ fn unicode(character: char, out: &mut String) {
     }
 }
 
-/// The inside of `U&""` for a name, quoted or not. As the server does, letters of ASCII alone are made small.
+/// Writes an identifier as the contents of `U&""`. Like PostgreSQL, folds only the ASCII letters of
+/// an unquoted identifier to lower case.
 fn identifier(piece: &str, out: &mut String) -> Option<()> {
     let quoted = piece.strip_prefix('"').map(|rest| rest.strip_suffix('"'));
     let (name, small) = match quoted {
@@ -98,7 +99,7 @@ fn identifier(piece: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// A character of `E''`.
+/// Writes one character of an `E''` literal.
 fn escaped(character: char, out: &mut String) {
     match character {
         '\\' => out.push_str("\\\\"),
@@ -109,7 +110,7 @@ fn escaped(character: char, out: &mut String) {
     }
 }
 
-/// The inside of `E''` for a string constant of any form.
+/// Writes a string constant of any form as the contents of `E''`.
 fn string(piece: &str, out: &mut String) -> Option<()> {
     if piece.starts_with('$') {
         let tag = piece.get(..=piece.get(1..)?.find('$')? + 1)?;
@@ -130,7 +131,7 @@ fn string(piece: &str, out: &mut String) -> Option<()> {
                 rest.next();
                 out.push_str("''");
             }
-            // The end, or a constant that goes on in another line.
+            // The constant ends here, or continues on another line.
             '\'' => to_next_part(&mut rest),
             character => escaped(character, out),
         }
@@ -138,7 +139,7 @@ fn string(piece: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Skips what stands between the parts of one constant: white space and comments to the end of their line.
+/// Skips the white space and line comments between the parts of a multi-line string constant.
 fn to_next_part(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) {
     while let Some(character) = rest.next() {
         match character {

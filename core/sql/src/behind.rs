@@ -1,6 +1,8 @@
-//! What runs behind a statement without being named in it: operators, casts, domains, and the defaults, checks,
-//! policies and triggers of the relations that it uses. Code that is not known to be harmless is opaque (E2) under its
-//! function's name, so that a policy which opens a function opens it here too.
+//! Finds the code that a statement runs implicitly: operators, casts, domain checks, and the
+//! defaults, checks, row security policies and triggers of the relations that it uses.
+//!
+//! Code that is not known to be harmless makes the statement opaque (E2) under the function's name.
+//! A policy that permits that function therefore permits its implicit calls too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,7 @@ use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
 use crate::parse;
 use crate::walk::Walk;
 
-/// Functions that make values of a row type out of documents.
+/// Functions that build values of a row type from documents.
 const POPULATING: &[&str] = &[
     "json_populate_record",
     "json_populate_recordset",
@@ -21,36 +23,38 @@ const POPULATING: &[&str] = &[
     "populate_record",
 ];
 
-/// Whether a function makes rows of the type of its first argument.
+/// Returns true if a function builds rows of the type of its first argument.
 pub(crate) fn makes_rows(name: &str) -> bool {
     POPULATING.contains(&name)
 }
 
-/// What a walk has seen that can make code run, until the end of the text.
+/// The constructs that can run implicit code, collected until the end of the query string.
 #[derive(Default)]
 pub(crate) struct Seen {
-    /// Last parts of the names of types.
+    /// The unqualified names of the types that are used.
     types: BTreeSet<String>,
-    /// The same of the columns of tables that the text makes: they matter once something is written.
+    /// The column types of the tables that the query string creates. They count only if something
+    /// is written.
     made: BTreeSet<String>,
-    /// Whether values of columns may be brought to one type with others.
+    /// True if column values may be coerced to a common type with other values.
     mixing: bool,
-    /// Whether any column may get its default.
+    /// True if any column may get its default value.
     defaults: bool,
-    /// Whether something is defined, altered or dropped.
+    /// True if an object is created, altered or dropped.
     defines: bool,
 }
 
-/// Whether a type's modifier is one that the server knows.
+/// Returns true if `node` is a type modifier that PostgreSQL accepts.
 fn is_modifier(node: &Node) -> bool {
     matches!(node.node, Some(NodeEnum::AConst(_) | NodeEnum::ColumnRef(_)))
 }
 
 impl Walk<'_> {
-    /// Notes a type that is named.
+    /// Records a use of a type name.
     pub(crate) fn see_type(&mut self, name: &pb::TypeName) {
         if !name.typmods.iter().all(is_modifier) {
-            // The server refuses it, and the printer of trees ends the process over it where its assertions are on.
+            // PostgreSQL rejects this, and the deparser aborts the process on it if its assertions
+            // are enabled.
             let why = "type modifiers must be simple constants or identifiers";
             self.opaque(OpaqueReason::Syntax(why.to_owned()));
         }
@@ -61,7 +65,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes the types of the columns of a table that is made.
+    /// Records the column types of a new table.
     pub(crate) fn see_columns(&mut self, elements: &[Node]) {
         for element in elements {
             if let Some(NodeEnum::ColumnDef(column)) = &element.node
@@ -72,7 +76,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes a call, which can be a cast in the notation of a function.
+    /// Records a call, which may be a function-style cast.
     pub(crate) fn see_call(&mut self, name: &str) {
         self.seen.mixing |= makes_rows(name);
         if self.tracks_types() {
@@ -80,22 +84,22 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes that values of several expressions are brought to one type.
+    /// Records that several expressions are coerced to a common type.
     pub(crate) fn see_mixing(&mut self) {
         self.seen.mixing = true;
     }
 
-    /// Notes that any column may get its default.
+    /// Records that any column may get its default value.
     pub(crate) fn see_defaults(&mut self) {
         self.seen.defaults = true;
     }
 
-    /// Notes that something is defined, altered or dropped: event triggers fire.
+    /// Records that an object is created, altered or dropped, which fires event triggers.
     pub(crate) fn see_definition(&mut self) {
         self.seen.defines = true;
     }
 
-    /// Notes that indexes are built anew which do not say of which table they are.
+    /// Records that indexes are rebuilt by a statement that does not name their table.
     pub(crate) fn rebuild_any(&mut self) {
         let catalog = self.catalog;
         for hook in catalog.behind().hooks.iter().filter(|hook| hook.event == HookEvent::Write) {
@@ -106,14 +110,14 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether code behind relations finds what it was written for: the session has the search path that the role begins with, or
-    /// one in which no name can mean two things, and nothing of its own hides a relation or a type.
+    /// Returns true if implicit code resolves names as intended: the search path is the role's
+    /// default or unambiguous, and no temporary relation shadows a relation or a type.
     fn finds_its_names(&self) -> bool {
         if self.names_changed || self.has_defined() || !self.names.standard_conforming_strings {
             return false;
         }
         let catalog = self.catalog.base();
-        // The server's own, too: the temporary schema comes before `pg_catalog`.
+        // System catalogs can be shadowed too: the temporary schema comes before `pg_catalog`.
         let hides = |name: &String| {
             name.starts_with("pg_")
                 || catalog.relations_named(name).next().is_some()
@@ -125,8 +129,8 @@ impl Walk<'_> {
         self.names.has_default_path() || self.names_are_unique()
     }
 
-    /// Whether code of users may make temporary relations: the session would find the rows of others there, and take the
-    /// relation for one of its own.
+    /// Returns true if a user-defined function may create temporary relations. The session would
+    /// treat such a relation as its own, although it may hold data from elsewhere.
     fn makes_temporary(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
         if function < FIRST_USER_OID || !seen.insert(function) {
             return false;
@@ -152,13 +156,15 @@ impl Walk<'_> {
             })
     }
 
-    /// Whether nothing in the schemas of the search path has the name of something elsewhere.
+    /// Returns true if no object in the schemas of the search path shares its name with an object
+    /// elsewhere.
     fn names_are_unique(&self) -> bool {
         let catalog = self.catalog.base();
         let path: Vec<&str> = self.names.path().filter(|s| !s.starts_with("pg_temp")).collect();
         let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
         let own = |f: &&Function| catalog.body(f.oid).is_none_or(|body| body.extension.is_none());
-        // Those of an extension are for its own types, and code that sessions find by default finds them there too.
+        // An extension's operators are for its own types, and resolve the same way with the default
+        // path.
         let of_extension = |operator: &Operator| {
             let body = catalog.body(operator.function);
             self.names.begins_with(&operator.schema)
@@ -173,8 +179,8 @@ impl Walk<'_> {
             && !self.lacks_meanings(&path)
     }
 
-    /// Whether the search path leaves out what means something else than the server's own of the same name, and code by default finds:
-    /// functions that are called like the server's, and how `citext` compares.
+    /// Returns true if the search path omits a default schema that overrides built-in behaviour:
+    /// functions with the names of built-in ones, or the comparison of `citext`.
     fn lacks_meanings(&self, path: &[&str]) -> bool {
         let catalog = self.catalog.base();
         let is_left_out = |schema: &String| {
@@ -191,7 +197,8 @@ impl Walk<'_> {
                 && catalog.relations().iter().any(folds))
     }
 
-    /// Notes the words of a body as types: variables have some, and none are told by themselves.
+    /// Records every word of a function body as a possible type name, because the types of its
+    /// variables are not reported separately.
     pub(crate) fn code_words(&mut self, text: &str) {
         if self.tracks_types() {
             let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -204,7 +211,7 @@ impl Walk<'_> {
         !behind.casts.is_empty() || !behind.domains.is_empty()
     }
 
-    /// An operator as the grammar writes it.
+    /// Records a use of an operator, given its name as it appears in the parse tree.
     pub(crate) fn operator(&mut self, name: &[Node]) {
         match name {
             [] => {}
@@ -228,7 +235,8 @@ impl Walk<'_> {
         }
     }
 
-    /// An operator by its name alone: every one that users made and that is visible can be meant.
+    /// Records a use of an unqualified operator. Every visible user-defined operator of that name
+    /// counts as called.
     pub(crate) fn operator_named(&mut self, name: &str) {
         let catalog = self.catalog;
         if catalog.operators_named(name).next().is_none() {
@@ -261,7 +269,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Runs a function that users made: notes it, and that it is opaque where it is not known to be harmless.
+    /// Records a call of a user-defined function. The statement is opaque unless the function is
+    /// known to be harmless.
     pub(crate) fn run(&mut self, function: u32) {
         self.ran_code |= function >= FIRST_USER_OID && !self.is_compiled(function);
         if let Some(body) = self.harmless(function) {
@@ -275,7 +284,8 @@ impl Walk<'_> {
         self.opaque(OpaqueReason::UntrustedFunction(name));
     }
 
-    /// Looks at what the whole text uses, and notes what runs behind that.
+    /// Records the implicit code of everything that the query string uses. Called once, after the
+    /// last statement.
     pub(crate) fn settle(&mut self) {
         let catalog = self.catalog;
         if !catalog.knows_behind() {
@@ -283,7 +293,7 @@ impl Walk<'_> {
         }
         if !catalog.behind().hooks.is_empty() {
             let maintains = self.facts.kinds.contains(&Kind::Maintenance);
-            // LOCK names relations and looks at no row of them.
+            // LOCK names relations but reads none of their rows.
             let locks = self.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
             let read = if locks { Vec::new() } else { self.read_oids() };
             for oid in read {
@@ -318,13 +328,14 @@ impl Walk<'_> {
         self.policy_columns(relation);
     }
 
-    /// Whether row security filters what this session sees.
+    /// Returns true if row security applies to this session's reads of `relation`.
     fn under_policy(&self, relation: &Relation) -> bool {
         let forced = self.catalog.hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
         relation.row_security && (forced || relation.owner != self.names.role)
     }
 
-    /// A policy filters rows by columns: where they are masked, which rows there are tells of them (E3).
+    /// Records the columns that row security policies read. If one is masked, the set of visible
+    /// rows reveals its values (E3).
     fn policy_columns(&mut self, relation: &Relation) {
         let catalog = self.catalog;
         if !self.under_policy(relation) {
@@ -370,9 +381,9 @@ impl Walk<'_> {
         }
     }
 
-    /// Code behind a relation runs. Whoever put it there sees all columns as they are, or was asked for it: definitions are
-    /// judged when they are made (`late`). So it may run, and what it says and stores is looked at where that shows. What the
-    /// session gives it to find under its names is not what it was written for.
+    /// Records that a relation's implicit code runs. Its author had unmasked access or an approval
+    /// (see `concurrent_ddl`), so it may run; its output is checked where it becomes visible. If
+    /// the session could change its name resolution, it is analysed like any other call.
     fn hook_runs(&mut self, relation: &Relation, hook: &Hook) {
         let makes = |function| self.makes_temporary(function, &mut BTreeSet::new());
         if hook.event != HookEvent::Rule && self.finds_its_names() && !makes(hook.function) {
@@ -387,7 +398,8 @@ impl Walk<'_> {
         }
     }
 
-    /// What runs behind the rows that foreign keys change along with those of a relation.
+    /// Records the implicit code of the relations that foreign key actions change when rows of
+    /// relation `oid` change.
     fn foreign_actions(&mut self, oid: u32) {
         let catalog = self.catalog;
         let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
@@ -400,7 +412,7 @@ impl Walk<'_> {
                 }
                 next.push(key.relation);
                 next.extend(catalog.children(key.relation));
-                // The server acts in the owner's name, past row security.
+                // PostgreSQL runs these actions as the table's owner, bypassing row security.
                 let runs = |hook: &&Hook| {
                     use HookEvent as E;
                     !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
@@ -425,7 +437,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Casts and checks of domains that can run: those between types that the text has to do with.
+    /// Records the casts and domain checks that can run, given the types that the query string
+    /// uses.
     fn conversions(&mut self) {
         let catalog = self.catalog;
         let behind = catalog.behind();
@@ -434,10 +447,10 @@ impl Walk<'_> {
         if writes {
             self.seen.types.append(&mut self.seen.made);
         }
-        // What was made may have columns of every type that was read.
+        // A new relation may have columns of any type that was read.
         let fills_new = writes && self.has_defined();
         self.name_types_below();
-        // What is known to read relations counts too: its reads are the text's (E3).
+        // A harmless function that reads relations counts too: its reads are the statement's (E3).
         let harmful = |walk: &mut Self, oid: u32| {
             walk.harmless(oid).is_none_or(|facts| !facts.reads.is_empty())
         };
@@ -483,7 +496,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A value of a named type is made with values of the types below it.
+    /// Adds the base types of all named domains, because a domain value is built from a value of
+    /// its base type.
     fn name_types_below(&mut self) {
         let domains = &self.catalog.behind().domains;
         loop {
@@ -497,7 +511,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes that every value of a domain is looked at, and checked anew.
+    /// Records that every stored value of a domain is read and checked again.
     pub(crate) fn values_of_domain(&mut self, name: &[String]) {
         let catalog = self.catalog;
         let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
@@ -509,7 +523,7 @@ impl Walk<'_> {
             domain.functions.iter().for_each(|function| self.run(*function));
             for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
                 if self.types_of(&[relation.oid]).contains_key(&domain.name) {
-                    // Inside of what other types, is not told: all that users made.
+                    // The domain may be nested in any user-defined type, so count all such columns.
                     let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
                     let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
                     self.reads_rows(Some(relation), &columns);
@@ -518,7 +532,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The types of the columns of relations and of what those are made of; whether inside of another value.
+    /// Returns the column types of `relations` and their component types. The flag is true if the
+    /// type is nested in another value.
     fn types_of(&self, relations: &[u32]) -> BTreeMap<String, bool> {
         let mut found = BTreeMap::new();
         let mut next = Vec::new();
@@ -552,17 +567,17 @@ impl Walk<'_> {
     }
 }
 
-/// Whether statements of these kinds change or delete rows that foreign keys point to.
+/// Returns true if statements of these kinds can trigger foreign key actions.
 fn kinds_act(kinds: &BTreeSet<Kind>) -> bool {
     [Kind::Update, Kind::Delete, Kind::Merge].iter().any(|kind| kinds.contains(kind))
 }
 
-/// The last part of a type's name, without length and brackets.
+/// Returns the unqualified name of a type, without modifiers and array brackets.
 fn last_of(name: &str) -> String {
     split(name.split(['[', '(']).next().unwrap_or_default()).1
 }
 
-/// The schema and the name of a type as `format_type` prints it.
+/// Splits the output of `format_type` into schema and name.
 fn split(name: &str) -> (String, String) {
     let mut parts = vec![String::new()];
     let mut quoted = false;

@@ -1,5 +1,7 @@
-//! Changes of views: what they write in the relation below. The server changes a view only where it is
-//! a plain one over a single relation; any other needs a trigger or a rule, which is opaque anyway.
+//! Maps writes to a view onto its base relation.
+//!
+//! PostgreSQL updates a view automatically only if it is a simple view of one relation. Any other
+//! view needs a trigger or a rule, which is opaque anyway.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -14,7 +16,7 @@ use crate::query::alias_of;
 use crate::walk::{VIEW_DEPTH_MAX, Walk};
 use crate::{limits, mask, parse};
 
-/// The relation below a plain view, and which of its columns each column of the view is.
+/// The base relation of a simple view, and the base column of each view column.
 pub(crate) struct Below {
     pub(crate) base: Relation,
     only: bool,
@@ -22,7 +24,7 @@ pub(crate) struct Below {
 }
 
 impl Below {
-    /// The columns below those of `view` that are called `names`.
+    /// Returns the base columns of the columns `names` of `view`.
     pub(crate) fn columns_of(&self, view: &Relation, names: &[String]) -> Vec<String> {
         let at = |name: &String| view.columns.iter().position(|c| c.name == *name);
         let below = |name| self.columns.get(at(name)?)?.clone();
@@ -31,7 +33,7 @@ impl Below {
 }
 
 impl Walk<'_> {
-    /// Notes what a change of `columns` of a view does below it.
+    /// Records the writes to the base relation that result from writing `columns` of a view.
     pub(crate) fn write_below(&mut self, view: &Relation, columns: &[String]) {
         self.follow_view(view);
         if self.too_deep {
@@ -48,7 +50,8 @@ impl Walk<'_> {
         self.view_depth -= 1;
     }
 
-    /// What is masked in a relation that is changed: in a view, what is masked below it.
+    /// Returns the masks of a write's target. For a view, these include the masks of its base
+    /// columns.
     pub(crate) fn masks_of_target(&mut self, relation: &Relation) -> BTreeMap<String, ColumnMask> {
         let Some(masks) = self.masks else { return BTreeMap::new() };
         let mut found = mask::of(self.catalog, masks, relation, false);
@@ -64,8 +67,8 @@ impl Walk<'_> {
         found
     }
 
-    /// Whether a change of a view may look at `columns` of it: they are open ones of a relation below, and so is what decides
-    /// which rows the view has.
+    /// Returns true if a write to a view may read `columns`. They must be unmasked base columns,
+    /// and the view's row filter must not use masked columns.
     pub(crate) fn may_look_below(&mut self, view: &Relation, columns: &[String]) -> bool {
         let Some(masks) = self.masks else { return true };
         let Some(below) = self.below(view).filter(|below| below.base.definition.is_none()) else {
@@ -103,7 +106,7 @@ impl Walk<'_> {
     }
 }
 
-/// The column of `base` that an output column is, if it is no more than that.
+/// Returns the column of `base` that an output column refers to, if it is a plain column reference.
 fn base_column(target: &Node, base: &Relation, renames: &[String]) -> Option<String> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     let Some(NodeEnum::ColumnRef(pb::ColumnRef { fields, .. })) = &target.val.as_deref()?.node
@@ -118,7 +121,7 @@ fn base_column(target: &Node, base: &Relation, renames: &[String]) -> Option<Str
     found.map(|c| c.name.clone())
 }
 
-/// A view with the rows of another and none of its columns.
+/// Returns a copy of `view` that selects the same rows but none of their columns.
 fn rows_of(view: &Relation) -> Option<Relation> {
     let mut tree = parse::parse(view.definition.as_deref()?).ok()?;
     let [pb::RawStmt { stmt: Some(statement), .. }] = tree.stmts.as_mut_slice() else {

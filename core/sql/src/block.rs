@@ -1,5 +1,7 @@
-//! DO blocks that hold nothing but plain definitions. PostgreSQL has no CREATE TYPE IF NOT EXISTS and no ADD CONSTRAINT
-//! IF NOT EXISTS, so migration tools write the block that ignores the error. Any other block is code, and opaque.
+//! Analyses DO blocks that contain only simple DDL.
+//!
+//! PostgreSQL has no CREATE TYPE IF NOT EXISTS and no ADD CONSTRAINT IF NOT EXISTS, so migration
+//! tools use a block that ignores the error. Any other block is opaque.
 
 use pg_query::{NodeEnum, protobuf as pb};
 
@@ -8,7 +10,8 @@ use crate::parse;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Walks the statements of a block of definitions; false where the block may be anything else.
+    /// Analyses the statements of a DO block. Returns false if the block may contain anything but
+    /// simple DDL.
     pub(crate) fn block(&mut self, block: &pb::DoStmt) -> bool {
         let Some(inner) = body(block).and_then(definitions) else { return false };
         let Ok(levels) = limits::check(inner) else { return false };
@@ -30,7 +33,8 @@ impl Walk<'_> {
     }
 }
 
-/// Definitions that need no rewriting, and after which, whether they worked or not, names mean the same.
+/// Returns true for DDL that needs no rewrite and does not affect name resolution, whether it
+/// succeeds or fails.
 fn is_followed(statement: &NodeEnum) -> bool {
     match statement {
         NodeEnum::CreateEnumStmt(_) => true,
@@ -42,7 +46,7 @@ fn is_followed(statement: &NodeEnum) -> bool {
     }
 }
 
-/// The text of a block in PL/pgSQL.
+/// Returns the body of a DO block if its language is PL/pgSQL.
 fn body(block: &pb::DoStmt) -> Option<&str> {
     let mut body = None;
     for argument in &block.args {
@@ -57,8 +61,10 @@ fn body(block: &pb::DoStmt) -> Option<&str> {
     body
 }
 
-/// The statements of `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`. PL/pgSQL reads words with the server's own
-/// scanner, and takes a statement that begins with none of its own words for SQL, up to the semicolon.
+/// Returns the statements of `BEGIN …; [EXCEPTION WHEN a OR b THEN NULL;] END`.
+///
+/// PL/pgSQL uses PostgreSQL's own scanner. It treats a statement that does not start with a
+/// PL/pgSQL keyword as SQL, up to the semicolon.
 fn definitions(body: &str) -> Option<&str> {
     let scanned = pg_query::scan(body).ok()?;
     let mut words = Vec::new();
@@ -81,7 +87,7 @@ fn definitions(body: &str) -> Option<&str> {
         if !is(at, "when") {
             return None;
         }
-        // The conditions are names; what is done about them is nothing.
+        // The conditions must be names, and the handler must do nothing.
         while is(at, "when") || is(at, "or") {
             let name = words.get(at + 1)?.2;
             name.chars().all(|c| c.is_ascii_alphabetic() || c == '_').then_some(())?;

@@ -1,7 +1,8 @@
-//! Bodies of functions that users made: which are known to do nothing but compute and read.
+//! Decides which user-defined functions are harmless: known to only compute and read.
 //!
-//! A function is harmless where everything that it can do is known: an SQL body of plain queries, an aggregate of
-//! harmless functions, a function in C that is known to compute. What its body reads counts as read by the statement that calls it.
+//! A function is harmless if everything that it can do is known. Examples are an SQL body of plain
+//! queries, an aggregate of harmless functions, and a C function that is known to only compute. The
+//! reads of a body count as reads of the calling statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -18,31 +19,33 @@ use crate::walk::Walk;
 use crate::{compiled, functions};
 use crate::{mask, parse};
 
-/// Functions that call functions are followed this deep.
+/// The maximum depth of nested function calls that is analysed.
 const BODY_DEPTH_MAX: usize = 16;
-/// One text analyses at most this many bodies.
+/// The maximum number of function bodies that are analysed for one query string.
 const BODIES_MAX: usize = 256;
 
-/// What bodies were found to do; `None` for those that are not known to be harmless.
+/// The cached facts of function bodies, and the state of their analysis. `None` marks a function
+/// that is not known to be harmless.
 #[derive(Default)]
 pub(crate) struct Bodies {
     known: BTreeMap<u32, Option<Rc<StatementFacts>>>,
     open: BTreeSet<u32>,
-    /// Those that are open and were called within: what was found there rests on them.
+    /// The functions under analysis that were called recursively. Results found since then depend
+    /// on them.
     called_open: BTreeSet<u32>,
-    /// What was found on the way rests on a judgement that is not over.
+    /// The functions whose results depend on an analysis that is still in progress.
     resting: Vec<u32>,
     depth: usize,
-    /// How many were looked at, under whatever names.
+    /// The number of bodies analysed so far, under any search path.
     judged: usize,
-    /// Functions that the body at hand may call: see [`compiled::given_expressions`].
+    /// The functions that the current body may call. See [`compiled::given_expressions`].
     allowed: Vec<String>,
-    /// The session's names, where those at hand are a definition's.
+    /// The session's name resolution state, saved while a definition is analysed under its own.
     pub(crate) session: Option<Names>,
 }
 
 impl Bodies {
-    /// Names mean something else from here on.
+    /// Clears the cache, because names resolve differently from now on.
     pub(crate) fn forget(&mut self) {
         self.known.clear();
         self.session = None;
@@ -50,21 +53,22 @@ impl Bodies {
 }
 
 impl Walk<'_> {
-    /// What a function reads and calls, where it is known to do nothing else.
+    /// Returns the reads and calls of a function, or `None` if it may do anything else.
     pub(crate) fn harmless(&mut self, oid: u32) -> Option<Rc<StatementFacts>> {
         if self.has_defined() && (self.code_changed || !self.is_compiled(oid)) {
-            // The names in a body mean what they mean when it runs.
+            // The names in a body are resolved when it runs.
             return None;
         }
         if let Some(known) = self.bodies.known.get(&oid) {
             return known.clone();
         }
         if self.bodies.open.contains(&oid) {
-            // It adds nothing to what the others of its circle do: overloads of one name often call each other.
+            // A recursive call adds nothing to its cycle. Overloads of one name often call each
+            // other.
             self.bodies.called_open.insert(oid);
             return Some(Rc::default());
         }
-        // What calls nothing leads no further.
+        // A compiled function calls nothing, so it does not count towards the limits.
         let steps = usize::from(!self.is_compiled(oid));
         if steps > 0 && (self.bodies.depth >= BODY_DEPTH_MAX || self.bodies.judged >= BODIES_MAX) {
             return None;
@@ -82,7 +86,7 @@ impl Walk<'_> {
         self.bodies.called_open.remove(&oid);
         self.bodies.known.insert(oid, found.clone());
         if self.bodies.called_open.is_empty() {
-            // All of a circle do together what the first of it does.
+            // All functions of a cycle get the facts of the first one.
             for member in self.bodies.resting.split_off(resting) {
                 self.bodies.known.insert(member, found.clone());
             }
@@ -92,7 +96,7 @@ impl Walk<'_> {
         found
     }
 
-    /// Whether a function has no names that anything could change the meaning of.
+    /// Returns true if a function is compiled code, and so contains no names to resolve.
     pub(crate) fn is_compiled(&self, oid: u32) -> bool {
         let compiled = |oid: u32| {
             let language = self.catalog.function_by_oid(oid).map(|f| f.language.as_str());
@@ -103,12 +107,13 @@ impl Walk<'_> {
         compiled(oid) && support.iter().all(|part| compiled(*part))
     }
 
-    /// Whether what a function reads is settled, whoever calls it: its names were resolved for good, or it has none.
+    /// Returns true if a function reads the same relations for every caller: its names were
+    /// resolved at creation, or it has none.
     pub(crate) fn has_fixed_names(&self, oid: u32) -> bool {
         self.is_compiled(oid) || self.catalog.body(oid).is_some_and(|body| body.parsed)
     }
 
-    /// Whether a statement leaves every function, operator and cast as it was: those that are known not to touch any.
+    /// Returns true if a statement is known not to change any function, operator or cast.
     pub(crate) fn keeps_code(statement: &NodeEnum) -> bool {
         use NodeEnum as N;
         matches!(
@@ -135,14 +140,16 @@ impl Walk<'_> {
                 | N::AlterTableStmt(_)
         ) || match statement {
             N::CreateSchemaStmt(create) => create.schema_elts.is_empty(),
-            // To rename or move a relation touches no code. What finds it by its name is another matter: see `harmless`.
+            // Renaming or moving a relation changes no code. `harmless` handles code that looks it
+            // up by name.
             N::RenameStmt(rename) => is_of_relation(rename.rename_type()),
             N::AlterObjectSchemaStmt(moved) => is_of_relation(moved.object_type()),
             _ => false,
         }
     }
 
-    /// Whether a statement leaves every relation there. One that alters a table may drop a sequence with a column.
+    /// Returns true if a statement is known not to remove any relation. ALTER TABLE may drop a
+    /// sequence together with a column.
     pub(crate) fn keeps_relations(statement: &NodeEnum) -> bool {
         use NodeEnum as N;
         let alters = matches!(
@@ -208,7 +215,8 @@ impl Walk<'_> {
         Some(Rc::new(all))
     }
 
-    /// Walks a body as a text of its own. `resolved`: every name in it has its schema.
+    /// Analyses a body as a separate query string. `resolved` is true if every name in it is
+    /// schema-qualified.
     fn analysed(
         &mut self,
         function: &Function,
@@ -228,14 +236,16 @@ impl Walk<'_> {
         })
     }
 
-    /// Whether a text of so many levels can be walked on this stack; if not, the whole text starts again on a larger one.
+    /// Returns true if a tree of depth `levels` fits on this stack. If it does not, the whole
+    /// analysis restarts on a larger stack.
     pub(crate) fn fits(&mut self, levels: usize) -> bool {
         let fits = parse::fits_here(levels);
         self.too_deep |= !fits;
         fits
     }
 
-    /// Runs `work` on a walk of a body's own; what it found, where that is nothing but queries.
+    /// Runs `work` with a separate analyser for a function body. Returns the body's facts if it
+    /// consists only of queries.
     pub(crate) fn inside(
         &mut self,
         names: &Names,
@@ -250,7 +260,8 @@ impl Walk<'_> {
         let allowed = self.bodies.allowed.clone();
         below.made.clone_from(&self.made);
         std::mem::swap(&mut below.bodies, &mut self.bodies);
-        // What it calls finds names as it does while it runs. Names that were resolved for good say nothing of that.
+        // Callees resolve names with this body's search path. A body resolved at creation has no
+        // path of its own.
         let own_path = !resolved || !names.search_path.is_empty();
         let before = (own_path && below.bodies.session.as_ref() != Some(names)).then(|| {
             let session = below.bodies.session.replace(names.clone());
@@ -278,14 +289,15 @@ impl Walk<'_> {
         (plain && computes).then(|| Rc::new(facts))
     }
 
-    /// How names are found while the function runs: as the caller finds them, unless it has settings of its own.
+    /// Returns the name resolution state inside a function: the caller's, with the function's own
+    /// settings applied.
     pub(crate) fn names_inside(
         &mut self,
         function: &Function,
         body: &FunctionBody,
         resolved: bool,
     ) -> Option<Names> {
-        // Bodies that are text are resolved when they run: see `Walk::expand_view`.
+        // Bodies stored as strings are resolved when they run: see `Walk::expand_view`.
         let mut names =
             self.bodies.session.get_or_insert_with(|| Names::clone(&self.names)).clone();
         if resolved {
@@ -305,7 +317,7 @@ impl Walk<'_> {
         (!by_role || !function.security_definer).then_some(names)
     }
 
-    /// The statements of a body; whether all are queries.
+    /// Analyses the statements of a body. Returns true if all of them are queries.
     pub(crate) fn body(&mut self, tree: &mut pb::ParseResult) -> bool {
         tree.stmts.iter_mut().filter_map(|raw| raw.stmt.as_deref_mut()).all(|s| self.query(s))
     }
@@ -329,12 +341,12 @@ impl Walk<'_> {
         true
     }
 
-    /// Counts what a harmless function reads and calls as the statement's own. A body cannot be rewritten: where it
-    /// reads what is masked, nothing may run.
+    /// Adds the reads and calls of a harmless function to the statement's facts. A body cannot be
+    /// rewritten, so the statement is refused if the body reads masked columns.
     pub(crate) fn include(&mut self, function: u32, body: &StatementFacts) {
         let found = self.catalog.function_by_oid(function);
         let name = found.map(|f| format!("{}.{}", f.schema, f.name));
-        // Policy may open such a function by its name, whatever it reads.
+        // Policy may permit such a function by name, whatever it reads.
         let by_name = found.is_some_and(|f| f.language == "plpgsql")
             && self.catalog.body(function).is_some_and(|body| !body.trigger);
         if by_name && !body.reads.is_empty() {
@@ -372,8 +384,8 @@ fn is_of_relation(kind: pb::ObjectType) -> bool {
     )
 }
 
-/// Whether the server finds the same words in a body whatever `standard_conforming_strings` is while it runs. With `off` a
-/// backslash before a quote keeps the string open, as it always does in `E'…'`.
+/// Returns true if a body has the same tokens whatever the value of `standard_conforming_strings`.
+/// With `off`, a backslash escapes a quote, as it always does in `E'…'`.
 pub(crate) fn reads_alike(text: &str) -> bool {
     let is_plain = |token: &pb::ScanToken| {
         let place = |at: i32| usize::try_from(at).unwrap_or(usize::MAX);
@@ -384,7 +396,7 @@ pub(crate) fn reads_alike(text: &str) -> bool {
         || pg_query::scan(text).is_ok_and(|scanned| scanned.tokens.iter().all(is_plain))
 }
 
-/// The level of a body's arguments: their names, and the function's for those that it qualifies.
+/// Returns the scope of a function's arguments, which the function's name may qualify.
 fn arguments(function: &Function, body: &FunctionBody) -> Level {
     let named: Vec<String> = body.arguments.iter().filter(|a| !a.is_empty()).cloned().collect();
     let rows = named.iter().map(|a| Entry { unqualified: false, ..Entry::derived(a) });

@@ -1,5 +1,7 @@
-//! Whether a condition can leave rows of a change out: best effort against conditions that hold for every row. That it
-//! leaves out most of them is shown in `extent`, or counted.
+//! Detects, on a best-effort basis, write conditions that are true for every row.
+//!
+//! Whether a condition matches only a few rows is established by `write_extent`, or by counting the
+//! rows.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
@@ -8,25 +10,26 @@ use crate::children::{Children, Visitor, descend};
 use crate::parse;
 use crate::scope::SYSTEM_COLUMNS;
 
-/// So many arms of an OR are compared with each other.
+/// The maximum number of OR arms that are compared with each other.
 const ARMS_MAX: usize = 64;
 
-/// What a change is about, as its conditions name it.
+/// The target relation of a write, as its conditions refer to it.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     /// The name that qualifies its columns.
     pub(crate) alias: &'a str,
-    /// `None`: what it has is not known.
+    /// The relation, or `None` if its columns are unknown.
     pub(crate) relation: Option<&'a Relation>,
 }
 
-/// Whether `condition` can be false for a row of `target`.
+/// Returns true if `condition` can be false for a row of `target`.
 pub(crate) fn bounds(condition: &Node, target: Target<'_>) -> bool {
     !always(condition, target)
 }
 
 impl Target<'_> {
-    /// Whether `column` may be one of the target's. What another table's columns say is the same for each of its rows.
+    /// Returns true if `column` may belong to the target. Another table's columns do not depend on
+    /// the target's row.
     fn may_have(self, column: &pb::ColumnRef) -> bool {
         match parse::strings(&column.fields).as_slice() {
             [.., table, _] => table == self.alias,
@@ -40,7 +43,7 @@ impl Target<'_> {
     }
 }
 
-/// Looks for something that depends on a row of the target.
+/// A visitor that searches for a dependency on the target's row.
 struct Rows<'a> {
     target: Target<'a>,
     found: bool,
@@ -53,7 +56,7 @@ impl Visitor for Rows<'_> {
             Some(NodeEnum::CurrentOfExpr(_)) => self.found = true,
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
-                // What the walk does not know is opaque there; here it is only not a column.
+                // The analyser reports unknown nodes as opaque. Here they are just not columns.
                 let _ = descend(inner, self);
             }
             None => {}
@@ -67,7 +70,7 @@ impl Visitor for Rows<'_> {
     }
 }
 
-/// Visits what a subquery computes, from where, and under which conditions.
+/// Visits the select list, FROM clause, conditions and set operation arms of a subquery.
 pub(crate) fn clauses(select: &mut pb::SelectStmt, visitor: &mut impl Visitor) {
     select.target_list.children(visitor);
     select.where_clause.children(visitor);
@@ -113,7 +116,7 @@ fn boolean(expression: &pb::BoolExpr, target: Target<'_>) -> bool {
     }
 }
 
-/// Whether two arms are a condition and its opposite.
+/// Returns true if two of the arms are a condition and its negation.
 fn covers(arms: &[Node]) -> bool {
     let arms = arms.get(..ARMS_MAX).unwrap_or(arms);
     let pairs =

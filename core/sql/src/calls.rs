@@ -1,4 +1,4 @@
-//! Functions: which calls are known to be harmless.
+//! Analyses function calls, and decides which are known to be harmless.
 
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::catalog::FIRST_USER_OID;
@@ -15,7 +15,7 @@ use crate::walk::Walk;
 use crate::{copies, guard, matching, parse, session};
 
 impl Walk<'_> {
-    /// A call in an expression.
+    /// Analyses a function call in an expression.
     pub(crate) fn call(&mut self, call: &mut pb::FuncCall) {
         let name = parse::strings(&call.funcname);
         let value = match (name.as_slice(), call.args.as_slice()) {
@@ -23,7 +23,7 @@ impl Walk<'_> {
             _ => None,
         };
         self.function_name(&name, value);
-        // Of the same thing there is one lock, however many rows.
+        // Constant arguments take one lock, however many rows there are.
         if !call.args.iter().all(matching::is_fixed) {
             self.advisory_lock(name.last().map_or("", String::as_str));
         }
@@ -41,7 +41,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A row that stands for its type keeps that where a subselect has taken the relation's place: `json_populate_record(t, …)`.
+    /// Casts a whole-row argument back to its relation's row type if a subselect has replaced the
+    /// relation, as in `json_populate_record(t, …)`.
     fn name_type_of_row(&mut self, row: Option<&mut pg_query::Node>) {
         let Some(row) = row else { return };
         let Some(NodeEnum::ColumnRef(named)) = &row.node else { return };
@@ -58,8 +59,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether `name(row)` is `row.name`, which the server takes it for before it looks for functions. Everything else is a
-    /// call, of a function that somebody may just have made.
+    /// Returns true if `name(row)` means `row.name`, which PostgreSQL tries before it looks for
+    /// functions. Anything else is a call, possibly of a function that was just created.
     fn is_column_of(&mut self, name: &str, row: &pg_query::Node) -> bool {
         let Some(NodeEnum::ColumnRef(row)) = &row.node else { return false };
         let entry = match parse::strings(&row.fields).as_slice() {
@@ -69,7 +70,8 @@ impl Walk<'_> {
         entry.is_some_and(|entry| !matches!(entry.hit(name), Hit::None | Hit::Maybe))
     }
 
-    /// Whether there is a type of this name: `name(value)` is a cast then. Base types are told by the functions that read them.
+    /// Returns true if a type of this name exists, so that `name(value)` is a cast. Base types are
+    /// recognised by their input functions.
     pub(crate) fn is_type(&self, name: &str) -> bool {
         let catalog = self.catalog;
         let last = |full: &str| full.rsplit('.').next().is_some_and(|last| last == name);
@@ -83,8 +85,11 @@ impl Walk<'_> {
                 .any(|r| r.name == name || r.columns.iter().any(|c| last(&c.type_name)))
     }
 
-    /// The setting that `FROM pg_settings WHERE name = '…'` pins: dump tools set one if it exists. Only the server's own view has
-    /// one row of each name, compared letter by letter: whatever else is called so may hold anything.
+    /// Returns the setting that `FROM pg_settings WHERE name = '…'` selects. Dump tools use this
+    /// form to change a setting only if it exists.
+    ///
+    /// Only the built-in view is known to have one row per name and an exact comparison. Another
+    /// relation of that name may contain anything.
     pub(crate) fn pins_setting(&mut self, select: &pb::SelectStmt) -> Option<String> {
         let [pg_query::Node { node: Some(NodeEnum::RangeVar(from)) }] =
             select.from_clause.as_slice()
@@ -94,7 +99,7 @@ impl Walk<'_> {
         let Some(NodeEnum::AExpr(condition)) = &select.where_clause.as_deref()?.node else {
             return None;
         };
-        // Operators of users are found behind the server's, unless the path says otherwise.
+        // Built-in operators take precedence, unless the path lists another schema first.
         let first = self.names.path().find(|schema| !schema.starts_with("pg_temp"));
         let equal = parse::strings(&condition.name) == ["="] && first == Some("pg_catalog");
         let Some(NodeEnum::ColumnRef(column)) = &condition.lexpr.as_deref()?.node else {
@@ -106,7 +111,7 @@ impl Walk<'_> {
         (may_be && self.is_of_server(from)).then(|| setting.to_ascii_lowercase())
     }
 
-    /// Whether a name stands for a relation of the server's own, and not for a query in WITH or something of users.
+    /// Returns true if a name refers to a system relation, and not to a CTE or a user's relation.
     fn is_of_server(&mut self, relation: &pb::RangeVar) -> bool {
         let is_query = relation.schemaname.is_empty()
             && self.ctes.iter().any(|(name, _)| *name == relation.relname);
@@ -118,7 +123,7 @@ impl Walk<'_> {
             }
     }
 
-    /// `set_config(name, value, local)` is SET.
+    /// Analyses `set_config(name, value, local)` like SET.
     fn set_config(&mut self, args: &[pg_query::Node]) {
         let named = args.iter().any(|a| matches!(a.node, Some(NodeEnum::NamedArgExpr(_))));
         let by_name = match args.first().map(|a| &a.node) {
@@ -138,13 +143,13 @@ impl Walk<'_> {
             _ => {
                 self.names_change();
                 self.opaque(OpaqueReason::Session(
-                    "set_config of a setting not written out".into(),
+                    "set_config with a setting name that is not a constant".into(),
                 ));
             }
         }
     }
 
-    /// Notes that a setting changes.
+    /// Records that a setting changes.
     pub(crate) fn setting(&mut self, setting: &str) {
         self.guard_change(setting);
         self.facts.settings.insert(setting.to_owned());
@@ -162,7 +167,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes a function by its name as written. `value`: its only argument, of which it can also be a column or a cast.
+    /// Records a call of the function `name`. `value` is its only argument, if it has exactly one.
+    /// The call may then be a column reference or a cast.
     pub(crate) fn function_name(&mut self, name: &[String], value: Option<&pg_query::Node>) {
         let (schema, name) = match name {
             [name] => ("", name.as_str()),
@@ -185,7 +191,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether the snapshot has the server's functions: it has all of them where it has `count`.
+    /// Returns true if the snapshot includes the built-in functions. It has all of them if it has
+    /// `count`.
     pub(crate) fn lists_functions(&self) -> bool {
         self.catalog.functions_named("count").any(|f| is_system_schema(&f.schema))
     }
@@ -202,7 +209,8 @@ impl Walk<'_> {
         self.facts.functions.insert(format!("{schema}.{name}"));
     }
 
-    /// Notes what a function's last name says of it, whatever functions of users have that name too.
+    /// Records what a function's unqualified name implies, even if user-defined functions share
+    /// that name.
     fn by_name(&mut self, name: &str) {
         if is_dynamic(name) {
             self.opaque(OpaqueReason::DynamicSql(name.to_owned()));
@@ -223,7 +231,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The functions that users made and that a call may reach.
+    /// Returns the user-defined functions that a call may resolve to.
     fn user_functions(&self, schema: &str, name: &str) -> Vec<u32> {
         if self.catalog.functions_named(name).next().is_none() {
             return Vec::new();

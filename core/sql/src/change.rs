@@ -1,4 +1,4 @@
-//! Changes: INSERT, UPDATE, DELETE, MERGE and their RETURNING lists.
+//! Analyses INSERT, UPDATE, DELETE and MERGE, and their RETURNING lists.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, Relation, StatementKind};
@@ -13,7 +13,7 @@ use crate::walk::Walk;
 use crate::{copies, offered, parse};
 
 impl Walk<'_> {
-    /// The target of a change as an entry; notes nothing.
+    /// Resolves the target of a write to a range entry, without recording a read or a write.
     pub(crate) fn target(&mut self, relation: &pb::RangeVar) -> (Option<Relation>, Entry) {
         let (alias, _) = alias_of(relation.alias.as_ref());
         let name = if alias.is_empty() { &relation.relname } else { alias };
@@ -32,7 +32,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The target of a change that happens now.
+    /// Resolves the target of a write that this statement performs.
     fn write_to(&mut self, relation: &pb::RangeVar) -> (Option<Relation>, Entry) {
         let target = self.target(relation);
         if target.0.is_none() {
@@ -70,8 +70,8 @@ impl Walk<'_> {
         self.returning = before;
     }
 
-    /// Puts a list of columns in place of `*`, so that each can give way to its mask, and keeps the
-    /// names of those that will.
+    /// Expands `*` in RETURNING, so that each column can be replaced by its mask. Gives columns
+    /// explicit output names, so that masking does not rename them.
     fn expand_returning(&mut self, clause: &mut pb::ReturningClause, target: &Entry) {
         let Source::Relation { columns: Some(columns), .. } = &target.source else { return };
         let alone = self
@@ -141,7 +141,7 @@ impl Walk<'_> {
                 walk.keeps_rows(kept);
                 walk.assignments(&mut conflict.target_list, found.as_ref(), &entry);
                 conflict.where_clause.children(walk);
-                // RETURNING does not see it; a target may have that name.
+                // RETURNING cannot see `excluded`, and the target may have that name.
                 if let Some(level) = walk.levels.last_mut() {
                     level.entries.pop();
                 }
@@ -152,7 +152,8 @@ impl Walk<'_> {
         });
     }
 
-    /// `updates`: the row that is there is changed, and can be found by that.
+    /// Analyses the conflict target of ON CONFLICT. `updates` is true for DO UPDATE, whose change
+    /// identifies the conflicting row.
     fn infer(&mut self, infer: Option<&mut pb::InferClause>, entry: &Entry, updates: bool) {
         let Some(infer) = infer else { return };
         if !infer.conname.is_empty() && updates {
@@ -164,7 +165,8 @@ impl Walk<'_> {
                 && !element.name.is_empty()
                 && updates
             {
-                // Which row has a value is an answer about the column. Whether one has it is counted.
+                // Learning which row has a value is a read of the column. Learning only that some
+                // row has it is counted.
                 self.read_entry(entry, Some(&element.name));
             }
         }
@@ -214,7 +216,7 @@ impl Walk<'_> {
         });
     }
 
-    /// Which rows a change concerns.
+    /// Analyses the WHERE clause of an UPDATE or DELETE.
     fn changed_where(
         &mut self,
         condition: &mut Option<Box<Node>>,
@@ -229,7 +231,7 @@ impl Walk<'_> {
 
     pub(crate) fn merge(&mut self, merge: &mut pb::MergeStmt) {
         self.kind(StatementKind::Merge);
-        // Its rows come from somewhere.
+        // MERGE always copies rows from a source.
         self.keeps_rows(true);
         self.level(|walk| {
             walk.with(merge.with_clause.as_mut());
@@ -237,7 +239,7 @@ impl Walk<'_> {
             walk.read_made(relation);
             let (found, entry) = walk.write_to(relation);
             walk.shown_by_clauses(merge, relation, found.as_ref(), &entry);
-            // Its rows are matched, whatever is done with them.
+            // The target's rows are read for matching, whatever the actions are.
             if let Some(found) = &found {
                 walk.read(found, &[], !relation.inh);
             }
@@ -272,7 +274,7 @@ impl Walk<'_> {
     }
 }
 
-/// `alias.column AS column` in a RETURNING list.
+/// Builds `alias.column AS column` for a RETURNING list.
 fn column_of(entry: &Entry, column: &str) -> Node {
     let fields = [entry.alias.as_str(), column]
         .map(|text| Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) });
@@ -287,7 +289,7 @@ fn column_of(entry: &Entry, column: &str) -> Node {
     }
 }
 
-/// How many values each row of an INSERT's query has at most.
+/// Returns the maximum number of values in each row of an INSERT's query.
 fn values_of(query: Option<&Node>) -> usize {
     let Some(query) = query else { return 0 };
     let Some(NodeEnum::SelectStmt(select)) = &query.node else { return usize::MAX };
@@ -306,7 +308,8 @@ fn value_of(target: &Node) -> Option<&Node> {
     }
 }
 
-/// Whether an expression in a list stands for one value: `*` stands for any number.
+/// Returns true if a list item is a single value, and not a `*` that expands to any number of
+/// values.
 pub(crate) fn is_one(value: &Node) -> bool {
     match &value.node {
         Some(NodeEnum::ColumnRef(column)) => column.fields.last().and_then(parse::string).is_some(),

@@ -1,9 +1,10 @@
-//! PostgreSQL's client encodings: what the bytes of a client's text mean.
+//! Converts between PostgreSQL's client encodings and UTF-8.
 //!
-//! The characters are those of PostgreSQL's own conversions. Where `encoding_rs`, which follows the web's standard, has
-//! others or more, `charset/differences.txt` says what PostgreSQL 15 has. A line is an encoding, a character's bytes (or the
-//! first and the last of a run) and the code point of the first, or `-` where PostgreSQL has none. The live test
-//! `every_character_is_read_as_the_server_reads_it` compares them all.
+//! The mappings are those of PostgreSQL's own conversions. `encoding_rs` follows the WHATWG
+//! standard, which differs in places, and `charset/differences.txt` lists what PostgreSQL 15 has
+//! there. Each line holds an encoding, the bytes of a character (or the first and last of a range),
+//! and the code point of the first, or `-` if PostgreSQL has none. The live test
+//! `every_character_is_read_as_the_server_reads_it` compares every character.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::sync::LazyLock;
 
 use encoding_rs::{self as rs, Encoding};
 
-/// How a text of a client is read: one of PostgreSQL's encodings.
+/// One of PostgreSQL's client encodings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Charset(&'static Table);
 
@@ -20,33 +21,33 @@ struct Table {
     /// PostgreSQL's name.
     name: &'static str,
     characters: Characters,
-    /// The other names that the server takes for it.
+    /// The aliases that PostgreSQL accepts.
     others: &'static [&'static str],
 }
 
-/// Where the characters of an encoding are from.
+/// The decoder for an encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Characters {
-    /// They are UTF-8. So are those of a client that asked for no conversion at all (`SQL_ASCII`).
+    /// UTF-8. Also used for a client that requests no conversion (`SQL_ASCII`).
     Utf8,
     Of(&'static Encoding),
-    /// Not understood here: only ASCII can be read.
+    /// An unsupported encoding. Only ASCII can be decoded.
     Unknown,
 }
 
-/// A text that cannot be read.
+/// An error from decoding a client's bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    /// These bytes are no character, or one that UTF-8 has not.
-    #[error("byte sequence {bytes} in encoding \"{encoding}\" is no character")]
+    /// The bytes are not a valid character, or the character has no equivalent in UTF-8.
+    #[error("byte sequence {bytes} is not a valid character in encoding \"{encoding}\"")]
     Character {
         /// The bytes, as PostgreSQL writes them.
         bytes: String,
         /// The encoding.
         encoding: &'static str,
     },
-    /// The encoding is not understood.
-    #[error("client_encoding {0} is not understood here")]
+    /// The encoding is not supported.
+    #[error("client_encoding {0} is not supported")]
     Encoding(&'static str),
 }
 
@@ -108,7 +109,8 @@ static TABLES: &[Table] = &[
 /// The first byte above ASCII that single-byte encodings use for characters and not for controls.
 const FIRST_GRAPHIC: u8 = 0xa0;
 
-/// One run of characters in which PostgreSQL differs: the first code, the last, and what the first stands for.
+/// A range of characters in which PostgreSQL differs: the first code, the last code, and the
+/// character of the first.
 type Run = (u32, u32, Option<char>);
 
 static DIFFERENCES: LazyLock<BTreeMap<&'static str, Vec<Run>>> = LazyLock::new(|| {
@@ -129,7 +131,7 @@ fn run(line: &'static str) -> Option<(&'static str, Run)> {
     Some((name, (hex(first)?, hex(last)?, hex(character).and_then(char::from_u32))))
 }
 
-/// A name as the server compares it: letters and digits alone, in lower case.
+/// Normalises an encoding name as PostgreSQL does: only letters and digits, in lower case.
 fn plain(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
@@ -137,10 +139,10 @@ fn plain(name: &str) -> String {
 impl Charset {
     /// UTF-8.
     pub const UTF8: Self = Self(&UTF8);
-    /// One that the server has and we have never heard of.
+    /// An encoding that the server reports but this crate does not know.
     pub const NOT_KNOWN: Self = Self(&unread("of an unknown name"));
 
-    /// The encoding of that name; `None` where the server knows none either.
+    /// Returns the encoding of that name, or `None` if PostgreSQL has none either.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         let name = plain(name);
@@ -149,26 +151,26 @@ impl Charset {
         TABLES.iter().find(is).map(Self)
     }
 
-    /// Whether texts are read as UTF-8.
+    /// Returns true if input is decoded as UTF-8.
     #[must_use]
     pub fn is_utf8(self) -> bool {
         self.0.characters == Characters::Utf8
     }
 
-    /// PostgreSQL's name for it, where it is not understood.
+    /// Returns PostgreSQL's name for the encoding if it is not supported.
     #[must_use]
     pub fn unread(self) -> Option<&'static str> {
         (self.0.characters == Characters::Unknown).then_some(self.0.name)
     }
 
-    /// The encodings that are understood, for error texts.
+    /// Returns the names of the supported encodings, for error messages.
     #[must_use]
     pub fn understood() -> String {
         let known = TABLES.iter().filter(|table| table.characters != Characters::Unknown);
         known.map(|table| table.name).collect::<Vec<_>>().join(", ")
     }
 
-    /// The text that `bytes` stand for. UTF-8 is left as it is: whoever reads it as text finds out.
+    /// Converts `bytes` to UTF-8. UTF-8 input is returned as it is, without validation.
     pub fn read(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, Unreadable> {
         match self.0.characters {
             Characters::Utf8 => Ok(Cow::Borrowed(bytes)),
@@ -178,14 +180,16 @@ impl Charset {
         }
     }
 
-    /// `text` in this encoding, with `?` for what it has not: for messages of the gateway's own.
+    /// Encodes `text`, with `?` for characters that the encoding lacks. Intended for the gateway's
+    /// own messages.
     #[must_use]
     pub fn write(self, text: &str) -> Vec<u8> {
         let Characters::Of(by) = self.0.characters else { return text.as_bytes().to_vec() };
         let one = |character: char| {
             let text = character.to_string();
             let bytes = by.encode(&text).0.into_owned();
-            // What it has not becomes a reference of the web's, in ASCII; what PostgreSQL reads otherwise is no use either.
+            // `encoding_rs` writes an HTML reference for a missing character. Reject that, and
+            // anything PostgreSQL decodes differently.
             let same = self.0.character(by, &bytes).is_some_and(|(read, _)| read == character);
             if character.is_ascii() || same { bytes } else { vec![b'?'] }
         };
@@ -213,7 +217,7 @@ impl Table {
         Unreadable::Character { bytes: sequence.collect::<Vec<_>>().join(" "), encoding: self.name }
     }
 
-    /// How many bytes the character has that begins here, as the server counts.
+    /// Returns the length in bytes of the first character, as PostgreSQL counts it.
     fn length(&self, bytes: &[u8]) -> usize {
         let first = bytes.first().copied().unwrap_or_default();
         let second = bytes.get(1).copied().unwrap_or_default();
@@ -227,7 +231,7 @@ impl Table {
         }
     }
 
-    /// The character above ASCII that begins here, and its length.
+    /// Decodes the non-ASCII character at the start of `bytes`, and returns it with its length.
     fn character(&self, by: &'static Encoding, bytes: &[u8]) -> Option<(char, usize)> {
         let length = self.length(bytes);
         let bytes = bytes.get(..length)?;
@@ -250,7 +254,8 @@ impl Table {
         let text = by.decode_without_bom_handling_and_without_replacement(bytes)?;
         let mut characters = text.chars();
         let character = characters.next().filter(|_| characters.next().is_none())?;
-        // The web's code pages have controls where Microsoft's, and PostgreSQL's, have nothing.
+        // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
+        // gaps.
         let control =
             self.name.starts_with("WIN") && last < FIRST_GRAPHIC && character.is_control();
         (!control).then_some((character, length))

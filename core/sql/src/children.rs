@@ -1,25 +1,26 @@
-//! The fields of every raw parse-tree node: a walk that cannot overlook one.
+//! An exhaustive visitor over the fields of every raw parse tree node.
 //!
-//! The table lists each struct as `Name: fields with nodes below | fields without;`. The macro takes
-//! the structs apart without `..`, so that a new field of a new parser version breaks the build.
+//! The table lists each struct as `Name: fields with child nodes | other fields;`. The macro
+//! destructures the structs without `..`, so a field that a new parser version adds breaks the
+//! build.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
-/// What a walk does with the things that it meets.
+/// The callbacks of a tree traversal.
 pub(crate) trait Visitor {
-    /// Any node.
+    /// Visits any node.
     fn node(&mut self, node: &mut Node);
-    /// A relation name that is a field, not a node.
+    /// Visits a relation name that is stored as a field, not as a node.
     fn range_var(&mut self, relation: &mut pb::RangeVar);
-    /// A query that is a field, not a node.
+    /// Visits a query that is stored as a field, not as a node.
     fn select(&mut self, select: &mut pb::SelectStmt);
-    /// A type that is named, wherever that is.
+    /// Visits a type name, wherever it occurs.
     fn type_name(&mut self, _name: &pb::TypeName) {}
 }
 
-/// Calls the visitor for each thing one step below.
+/// A part of a parse tree whose direct children can be visited.
 pub(crate) trait Children {
-    /// The walk of one step.
+    /// Calls `visitor` for each direct child.
     fn children(&mut self, visitor: &mut dyn Visitor);
 }
 
@@ -55,7 +56,7 @@ impl Children for pb::TypeName {
             location: _,
         } = self;
         names.children(visitor);
-        // A name among the modifiers, as in `geometry(point)`, is the type's to read, and no column.
+        // A name among the modifiers, as in `geometry(point)`, is not a column.
         let names_column = |node: &Node| matches!(node.node, Some(NodeEnum::ColumnRef(_)));
         typmods.iter_mut().filter(|m| !names_column(m)).for_each(|m| m.children(visitor));
         array_bounds.children(visitor);
@@ -80,9 +81,9 @@ impl<T: Children> Children for Box<T> {
     }
 }
 
-/// Makes two trees comparable: what they mean stays, where it stood in the text goes.
+/// Removes source locations from a tree, so that trees can be compared by meaning.
 pub(crate) trait Places {
-    /// Sets every place in a text to zero.
+    /// Sets every source location to zero.
     fn forget_places(&mut self);
 }
 
@@ -134,7 +135,7 @@ impl<T: Places> Places for Box<T> {
     }
 }
 
-/// Sets `value` to zero where the name of its field is that of a place.
+/// Sets `value` to zero if `field` is the name of a source location.
 fn forget<T: 'static>(field: &str, value: &mut T) {
     let place = field.contains("location")
         || matches!(field, "stmt_len" | "list_start" | "list_end")
@@ -163,15 +164,15 @@ macro_rules! children {
     )*};
 }
 
-/// Walks one step below an expression or clause.
+/// Generates the traversal of the direct children of an expression or clause.
 macro_rules! descend {
     (
         clauses { $($clause:ident)* }
         statements { $($statement:ident)* }
         analysed { $($analysed:ident)* }
     ) => {
-        /// Walks one step below `node`; errors with the name of a node that has no business in an
-        /// expression of a raw parse tree.
+        /// Visits the direct children of `node`. Fails with the node's name if such a node cannot
+        /// occur in an expression of a raw parse tree.
         pub(crate) fn descend(
             node: &mut NodeEnum,
             visitor: &mut dyn Visitor,
@@ -203,7 +204,7 @@ macro_rules! descend {
                     NodeEnum::AConst(constant) => constant.location = 0,
                     $(NodeEnum::$clause(inner) => inner.forget_places(),)*
                     $(NodeEnum::$statement(inner) => inner.forget_places(),)*
-                    // No raw parse tree has them: two that did would compare with their places.
+                    // No raw parse tree has these nodes, so their locations are not cleared.
                     $(NodeEnum::$analysed(_) => {})*
                 }
             }

@@ -66,7 +66,7 @@ impl Walk<'_> {
                 // A subselect has no schema: the qualifier that named one must go.
                 if nearest.replaced && qualifier.len() > 1 {
                     if self.find_entries(None, table).0.all().count() != entries.all().count() {
-                        self.refuse(format!("{table} names two things here: give one an alias"));
+                        self.refuse(format!("table name {table} is ambiguous; give one of the tables an alias"));
                     }
                     column.fields.drain(..qualifier.len() - 1);
                 }
@@ -74,7 +74,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether one more name may be compared with all entries.
+    /// Charges the budget for comparing one name with all entries in scope. Returns false if the
+    /// budget is exhausted.
     pub(crate) fn afford(&mut self) -> bool {
         let level = |level: &crate::scope::Level| {
             1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
@@ -82,14 +83,15 @@ impl Walk<'_> {
         self.spend(self.levels.iter().map(level).sum())
     }
 
-    /// Takes `work` from the text's budget, before it is done: whatever grows faster than the text does. False: the text is closed.
+    /// Charges `work` to the query string's budget. Call it before any work that grows faster than
+    /// the input. Returns false, and marks the statement as opaque, if the budget is exhausted.
     pub(crate) fn spend(&mut self, work: usize) -> bool {
         self.comparisons = self.comparisons.saturating_add(work);
         let affordable = self.comparisons <= COMPARISONS_MAX;
         if !affordable {
-            let reason = OpaqueReason::Limit("too many names in too many relations".into());
+            let reason = OpaqueReason::Limit("too many column references across too many relations".into());
             if self.masks.is_some() {
-                // E3: what is left undone may be a mask.
+                // E3: the skipped work may have applied a mask.
                 self.refusal.get_or_insert_with(|| reason.clone());
             }
             self.opaque(reason);
@@ -153,7 +155,7 @@ impl Walk<'_> {
     /// Records a use of the whole row as one value.
     fn read_row(&mut self, entry: &Entry) {
         if !entry.places.is_empty() {
-            self.refuse("system columns beside whole rows of a masked relation");
+            self.refuse("system columns cannot be combined with a whole-row reference to a masked relation");
         }
         self.read_entry(entry, None);
     }
@@ -187,7 +189,7 @@ impl Walk<'_> {
     }
 
     fn system_column(&mut self, entry: &Entry, column: &str, is_nearest: bool) {
-        // The server asks for the right to read, of the target of a change too.
+        // PostgreSQL requires the SELECT privilege here, even on the target of a write.
         if let Source::Relation { schema, name, only, .. } = &entry.source
             && let Some(relation) = self.catalog.relation(schema, name)
         {
@@ -351,7 +353,8 @@ impl Walk<'_> {
         (found, nearest_depth)
     }
 
-    /// Something of the query at `depth` is used here: those within it are run anew for each of its rows.
+    /// Marks the queries nested in level `depth` as correlated: they run again for each of its
+    /// rows.
     fn reaches(&mut self, depth: usize) {
         self.levels.iter_mut().skip(depth + 1).for_each(|level| level.correlated = true);
     }

@@ -1,8 +1,9 @@
-//! What would show how masked values compare: the order of rows by them, and triggers that look at them (E3).
+//! Finds statements that would reveal how masked values compare, through row order or through a
+//! trigger (E3).
 //!
-//! An index over one column alone serves nobody who does not name the column, and whoever names it names its mask. Over
-//! several columns, or over some of the rows, it also serves queries that leave the masked column out, and gives their
-//! rows in its order.
+//! A single-column index is used only by queries that name the column, and those see its mask. A
+//! multi-column or partial index can also serve queries that omit the masked column, and returns
+//! their rows in its order.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::functions::is_system_schema;
 use crate::walk::Walk;
 use crate::{mask, parse};
 
-/// The server's own trigger function that leaves a row alone where nothing in it changes.
+/// The built-in trigger function that skips updates which do not change the row.
 const SUPPRESSING: &str = "suppress_redundant_updates_trigger";
 
 impl Walk<'_> {
@@ -34,7 +35,7 @@ impl Walk<'_> {
         });
     }
 
-    /// Notes the order that a new index gives to rows.
+    /// Records the row order that a new index exposes.
     pub(crate) fn index_order(&mut self, relation: &Relation, index: &pb::IndexStmt) {
         let column = |node: &Node| match &node.node {
             Some(NodeEnum::IndexElem(element)) => element.name.clone(),
@@ -47,7 +48,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes the order that CLUSTER gives to rows: by the primary key where that is named, or by any columns.
+    /// Records the row order that CLUSTER exposes: by the primary key if that index is named,
+    /// otherwise by any column.
     pub(crate) fn cluster_order(&mut self, relation: &Relation, index: &str) {
         let catalog = self.catalog;
         let primary = catalog.keys(relation.oid).find(|key| {
@@ -58,7 +60,7 @@ impl Walk<'_> {
         self.compares(relation, columns);
     }
 
-    /// Notes that rows of any relation get another order.
+    /// Records that the rows of any relation may be reordered.
     pub(crate) fn any_order(&mut self) {
         let any = RelationUse {
             oid: 0,
@@ -70,7 +72,7 @@ impl Walk<'_> {
         self.facts.compares.insert(any);
     }
 
-    /// Notes a new trigger that calls a function of the server's own.
+    /// Records a new trigger that calls a built-in function.
     pub(crate) fn trigger_compares(&mut self, relation: &pb::RangeVar, function: &[Node]) {
         let name = parse::strings(function);
         let Some(last) = name.last() else { return };
@@ -85,7 +87,8 @@ impl Walk<'_> {
     }
 }
 
-/// The relations of whose masked values `facts` would show how they compare.
+/// Returns a reason for each relation in which the statement would reveal how masked values
+/// compare.
 pub(crate) fn of(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -106,8 +109,8 @@ pub(crate) fn of(
     facts.compares.iter().filter(masked).map(named).collect()
 }
 
-/// The triggers that answer whether what masked columns are set to is what they were: rows that stay as they are do not
-/// count as changed.
+/// Returns the triggers that reveal whether a masked column already had the assigned value. They
+/// exclude unchanged rows from the row count.
 pub(crate) fn suppressed(
     catalog: &Catalog,
     masks: &ColumnMasks,

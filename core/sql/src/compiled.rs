@@ -1,8 +1,8 @@
-//! Functions in C: which are known to compute on what they are given, and to do nothing else.
+//! Decides which C functions are known to only compute on their arguments.
 //!
-//! Nobody can read what such a function does. IMMUTABLE says that its results stay the same, not how it comes to them: some run a
-//! text that they are given as SQL, and some look relations up by their names. So one is trusted that is known, or that takes
-//! nothing in which a text or a name would fit (E2).
+//! The body of a C function cannot be analysed. IMMUTABLE promises stable results, but some such
+//! functions run an argument as SQL or look up relations by name. A function is therefore trusted
+//! only if it is on a list, or if no argument can hold a string or a name (E2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -18,7 +18,8 @@ const KNOWN: &str = include_str!("known/compiled.txt");
 /// Stands for all functions of an extension.
 const ALL: &str = "*";
 
-/// Two rasters meet by an expression such as `[rast1.val]`. Geometries meet by a function of the same name.
+/// A PostGIS function, and the functions that it calls with an expression such as `[rast1.val]` to
+/// intersect rasters. The geometry intersection has the same name.
 const MAP_ALGEBRA: (&str, &[&str]) = ("st_intersection", &["st_mapalgebra", "st_mapalgebraexpr"]);
 
 /// The names of known functions by extension.
@@ -32,7 +33,7 @@ static BY_EXTENSION: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(||
     known
 });
 
-/// Whether a function in C only computes.
+/// Returns true if a C function only computes.
 pub(crate) fn computes(function: &Function, body: &FunctionBody) -> bool {
     let names = body.extension.as_deref().and_then(|extension| BY_EXTENSION.get(extension));
     let is_known =
@@ -40,8 +41,8 @@ pub(crate) fn computes(function: &Function, body: &FunctionBody) -> bool {
     is_known || (function.volatility == Volatility::Immutable && body.takes_values && !body.trigger)
 }
 
-/// Functions of an extension that run a text as SQL, as `schema.name`, where the function `oid` of the same extension is known to
-/// give them texts of its own alone.
+/// Returns the extension functions that run a string as SQL, as `schema.name`, and that function
+/// `oid` of the same extension is known to call only with its own fixed strings.
 pub(crate) fn given_expressions(catalog: Seen<'_>, oid: u32) -> Vec<String> {
     let extension = |oid: u32| catalog.body(oid).and_then(|body| body.extension.as_deref());
     let Some(function) = catalog.function_by_oid(oid) else { return Vec::new() };

@@ -1,5 +1,8 @@
-//! What a statement keeps of the rows that it reads: in other rows, in a cursor, or where others look. What is only shown can be
-//! held back afterwards; what is kept has to be undone, where a name turned out to stand for something else (E3).
+//! Detects statements that persist the rows that they read: in other rows, in a cursor, or where
+//! other sessions can see them.
+//!
+//! If a name turns out to have resolved to another relation, a result can still be withheld, but
+//! persisted rows have to be rolled back (E3).
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{Copies, SessionEffect};
@@ -12,7 +15,7 @@ use crate::parse;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Notes whether rows that were read are kept.
+    /// Records that the statement persists rows that it reads, if `kept` is true.
     pub(crate) fn keeps_rows(&mut self, kept: bool) {
         if !kept || self.planning {
             return;
@@ -23,11 +26,11 @@ impl Walk<'_> {
     }
 }
 
-/// Looks for a column or a relation among values.
+/// A visitor that searches values for a reference to a column or a relation.
 struct Sources<'n> {
-    /// The column that the value is for: what it is made of stays where it is.
+    /// The column being assigned. A reference to it copies nothing.
     own: Option<&'n str>,
-    /// Whether columns are of rows that the text gives.
+    /// True if column references refer to a VALUES list in the statement.
     given: bool,
     found: bool,
 }
@@ -45,7 +48,7 @@ impl Visitor for Sources<'_> {
             }
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(NodeEnum::RangeVar(_)) => self.found = true,
-            // What the walk does not know is opaque there.
+            // The analyser reports unknown nodes as opaque.
             Some(inner) => drop(descend(inner, self)),
         }
     }
@@ -60,7 +63,7 @@ impl Visitor for Sources<'_> {
     }
 }
 
-/// Whether the rows of an INSERT are made of others.
+/// Returns true if an INSERT copies data from existing rows.
 pub(crate) fn inserts(rows: Option<&mut Node>) -> bool {
     let given = match rows.as_ref().and_then(|rows| rows.node.as_ref()) {
         Some(NodeEnum::SelectStmt(select)) => given::listed_behind(select).is_some(),
@@ -71,7 +74,8 @@ pub(crate) fn inserts(rows: Option<&mut Node>) -> bool {
     sources.found
 }
 
-/// Whether an assignment takes something from another column. `alone`: no other relation is in reach.
+/// Returns true if an assignment copies from another column. `alone` is true if no other relation
+/// is in scope.
 pub(crate) fn assigns(targets: &mut [Node], alone: bool) -> bool {
     targets.iter_mut().any(|target| {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return true };
@@ -82,7 +86,7 @@ pub(crate) fn assigns(targets: &mut [Node], alone: bool) -> bool {
     })
 }
 
-/// Whether a call leaves what it is given where it can be found.
+/// Returns true if a call leaves row data where it can be read later.
 pub(crate) fn calls(name: &str, arguments: &[Node]) -> bool {
     crate::functions::carries_away(name) && !arguments.iter().all(matching::is_fixed)
 }

@@ -1,4 +1,4 @@
-//! Statements that change definitions.
+//! Analyses DDL statements.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,14 @@ use crate::scope::Entry;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// A statement that defines, alters or drops something.
+    /// Analyses a statement that creates, alters or drops an object.
     pub(crate) fn definition(&mut self, node: &mut Node) {
         self.shows_elsewhere(node.node.as_ref());
         match node.node.as_mut() {
             Some(NodeEnum::CreateStmt(create)) => self.create_table(create),
             Some(NodeEnum::CreateForeignTableStmt(create)) => {
                 if let Some(base) = create.base_stmt.as_mut() {
-                    // Its rows are there already.
+                    // A foreign table already has rows.
                     base.if_not_exists = true;
                     self.create_table(base);
                 }
@@ -64,7 +64,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A statement that gives something another name, schema, owner or note.
+    /// Analyses a statement that changes an object's name, schema, owner, comment or security
+    /// label.
     fn relabel(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::RenameStmt(rename)) => self.rename(rename),
@@ -100,7 +101,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes where something is made: the first thing in the temporary schema makes the schema.
+    /// Records the schema of a new object. The first object in the temporary schema creates that
+    /// schema.
     pub(crate) fn made_in(&mut self, name: &[Node]) {
         if parse::strings(name).first().is_some_and(|schema| schema.starts_with("pg_temp")) {
             self.effect(SessionEffect::Names);
@@ -139,7 +141,7 @@ impl Walk<'_> {
                 }
             }
         }
-        // What is made next may have the bare name of what is copied here.
+        // Resolve LIKE first: the new table may have the same unqualified name as its source.
         let likes = |n: &&mut Node| matches!(n.node, Some(NodeEnum::TableLikeClause(_)));
         create.table_elts.iter_mut().filter(likes).for_each(|like| self.element(like));
         self.see_columns(&create.table_elts);
@@ -163,7 +165,7 @@ impl Walk<'_> {
         });
     }
 
-    /// Walks expressions whose columns are new or belong to nothing in the snapshot.
+    /// Analyses expressions whose columns are new or belong to no relation in the snapshot.
     fn loose(&mut self, work: impl FnOnce(&mut Self)) {
         self.level(|walk| {
             walk.push(Entry::derived("value"));
@@ -179,7 +181,7 @@ impl Walk<'_> {
         });
     }
 
-    /// A column, a constraint or LIKE in a table definition.
+    /// Analyses a column, a constraint or a LIKE clause in a table definition.
     pub(crate) fn element(&mut self, element: &mut Node) {
         match element.node.as_mut() {
             Some(NodeEnum::ColumnDef(column)) => {
@@ -191,7 +193,7 @@ impl Walk<'_> {
             Some(NodeEnum::Constraint(constraint)) => {
                 if let Some(referenced) = constraint.pktable.as_ref() {
                     let found = self.mention_one(referenced);
-                    // Whether a value exists there is an answer about the column.
+                    // A foreign key reveals whether a value exists in the referenced column.
                     let named = parse::strings(&constraint.pk_attrs);
                     let columns =
                         if named.is_empty() { self.primary(found.as_ref()) } else { named };
@@ -265,7 +267,8 @@ impl Walk<'_> {
         });
     }
 
-    /// Notes that a relation gets one more partition: rows of its default partition may not be of that one.
+    /// Records the reads caused by a new partition. PostgreSQL checks that no row of the default
+    /// partition belongs in it.
     pub(crate) fn partition_added(&mut self, parent: Option<&Relation>) {
         let Some(parent) = parent else { return };
         let keys = self.catalog.keys(parent.oid);
@@ -280,8 +283,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The columns of a relation's primary key: what a foreign key refers to that names none. All of them where it is
-    /// not known.
+    /// Returns the columns of a relation's primary key, which a foreign key references by default.
+    /// Returns all columns if the key is unknown.
     fn primary(&self, relation: Option<&Relation>) -> Vec<String> {
         let Some(relation) = relation else { return Vec::new() };
         let mut keys = self.catalog.keys(relation.oid).filter(|k| k.relation == relation.oid);
@@ -292,7 +295,8 @@ impl Walk<'_> {
         columns.map(|column| column.name.clone()).collect()
     }
 
-    /// Whether a statement changes an index, which the snapshot leaves out; notes its name.
+    /// Returns true if a statement alters an index, and records its name. The snapshot does not
+    /// include indexes.
     pub(crate) fn is_index(
         &mut self,
         kind: pb::ObjectType,
@@ -307,7 +311,8 @@ impl Walk<'_> {
             == crate::names::Resolved::Unknown
     }
 
-    /// Notes an altered relation. `renames`: its columns may go by other names afterwards.
+    /// Records an altered relation. `renames` is true if its columns may have other names
+    /// afterwards.
     pub(crate) fn altered(
         &mut self,
         relation: Option<&pb::RangeVar>,
@@ -327,7 +332,7 @@ impl Walk<'_> {
         Some(found)
     }
 
-    /// Notes a name in whatever form the grammar gives it.
+    /// Records the name of a defined object, in any of the forms that the grammar uses.
     pub(crate) fn named(&mut self, object: Option<&Node>) {
         let name = match object.and_then(|o| o.node.as_ref()) {
             Some(NodeEnum::List(list)) => parse::strings(&list.items).join("."),
@@ -341,7 +346,7 @@ impl Walk<'_> {
         self.facts.defines.insert(name);
     }
 
-    /// Definitions that hold code, roles, or things outside relations.
+    /// Analyses DDL for code, roles and other objects that are not relations.
     fn code(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreateFunctionStmt(create)) => {
@@ -377,7 +382,8 @@ impl Walk<'_> {
             Some(NodeEnum::AlterDomainStmt(alter)) => {
                 self.kind(Kind::Alter);
                 self.facts.defines.insert(parse::strings(&alter.type_name).join("."));
-                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL look at every value of the domain.
+                // ADD CONSTRAINT, VALIDATE CONSTRAINT and SET NOT NULL read every value of the
+                // domain.
                 if matches!(alter.subtype.as_str(), "C" | "V" | "O") {
                     self.values_of_domain(&parse::strings(&alter.type_name));
                 }
@@ -396,7 +402,7 @@ impl Walk<'_> {
                 self.stored_settings(other);
                 self.defines_code(other);
                 if attaches_code(other) {
-                    let what = "code behind an operator, a cast or an event".to_owned();
+                    let what = "code attached to an operator, a cast or an event".to_owned();
                     self.opaque(OpaqueReason::UntrustedFunction(what));
                 }
                 if self.simple_definition(other) {
@@ -429,7 +435,8 @@ impl Walk<'_> {
         self.effect(SessionEffect::Definitions);
     }
 
-    /// Policies, triggers and rules: conditions over the rows of one relation.
+    /// Analyses DDL for policies, triggers and rules, which have conditions over the rows of one
+    /// relation.
     fn hook(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::CreatePolicyStmt(policy)) => {
@@ -453,7 +460,7 @@ impl Walk<'_> {
                 self.kind(Kind::Create);
                 self.facts.defines.insert(trigger.trigname.clone());
                 let table = trigger.relation.clone();
-                // What writes of a table do is altered for everybody.
+                // A trigger changes the effect of everyone's writes to the table.
                 if table.as_ref().and_then(|table| self.mention_one(table)).is_some() {
                     self.kind(Kind::Alter);
                 }
@@ -478,7 +485,7 @@ impl Walk<'_> {
                 if let Some(found) = found
                     && self.masks.is_none()
                 {
-                    // OLD and NEW are rows of a view, and so of what is below it.
+                    // OLD and NEW are rows of a view, and so of its base relations.
                     self.follow_view(&found);
                 }
                 self.over(table.as_ref(), Keeping::Rows, |walk| {
@@ -501,7 +508,8 @@ fn node_of(node: Option<&Node>) -> Option<&NodeEnum> {
     node.and_then(|node| node.node.as_ref())
 }
 
-/// Whether a statement puts a function behind syntax in which no later analysis can see the call.
+/// Returns true if a statement attaches a function to syntax in which later analysis cannot see the
+/// call.
 fn attaches_code(statement: &NodeEnum) -> bool {
     match statement {
         NodeEnum::DefineStmt(define) => define.kind() == pb::ObjectType::ObjectOperator,
@@ -517,7 +525,7 @@ fn attaches_code(statement: &NodeEnum) -> bool {
     }
 }
 
-/// The kind of a statement that reads and writes no rows of relations and holds no expression over
+/// Returns the kind of a statement that neither reads nor writes rows and has no expression over
 /// them.
 fn plain(statement: &NodeEnum) -> Option<Kind> {
     use NodeEnum as N;
@@ -548,7 +556,7 @@ fn plain(statement: &NodeEnum) -> Option<Kind> {
         | N::AlterTypeStmt(_)
         | N::AlterEventTrigStmt(_)
         | N::AlterExtensionContentsStmt(_)
-        // What has no key can't be changed any more once it is published.
+        // A published table without a key can no longer be updated.
         | N::CreatePublicationStmt(_)
         | N::AlterPublicationStmt(_)
         | N::AlterStatsStmt(_)

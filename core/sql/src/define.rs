@@ -1,8 +1,11 @@
-//! What a text defines and then uses: migrations come as one text. What a statement does to the catalog is noted for the
-//! statements after it where it is known exactly; all else makes every later name unknown (E2).
+//! Tracks the objects that a query string defines and then uses, as migrations do.
 //!
-//! One text runs in one transaction, and its changes hold locks to the end of it: what is in a new relation or column is
-//! what the text itself puts there, and it can read nothing masked. Past a COMMIT or ROLLBACK nothing is followed.
+//! If a statement's effect on the catalog is known exactly, it is applied for the statements that
+//! follow. Otherwise every later name is unknown (E2).
+//!
+//! A query string runs in one transaction, and its DDL holds locks until the end. A new relation or
+//! column therefore contains only what the query string puts there, which cannot be unmasked data.
+//! Tracking stops at COMMIT or ROLLBACK.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ use crate::scope::family;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Notes that a relation is made. `if_absent`: nothing happens where there is one of that name.
+    /// Records a new relation. `if_absent` is true for IF NOT EXISTS.
     pub(crate) fn define(&mut self, relation: &pb::RangeVar, if_absent: bool, hooked: bool) {
         let dot = if relation.schemaname.is_empty() { "" } else { "." };
         let name = format!("{}{dot}{}", relation.schemaname, relation.relname);
@@ -31,10 +34,11 @@ impl Walk<'_> {
         let sure = !self.names_changed && !self.schema_made;
         let schema = creation_schema(&self.names, &relation.schemaname, temporary, sure);
         if schema == "pg_temp" || schema.is_empty() {
-            // Names of this text that it may hide are not guessed: see `resolve`.
+            // Names that the relation may shadow become unknown: see `resolve`.
             self.effect(SessionEffect::Names);
         }
-        // The server told what is in the session's own temporary schema, and nobody else makes anything there.
+        // The contents of the session's temporary schema are known exactly, because no other
+        // session writes there.
         let told = sure && schema == "pg_temp";
         let is_there = match told {
             true => self.names.temp_relations.contains(&relation.relname),
@@ -48,7 +52,7 @@ impl Walk<'_> {
         self.covers(&schema, &relation.relname);
     }
 
-    /// The relation of the text that a name may mean.
+    /// Returns the relation created by this query string that a name may refer to.
     pub(crate) fn made(&self, schema: &str, name: &str) -> Option<Made> {
         if self.made.is_empty() {
             return None;
@@ -58,7 +62,8 @@ impl Walk<'_> {
         self.made.get(schema, name, path.as_deref())
     }
 
-    /// The schema of the text's own relation that a bare name means.
+    /// Returns the schema of the relation created by this query string that an unqualified name
+    /// refers to.
     pub(crate) fn made_schema(&self, name: &str) -> Option<String> {
         if self.made.is_empty() {
             return None;
@@ -68,7 +73,7 @@ impl Walk<'_> {
         self.made.schema_of(name, path.as_deref()).map(str::to_owned)
     }
 
-    /// A relation that the text made is read.
+    /// Records a read of a relation that this query string created.
     pub(crate) fn read_made(&mut self, relation: &pb::RangeVar) {
         let made = self.made(&relation.schemaname, &relation.relname);
         if made.is_some_and(|m| m.content == Content::Unsure) {
@@ -76,21 +81,23 @@ impl Walk<'_> {
         }
     }
 
-    /// A relation that the text made is written.
+    /// Records a write to a relation that this query string created.
     pub(crate) fn write_made(&mut self, relation: &pb::RangeVar) {
         let made = self.made(&relation.schemaname, &relation.relname);
         if made.is_some_and(|m| m.hooked) {
-            let name = format!("what stands behind {}", relation.relname);
+            let name = format!("view definition or triggers of {}", relation.relname);
             self.opaque(OpaqueReason::UntrustedFunction(name));
         }
     }
 
-    /// Whether an earlier statement of the text changed what anything means.
+    /// Returns true if an earlier statement of the query string changed name resolution or any
+    /// definition.
     pub(crate) fn has_changed(&self) -> bool {
         self.names_changed || self.has_defined()
     }
 
-    /// Whether an earlier statement of the text defined, altered or dropped anything.
+    /// Returns true if an earlier statement of the query string created, altered or dropped
+    /// anything.
     pub(crate) fn has_defined(&self) -> bool {
         self.definitions_changed
             || self.schema_made
@@ -100,7 +107,7 @@ impl Walk<'_> {
             || self.catalog.has_changes()
     }
 
-    /// Notes that definitions change in a way that is not followed.
+    /// Records a catalog change that cannot be tracked.
     pub(crate) fn definitions_change(&mut self) {
         if !self.planning {
             self.effect(SessionEffect::Definitions);
@@ -108,21 +115,22 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes that definitions change, but not what a name of this text means.
+    /// Records a catalog change that does not affect the names in this query string.
     pub(crate) fn definitions_grow(&mut self) {
         if !self.planning {
             self.effect(SessionEffect::Definitions);
         }
     }
 
-    /// Notes that a new relation is made after another, and returns that one.
+    /// Records that a new relation is modelled on `from`, and returns `from` if it is known.
     pub(crate) fn copied(&mut self, from: &pb::RangeVar) -> Option<Relation> {
         let found = self.mention_one(from);
         self.takes_over(found.as_ref());
         found
     }
 
-    /// A change of a permanent table changes its temporary children too, which nobody but their session sees.
+    /// Marks a temporary table that inherits as opaque. A write to the parent also changes its
+    /// temporary children, which only their session can see.
     pub(crate) fn temporary_child(&mut self, create: &pb::CreateStmt) {
         let is_temporary = create.relation.as_ref().is_some_and(|r| {
             r.relpersistence == "t"
@@ -135,28 +143,30 @@ impl Walk<'_> {
     }
 
     pub(crate) fn temporary_inherits(&mut self) {
-        let why = "a temporary table that inherits: make it LIKE the other, or permanent";
+        let why = "a temporary table cannot inherit from another table; use LIKE, or make it permanent";
         self.opaque(OpaqueReason::Session(why.to_owned()));
     }
 
-    /// Another relation gets what runs behind this one: defaults, checks and triggers that nothing is known of there.
+    /// Records that another relation gets the defaults, checks and triggers of `from`, which cannot
+    /// be tracked there.
     pub(crate) fn takes_over(&mut self, from: Option<&Relation>) {
         if from.is_some_and(|from| self.catalog.hooks(from.oid).next().is_some()) {
             self.definitions_change();
         }
     }
 
-    /// Notes what becomes of a relation of the snapshot.
+    /// Records the new definition of a relation in the snapshot. `None` means that it was dropped.
     fn changed(&mut self, oid: u32, relation: Option<Relation>) {
         if !self.planning && !self.catalog.change(oid, relation) {
             self.definitions_changed = true;
         }
     }
 
-    /// Definitions after which every name of the text means what it did.
+    /// Analyses DDL that does not change the meaning of any name in the query string. Returns false
+    /// for other statements.
     pub(crate) fn simple_definition(&mut self, statement: &NodeEnum) -> bool {
         match statement {
-            // The elements of CREATE SCHEMA are statements of their own: none is looked into.
+            // The elements of CREATE SCHEMA are separate statements, and are not handled here.
             NodeEnum::CreateSchemaStmt(create) if create.schema_elts.is_empty() => {
                 self.new_schema(create);
                 self.facts.defines.insert(create.schemaname.clone());
@@ -215,7 +225,7 @@ impl Walk<'_> {
                     [] => {}
                 }
             } else if cascade {
-                // What depends on it goes as well, whatever that is.
+                // Any dependent object is dropped too.
                 self.definitions_change();
             }
             if let (O::ObjectSchema, Some(NodeEnum::String(schema))) = (kind, &object.node) {
@@ -252,7 +262,7 @@ impl Walk<'_> {
         }
         match found {
             Resolved::Relation(found) => {
-                // The view below a dropped view is not written.
+                // Dropping a view does not write its base relation.
                 self.note_write(found, &all_columns(Some(found)));
                 self.uncovers(found);
                 if cascade || !self.catalog.children(found.oid).is_empty() {
@@ -271,7 +281,7 @@ impl Walk<'_> {
         }
     }
 
-    /// ALTER … RENAME.
+    /// Analyses ALTER … RENAME.
     pub(crate) fn rename(&mut self, rename: &pb::RenameStmt) {
         use pb::ObjectType as O;
         self.kind(Kind::Alter);
@@ -315,14 +325,14 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes that a relation is found by another name from then on. What is masked in it goes along: the gate sees to that.
+    /// Records that a relation gets a new name or schema. The policy gate carries its masks over.
     pub(crate) fn moves(&mut self, relation: &Relation, schema: &str, name: &str) {
         let (schema, name) = (schema.to_owned(), name.to_owned());
         let columns = BTreeMap::new();
         self.facts.defined.moves.insert(Moved { oid: relation.oid, schema, name, columns });
     }
 
-    /// The same for one of its columns.
+    /// Records that a column is renamed.
     fn moves_column(&mut self, relation: &Relation, from: &str, to: &str) {
         self.facts.defined.moves.insert(Moved {
             oid: relation.oid,
@@ -332,7 +342,7 @@ impl Walk<'_> {
         });
     }
 
-    /// All relations of a schema get another name with it.
+    /// Records that all relations of a schema move when the schema is renamed.
     fn moves_schema(&mut self, from: &str, to: &str) {
         let members: Vec<&Relation> =
             self.catalog.relations().filter(|relation| relation.schema == from).collect();
@@ -341,7 +351,7 @@ impl Walk<'_> {
 
     fn rename_relation(&mut self, rename: &pb::RenameStmt) {
         let Some(relation) = rename.relation.as_ref() else { return self.definitions_change() };
-        // In code, what comes after it would read under the new name.
+        // In a function body, later statements would read under the new name.
         let found = self.altered(Some(relation), self.in_body);
         let schema = relation.schemaname.as_str();
         match found {
@@ -352,7 +362,7 @@ impl Walk<'_> {
                 if !alone || found.kind != RelationKind::Table {
                     return self.definitions_change();
                 }
-                // Names that the new one may hide are not guessed.
+                // Names that the new name may shadow become unknown.
                 let own = Made { content: Content::Unsure, hooked: true };
                 let taken = self.names.resolve(self.catalog, schema, &rename.newname);
                 if taken != Resolved::Unknown {
@@ -371,9 +381,9 @@ impl Walk<'_> {
     }
 
     fn rename_column(&mut self, rename: &pb::RenameStmt) {
-        // In code, what comes after it would read under the new name.
+        // In a function body, later statements would read under the new name.
         let Some(found) = self.altered(rename.relation.as_ref(), self.in_body) else {
-            // A relation of the text has any columns.
+            // The columns of a relation that this query string created are not tracked.
             return self.definitions_grow();
         };
         let members: Vec<Relation> =
@@ -397,7 +407,8 @@ impl Walk<'_> {
         self.definitions_grow();
     }
 
-    /// A new column whose name is masked from earlier has a type that the mask cannot know.
+    /// Refuses a new column whose name already has a mask, because the column's type is unknown to
+    /// the mask.
     fn refuse_new_column(&mut self, relation: &Relation, column: &str) {
         let Some(masks) = self.masks else { return };
         let members = family(self.catalog, relation, false);
@@ -405,12 +416,11 @@ impl Walk<'_> {
             masks.relation(&r.schema, &r.name).is_some_and(|m| m.contains_key(column))
         };
         if members.iter().any(masked) {
-            self.refuse(format!("{}.{column}: a new column of a masked name", relation.name));
+            self.refuse(format!("{}.{column}: a new column cannot take the name of a masked column", relation.name));
         }
     }
 
-    /// Notes what one command of ALTER TABLE leaves behind. `found` is the relation of the snapshot; without it, the
-    /// text made it.
+    /// Records the effect of one ALTER TABLE subcommand on the catalog.
     pub(crate) fn alter_command(&mut self, relation: &pb::RangeVar, command: &pb::AlterTableCmd) {
         use pb::AlterTableType as T;
         if command.behavior() == pb::DropBehavior::DropCascade {
@@ -482,7 +492,8 @@ impl Walk<'_> {
         self.definitions_grow();
     }
 
-    /// ATTACH PARTITION: a partition that the text made holds nothing that its parent's masks would hide.
+    /// Tracks ATTACH PARTITION. A partition that this query string created holds nothing that the
+    /// parent's masks would hide.
     fn attach(&mut self, command: &pb::AlterTableCmd) {
         let child = command.def.as_deref().and_then(|d| match &d.node {
             Some(NodeEnum::PartitionCmd(part)) => part.name.as_ref(),
@@ -500,12 +511,12 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes that writes of a relation run code from now on.
+    /// Records that writes to a relation run a trigger from now on.
     pub(crate) fn defined_trigger(&mut self, relation: &pb::RangeVar) {
         self.made.hook(&relation.schemaname, &relation.relname);
         let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
         if let Resolved::Relation(found) = found {
-            // What a write of it runs from now on is not looked at: no later use of it is known.
+            // The new trigger is not analysed, so any later use of the relation is unknown.
             let hidden = Made { content: Content::Unsure, hooked: true };
             for member in family(self.catalog, found, false) {
                 self.made.insert(&member.schema, &member.name, hidden);
@@ -515,7 +526,7 @@ impl Walk<'_> {
     }
 }
 
-/// The columns that a constraint looks at; `None` where they are not written out.
+/// Returns the columns that a constraint reads, or `None` if the statement does not list them.
 pub(crate) fn constraint_columns(definition: Option<&Node>) -> Option<Vec<String>> {
     let Some(NodeEnum::Constraint(constraint)) = definition.and_then(|d| d.node.as_ref()) else {
         return None;
@@ -563,7 +574,8 @@ pub(crate) fn is_relation(kind: pb::ObjectType) -> bool {
     )
 }
 
-/// The name of the multirange type of a range type without code of its own; `None`: it may have some.
+/// Returns the multirange type name of a new range type, if one is given. The outer `None` means
+/// that the type may have its own code.
 fn range_parts(parameters: &[Node]) -> Option<Option<String>> {
     let mut multirange = None;
     for parameter in parameters {

@@ -1,11 +1,18 @@
-//! Columns that hold what other columns hold: generated columns, defaults that look something up, columns that triggers
-//! fill, and materialised views. Where the source is sensitive the copy is.
+//! Finds columns that are derived from other columns: generated columns, defaults that read tables,
+//! columns that triggers fill, and materialized views. A derived column is sensitive if its source
+//! is.
 //!
-//! What a trigger does cannot be known from its text; the rule is: a column that a PL/pgSQL trigger function assigns
-//! comes from every column that the assignment names, and, where the assignment uses a declared variable, from every
-//! column that the whole function names. A column counts as named where its name is a word of the text and its relation
-//! is the trigger's own or named too. A whole row (`NEW` or `OLD` without a column) names all its columns. Triggers in
-//! other languages are left to the classification of the stored values. What it writes into other tables: see `logged`.
+//! The effect of a trigger cannot be known exactly, so these rules apply to PL/pgSQL trigger
+//! functions:
+//!
+//! - An assigned column derives from every column that the assignment names. If the assignment uses
+//!   a declared variable, it derives from every column that the whole function names.
+//! - A column counts as named if its name is a word of the body, and its relation is the trigger's
+//!   own or is named too.
+//! - A whole row (`NEW` or `OLD` without a column) names all of its columns.
+//!
+//! For triggers in other languages, only the classification of the stored values applies. For
+//! writes to other tables, see `audit_triggers`.
 
 use std::collections::BTreeSet;
 
@@ -19,19 +26,19 @@ use crate::names::Names;
 use crate::parse;
 use crate::walk::Walk;
 
-/// Bodies of triggers that are longer are not read, in bytes: every column that they could fill counts as filled.
+/// The maximum number of bytes of a trigger body that are analysed.
 pub(crate) const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// One column and another that its values come from.
+/// A column, and one column that its values are derived from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DerivedColumn {
-    /// The column with the copy.
+    /// The derived column.
     pub column: SourceColumn,
-    /// The column that it comes from.
+    /// The source column.
     pub from: SourceColumn,
 }
 
-/// All such pairs, sorted.
+/// Returns every pair of derived column and source column in the catalog, sorted.
 #[must_use]
 pub fn derived_columns(catalog: &Catalog) -> Vec<DerivedColumn> {
     // E3: a definition that does not fit the caller's stack must not go unread.
@@ -64,7 +71,7 @@ fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
     found.into_iter().collect()
 }
 
-/// What the function of a default reads.
+/// Adds the columns that a default's function reads.
 fn looked_up(walk: &mut Walk<'_>, hook: &Hook, found: &mut BTreeSet<DerivedColumn>) {
     let column = SourceColumn { relation: hook.relation, column: hook.column };
     let Some(body) = walk.harmless(hook.function) else { return };
@@ -77,7 +84,7 @@ fn looked_up(walk: &mut Walk<'_>, hook: &Hook, found: &mut BTreeSet<DerivedColum
     }
 }
 
-/// What a materialised view was made of.
+/// Adds the source columns of a materialized view.
 fn stored(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<DerivedColumn>) {
     let Some(definition) = &view.definition else { return };
     let Some((columns, _)) = lineage::of_definition(definition, catalog, Into::Views) else {
@@ -121,7 +128,8 @@ fn triggered(catalog: &Catalog, hook: &Hook, found: &mut BTreeSet<DerivedColumn>
     let (arguments, followed) = (hook.arguments.as_slice(), &Followed::default());
     let code = Code { catalog, own: relation, arguments, tokens: &tokens, followed };
     for Stored { columns, made_of, by_name } in code.stored() {
-        // Of the relation's own rows: what else it names may be the log itself.
+        // Keep only the trigger's own relation: another named relation may be the audit table
+        // itself.
         let mut sources = sources_of(made_of);
         sources.retain(|from| from.relation == relation.oid);
         for column in columns.iter().filter(|column| column.relation != relation.oid) {
@@ -142,7 +150,7 @@ fn triggered(catalog: &Catalog, hook: &Hook, found: &mut BTreeSet<DerivedColumn>
     }
 }
 
-/// The column of `own` that is called as another relation's.
+/// Returns the column of `own` that has the same name as `column`.
 fn namesake(catalog: &Catalog, column: SourceColumn, own: &Relation) -> Option<SourceColumn> {
     let relation = catalog.relation_by_oid(column.relation)?;
     let name = &relation.columns.iter().find(|c| c.number == column.column)?.name;
@@ -174,7 +182,7 @@ fn named(
     found
 }
 
-/// Whether NEW or OLD stands for a whole row, other than in `RETURN NEW`.
+/// Returns true if NEW or OLD is used as a whole row, other than in `RETURN NEW`.
 fn whole_row(tokens: &[String]) -> bool {
     tokens.iter().enumerate().any(|(at, token)| {
         let is_row = matches!(token.as_str(), "new" | "old");
@@ -186,7 +194,7 @@ fn whole_row(tokens: &[String]) -> bool {
     })
 }
 
-/// Whether an assignment uses what the function declares.
+/// Returns true if an assignment uses a variable that the function declares.
 fn uses_variables(body: &[String], assignment: &[String]) -> bool {
     let Some(start) = body.iter().position(|t| t == "declare") else { return false };
     let end = body.iter().position(|t| t == "begin").unwrap_or(body.len());
@@ -197,11 +205,11 @@ fn uses_variables(body: &[String], assignment: &[String]) -> bool {
 struct Assignment<'a> {
     /// The column; `None` for the whole row.
     target: Option<&'a str>,
-    /// What it is made of.
+    /// The tokens of the assigned value.
     tokens: &'a [String],
 }
 
-/// The statements that give NEW or a column of it a value.
+/// Returns the statements that assign to NEW or to one of its columns.
 fn assignments(tokens: &[String]) -> Vec<Assignment<'_>> {
     let mut found = Vec::new();
     for statement in tokens.split(|t| t == ";") {
@@ -228,7 +236,8 @@ fn assignments(tokens: &[String]) -> Vec<Assignment<'_>> {
     found
 }
 
-/// Whether the word at this place is among the targets of an INTO that takes what a query yields: INSERT INTO names a table.
+/// Returns true if the token at `at` is a target of an INTO clause that receives a query's result.
+/// INSERT INTO does not count.
 fn is_target(statement: &[String], at: usize) -> bool {
     let before = statement.get(..at).unwrap_or_default();
     let Some(into) = before.iter().rposition(|token| token == "into") else { return false };
@@ -245,8 +254,8 @@ fn is_word(token: &str) -> bool {
     token.starts_with(|c: char| c.is_alphabetic() || c == '_')
 }
 
-/// Words in lower case and signs, `:=` as one. Quotes are left out, and what is in strings counts as words: a dynamic
-/// statement names columns there.
+/// Splits a body into lower-case words and punctuation, with `:=` as one token. Quotes are dropped
+/// and the contents of strings count as words, because dynamic SQL names columns there.
 pub(crate) fn tokens(text: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let mut word = String::new();

@@ -1,5 +1,7 @@
-//! Dropping and emptying what is the session's own: its temporary relations, and what the text itself has made. Nobody else's rows
-//! go with that, so that it is no destruction.
+//! Recognises DROP and TRUNCATE of the session's own relations: its temporary relations, and those
+//! that the query string created.
+//!
+//! These statements remove nobody else's rows, so they do not count as destructive.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
@@ -12,8 +14,8 @@ use crate::parse;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Whether all that goes is the session's own temporary relations, as with DISCARD TEMP: those that were there, or that the
-    /// text has made.
+    /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
+    /// This includes those that the query string created.
     pub(crate) fn drops_own(&self, drop: &pb::DropStmt) -> bool {
         let own = |object: &Node| {
             let Some(NodeEnum::List(list)) = &object.node else { return false };
@@ -40,7 +42,8 @@ impl Walk<'_> {
             && drop.objects.iter().all(own)
     }
 
-    /// TRUNCATE of the session's own relations, which is a DELETE of all rows there. Notes nothing of any other.
+    /// Records a TRUNCATE of the session's own relations as a DELETE. Returns false, and records
+    /// nothing, if any relation is not the session's own.
     pub(crate) fn empties_own(&mut self, relations: &[Node]) -> bool {
         let is_own = |relation: &Node| match &relation.node {
             Some(NodeEnum::RangeVar(relation)) => self.is_own(relation),

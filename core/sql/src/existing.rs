@@ -1,6 +1,7 @@
-//! What a new definition does to relations that are there already, whoever made them: a policy hides their rows, an index that
-//! cannot be computed keeps new ones out, a name in an earlier schema takes theirs. That is an ALTER of them, whatever the
-//! statement is called.
+//! Detects CREATE statements that affect existing relations, and classifies them as ALTER.
+//!
+//! For example, a policy hides rows, an index expression that fails blocks new rows, and a name in
+//! an earlier schema shadows a relation.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::SessionEffect;
@@ -11,16 +12,16 @@ use crate::overlay::creation_schema;
 use crate::parse;
 use crate::walk::Walk;
 
-/// Operators that give a result for all values of the server's own types.
+/// Operators that never fail on values of built-in types.
 const TOTAL_OPERATORS: [&str; 13] =
     ["=", "<>", "!=", "<", "<=", ">", ">=", "||", "->", "->>", "#>", "#>>", "@>"];
-/// Functions that do.
+/// Functions that never fail on values of built-in types.
 const TOTAL_FUNCTIONS: [&str; 9] =
     ["lower", "upper", "btrim", "ltrim", "rtrim", "length", "md5", "date_trunc", "to_tsvector"];
 
 impl Walk<'_> {
-    /// Notes that a definition changes what a relation does for others, and returns that relation. One that this text makes, or
-    /// a temporary one, is nobody else's.
+    /// Records that DDL changes how a relation behaves for other sessions, and returns the
+    /// relation. Temporary relations and those that this query string creates are exempt.
     pub(crate) fn alters(&mut self, relation: &pb::RangeVar) -> Option<Relation> {
         let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
         let Resolved::Relation(found) = found else { return None };
@@ -28,7 +29,8 @@ impl Walk<'_> {
         Some(found.clone())
     }
 
-    /// The kind of a statement that asks for an extension only where there is none, and there is one: dumps begin with it.
+    /// Returns the statement kind for CREATE EXTENSION IF NOT EXISTS of an installed extension.
+    /// Dumps begin with this statement.
     pub(crate) fn nothing_to_install(&self, statement: &NodeEnum) -> Option<Kind> {
         let NodeEnum::CreateExtensionStmt(asked) = statement else { return None };
         // Every database has it from the start.
@@ -39,8 +41,11 @@ impl Walk<'_> {
         (asked.if_not_exists && is_there).then_some(Kind::Create)
     }
 
-    /// An index keeps rows out where it is UNIQUE, and where its expression or condition fails. Migrations make a table and its
-    /// UNIQUE in one go: as long as the server has counted no rows in it, nobody else's are kept out.
+    /// Records an ALTER if a new index can block rows: it is UNIQUE, or its expression or predicate
+    /// can fail.
+    ///
+    /// Migrations create a table and its unique index together, so UNIQUE does not count while the
+    /// table's row estimate is zero.
     pub(crate) fn index_alters(&mut self, relation: &pb::RangeVar, index: &pb::IndexStmt) {
         let parts = index.index_params.iter().filter_map(|part| match &part.node {
             Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
@@ -54,7 +59,8 @@ impl Walk<'_> {
         self.takes_name_beside(relation, &index.idxname);
     }
 
-    /// Extended statistics are computed by ANALYZE, which fails where they do.
+    /// Records an ALTER if an expression of extended statistics can fail, because ANALYZE then
+    /// fails too.
     pub(crate) fn statistics_alter(
         &mut self,
         relation: &pb::RangeVar,
@@ -69,7 +75,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A child shows its rows in its parent, and a partition takes them: with constraints of its own it refuses some.
+    /// Records an ALTER of the parents of a new table. A child's rows appear in its parent, and a
+    /// partition with its own constraints can reject the parent's rows.
     pub(crate) fn parent_alters(&mut self, create: &pb::CreateStmt) {
         if create.partbound.is_some()
             && create.table_elts.is_empty()
@@ -84,7 +91,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Indexes, and so keys, are found by name like tables, in the schema of their table.
+    /// Records the name of a new index or key. Indexes share the namespace of tables, in their
+    /// table's schema.
     pub(crate) fn takes_name_beside(&mut self, table: &pb::RangeVar, name: &str) {
         if name.is_empty() {
             return;
@@ -99,7 +107,7 @@ impl Walk<'_> {
         self.covers(&schema, name);
     }
 
-    /// The names that the keys and the sequences of a table's columns get.
+    /// Records the names of the keys and sequences that a table element creates.
     pub(crate) fn keys_take_names(&mut self, table: &pb::RangeVar, element: &Node) {
         match &element.node {
             Some(NodeEnum::ColumnDef(column)) => {
@@ -126,7 +134,8 @@ impl Walk<'_> {
         }
     }
 
-    /// CREATE SCHEMA. In the one called like the role its sessions look, and make things, before all others. Returns its name.
+    /// Analyses CREATE SCHEMA, and returns the schema's name. A schema named after a role comes
+    /// first in that role's search path, both for lookup and for new objects.
     pub(crate) fn new_schema(&mut self, create: &pb::CreateSchemaStmt) -> String {
         self.kind(Kind::Create);
         self.effect(SessionEffect::Names);
@@ -141,7 +150,7 @@ impl Walk<'_> {
         name
     }
 
-    /// The same with what is made along with it.
+    /// Analyses CREATE SCHEMA together with the objects that it creates.
     pub(crate) fn new_schema_with_elements(&mut self, create: &mut pb::CreateSchemaStmt) {
         let schema = self.new_schema(create);
         for element in &mut create.schema_elts {
@@ -150,8 +159,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The role that is meant: CURRENT_USER and the like name none. Whoever logged in may have become another one since, and is
-    /// taken for the one that sessions begin as.
+    /// Returns the name of the role that `role` refers to. CURRENT_USER and similar keywords are
+    /// all taken to mean the session's role.
     fn role_of(&self, role: &pb::RoleSpec) -> String {
         match role.roletype() {
             pb::RoleSpecType::RolespecCstring => role.rolename.clone(),
@@ -160,7 +169,7 @@ impl Walk<'_> {
     }
 }
 
-/// What CREATE SCHEMA makes along with a schema stands in it.
+/// Qualifies an element of CREATE SCHEMA with the new schema.
 fn stands_in(element: &mut Node, schema: &str) {
     let relation = match &mut element.node {
         Some(NodeEnum::CreateStmt(create)) => create.relation.as_mut(),
@@ -175,7 +184,7 @@ fn stands_in(element: &mut Node, schema: &str) {
     }
 }
 
-/// Whether an expression has a value for every row that a table can hold.
+/// Returns true if an expression cannot fail on any row.
 pub(crate) fn is_total(node: &Node) -> bool {
     let all = |nodes: &[Node]| nodes.iter().all(is_total);
     let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_total);
@@ -186,7 +195,7 @@ pub(crate) fn is_total(node: &Node) -> bool {
         Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
         Some(NodeEnum::CoalesceExpr(parts)) => all(&parts.args),
         Some(NodeEnum::List(list)) => all(&list.items),
-        // Of a constant, it fails at once or never; and everything is a text.
+        // A cast of a constant fails at once or never, and every value can be cast to text.
         Some(NodeEnum::TypeCast(cast)) => {
             let names = cast.type_name.as_ref().map(|name| parse::strings(&name.names));
             let is_text = names.is_some_and(|names| names.last().is_some_and(|n| n == "text"));

@@ -1,8 +1,9 @@
-//! How many rows that are there a change concerns, as far as its text shows it.
+//! Determines from the SQL alone how many existing rows a write can affect.
 //!
-//! A change is not bounded before it was shown to be: its condition names rows by the primary key, or by where they lie.
-//! A range, a join or a subquery may be as narrow, but only the data knows. The default pack has the rows of such a change
-//! counted, so that a doubt here costs a count and no approval.
+//! A write is bounded only if its condition selects rows by primary key or by physical location. A
+//! range, a join or a subquery may be just as narrow, but that depends on the data. The default
+//! policy pack has the rows of such a write counted, so an inconclusive result here costs a count
+//! and not an approval.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +23,12 @@ use crate::scope::{Entry, Hit, family};
 use crate::walk::Walk;
 use crate::{given, matching};
 
-/// The most rows that a bounded change names. Not more than the default pack lets anybody change without looking.
+/// The maximum number of rows that a bounded write selects. It must not exceed what the default
+/// policy pack lets anyone change without review.
 const NAMED_ROWS_MAX: usize = 100;
 
-/// Functions of the server that make one value of a row, as upserts use them. Of any other one it is not known.
+/// Built-in functions that are common in upserts and return one value per row. Any other function
+/// may return a set.
 const ONE_VALUE: &[&str] = &[
     "abs",
     "array_append",
@@ -82,7 +85,7 @@ const ONE_VALUE: &[&str] = &[
     "uuidv7",
 ];
 
-/// The changes that a walk has met, and what was shown of them.
+/// The writes that the analyser has found, and what is proven about their extent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Changed {
     seen: u32,
@@ -98,38 +101,39 @@ impl Default for Changed {
 }
 
 impl Changed {
-    /// Notes a change of which nothing is shown yet.
+    /// Records a write whose extent is not known yet.
     pub(crate) fn note(&mut self) {
         self.seen = self.seen.saturating_add(1);
     }
 
-    /// How many were met.
+    /// Returns the number of writes found.
     pub(crate) fn seen(self) -> u32 {
         self.seen
     }
 
-    /// The least that was shown of one. Where nothing was shown of one, nothing is known of all.
+    /// Returns the weakest extent of any write. If the extent of one write is unknown, so is the
+    /// result.
     pub(crate) fn extent(self) -> Extent {
         if self.shown == self.seen { self.least } else { Extent::Everything }
     }
 
-    /// The most rows that foreign keys change along with one of a change.
+    /// Returns the maximum number of rows that foreign key actions change for each written row.
     pub(crate) fn along(self) -> u32 {
         self.along
     }
 }
 
-/// What a change does with the rows that it concerns.
+/// The effect of a write on the rows that it selects.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Does<'c> {
-    /// They go.
+    /// The rows are deleted.
     Deletes,
-    /// These columns get other values.
+    /// These columns are updated.
     Sets(&'c [String]),
 }
 
 impl Walk<'_> {
-    /// Notes what is shown of a change that [`Walk::kind`] has counted.
+    /// Records the extent of a write that [`Walk::kind`] has counted.
     pub(crate) fn shown(&mut self, extent: Extent, along: u32) {
         if !self.planning {
             self.changes.shown = self.changes.shown.saturating_add(1);
@@ -138,8 +142,8 @@ impl Walk<'_> {
         }
     }
 
-    /// How many rows foreign keys change along with one of `relation`, and along with those, at most. What references its own
-    /// table is followed once.
+    /// Returns the maximum number of rows that foreign key actions change, transitively, for one
+    /// row of `relation`. A self-referencing key is followed once.
     fn along(&mut self, relation: Option<&Relation>, does: Does<'_>) -> u32 {
         let Some(relation) = relation else { return 0 };
         if relation.kind == RelationKind::View {
@@ -185,7 +189,7 @@ impl Walk<'_> {
         sum
     }
 
-    /// An UPDATE or a DELETE.
+    /// Records the extent of an UPDATE or a DELETE.
     pub(crate) fn shown_by_condition(
         &mut self,
         condition: Option<&Node>,
@@ -206,7 +210,8 @@ impl Walk<'_> {
         self.shown(extent, along);
     }
 
-    /// An INSERT: only ON CONFLICT DO UPDATE changes rows that are there, one for each row that comes.
+    /// Records the extent of an INSERT. Only ON CONFLICT DO UPDATE changes existing rows, at most
+    /// one per proposed row.
     pub(crate) fn shown_by_rows(&mut self, insert: &pb::InsertStmt) {
         let conflict = insert.on_conflict_clause.as_deref();
         let replaces =
@@ -228,7 +233,8 @@ impl Walk<'_> {
         };
         if !self.planning {
             let arrays = match insert.select_stmt.as_deref().map(|s| &s.node) {
-                // How mappers insert many: however long the arrays are, one error is one answer, and costs as much as the longest list.
+                // The bulk insert of ORMs. One error gives one answer however long the arrays are,
+                // so charge it like the longest list.
                 Some(Some(NodeEnum::SelectStmt(select))) if self.takes_arrays_apart(select) => {
                     Some(NAMED_ROWS_MAX)
                 }
@@ -243,7 +249,8 @@ impl Walk<'_> {
         self.shown(if bounded { Extent::Bounded } else { Extent::Filtered }, along);
     }
 
-    /// Whether rows come from `unnest` of what the text or its parameters give, one for each place.
+    /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
+    /// element.
     fn takes_arrays_apart(&self, select: &pb::SelectStmt) -> bool {
         let [Node { node: Some(NodeEnum::RangeFunction(range)) }] = select.from_clause.as_slice()
         else {
@@ -270,7 +277,8 @@ impl Walk<'_> {
         all_unnest && select.target_list.iter().all(is_one)
     }
 
-    /// How many rows VALUES lists; `None`: many, or one of them may be more: a function that returns a set makes many of it.
+    /// Returns the number of rows in a VALUES list. Returns `None` if there are too many, or if a
+    /// set-returning function may multiply them.
     fn listed(&self, select: &pb::SelectStmt) -> Option<usize> {
         let is_one = |part: &Node, columns: Option<&[String]>| {
             let mut calls = Calls { catalog: self.catalog, columns, may_be_many: false };
@@ -289,7 +297,8 @@ impl Walk<'_> {
         (few && one_each && rows.iter().all(|row| is_one(row, None))).then_some(rows.len())
     }
 
-    /// A MERGE, by its condition and those of the clauses that change rows.
+    /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
+    /// that change rows.
     pub(crate) fn shown_by_clauses(
         &mut self,
         merge: &pb::MergeStmt,
@@ -328,7 +337,8 @@ impl Walk<'_> {
         self.shown(extent, along);
     }
 
-    /// Whether a relation is the session's own: a temporary table, or one that this text made and filled.
+    /// Returns true if a relation is the session's own: a temporary table, or one that this query
+    /// string created and filled.
     pub(crate) fn is_own(&self, relation: &pb::RangeVar) -> bool {
         let (schema, name) = (&relation.schemaname, &relation.relname);
         let found = self.names.resolve(self.catalog, schema, name);
@@ -344,7 +354,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether a condition names so few rows that they are few with those that are changed along with each.
+    /// Returns true if a condition selects few rows, counting the `along` rows that foreign key
+    /// actions change for each.
     fn names_few(
         &self,
         condition: Option<&Node>,
@@ -353,7 +364,7 @@ impl Walk<'_> {
         along: u32,
     ) -> bool {
         let (Some(condition), Some(relation)) = (condition, found) else { return false };
-        // What the text itself altered may have lost its key.
+        // A relation that this query string altered may have lost its key.
         if self.catalog.has_changes() || self.definitions_changed {
             return false;
         }
@@ -361,16 +372,17 @@ impl Walk<'_> {
     }
 }
 
-/// How many rows are few where foreign keys change so many along with each.
+/// Returns the row limit of a bounded write if foreign key actions change `along` more rows for
+/// each.
 fn few(along: u32) -> usize {
     let along = usize::try_from(along).unwrap_or(usize::MAX);
     NAMED_ROWS_MAX / along.saturating_add(1)
 }
 
-/// Looks for calls that may yield more than one value.
+/// A visitor that searches for calls that may return a set.
 struct Calls<'a> {
     catalog: Seen<'a>,
-    /// Of the relation that values come from; `None`: there is none.
+    /// The columns of the relation that the values come from, if there is one.
     columns: Option<&'a [String]>,
     may_be_many: bool,
 }
@@ -404,11 +416,13 @@ impl Visitor for Calls<'_> {
     fn select(&mut self, _: &mut pb::SelectStmt) {}
 }
 
-/// Whether a node makes one value of what is in it, calls aside.
+/// Returns true if a node yields one value from its operands. Function calls are checked
+/// separately.
 fn is_one(node: &NodeEnum, catalog: Seen<'_>) -> bool {
     use NodeEnum as N;
     match node {
-        // `(value).name` is a call of `name` where it is no field, and an operator of users' is one of its function.
+        // `(value).name` calls `name` if there is no such field, and a user-defined operator calls
+        // its function.
         N::AIndirection(access) => {
             access.indirection.iter().all(|i| matches!(i.node, Some(N::AIndices(_))))
         }
@@ -442,19 +456,19 @@ fn is_one(node: &NodeEnum, catalog: Seen<'_>) -> bool {
     }
 }
 
-/// The target of a change whose condition is looked at.
+/// Checks whether a write's condition selects few rows of its target.
 struct Named<'a> {
     catalog: Seen<'a>,
     entry: &'a Entry,
     relation: &'a Relation,
-    /// How many rows are few.
+    /// The maximum number of rows that counts as few.
     few: usize,
 }
 
-/// A column that only so many values pass.
+/// A column that a condition restricts to a fixed number of values.
 enum Pinned {
     Column(i16, usize),
-    /// `ctid`, or the row that a cursor stands on.
+    /// `ctid`, or the current row of a cursor.
     Place(usize),
 }
 
@@ -463,7 +477,7 @@ impl Named<'_> {
         let pinned: Vec<Pinned> =
             all_of(condition).into_iter().filter_map(|part| self.pinned(part)).collect();
         let oid = self.relation.oid;
-        // What inherits from a table has neither its key nor its places.
+        // Neither the primary key nor `ctid` is unique across inheritance children.
         let alone = self.catalog.children(oid).is_empty();
         let placed = |p: &Pinned| matches!(p, Pinned::Place(rows) if *rows <= self.few);
         if alone && pinned.iter().any(placed) {
@@ -478,7 +492,7 @@ impl Named<'_> {
                 .any(|key| rows(key, &pinned).is_some_and(|rows| rows <= self.few))
     }
 
-    /// What one part of a condition pins.
+    /// Returns the column that one conjunct of a condition restricts.
     fn pinned(&self, part: &Node) -> Option<Pinned> {
         let compared = match &part.node {
             Some(NodeEnum::CurrentOfExpr(_)) => return Some(Pinned::Place(1)),
@@ -499,7 +513,8 @@ impl Named<'_> {
         }
     }
 
-    /// `column` compared with `values` that the text or its parameters give.
+    /// Returns the restriction from comparing `column` with `values`, which must be constants or
+    /// parameters.
     fn column(&self, column: &Node, values: &[Node]) -> Option<Pinned> {
         let Some(NodeEnum::ColumnRef(reference)) = &column.node else { return None };
         let fields: Option<Vec<&str>> = reference.fields.iter().map(parse::string).collect();
@@ -524,7 +539,7 @@ impl Named<'_> {
         }
     }
 
-    /// Whether an operator is the server's own `=`. Somebody may have made another one of that name.
+    /// Returns true if an operator is the built-in `=`, and cannot resolve to a user-defined one.
     fn is_equality(&self, name: &[Node]) -> bool {
         match parse::strings(name).as_slice() {
             [schema, name] if schema == "pg_catalog" => name == "=",
@@ -539,7 +554,7 @@ impl Named<'_> {
     }
 }
 
-/// How many rows there are where every column of `key` is pinned.
+/// Returns the maximum number of matching rows, if every column of `key` is restricted.
 fn rows(key: &Key, pinned: &[Pinned]) -> Option<usize> {
     let values = |number: &i16| {
         let of_column = pinned.iter().filter_map(|p| match p {
@@ -553,7 +568,7 @@ fn rows(key: &Key, pinned: &[Pinned]) -> Option<usize> {
     rows.filter(|_| !key.columns.is_empty())
 }
 
-/// The parts of a condition that all have to hold.
+/// Returns the conjuncts of a condition.
 fn all_of(condition: &Node) -> Vec<&Node> {
     let (mut open, mut parts) = (vec![condition], Vec::new());
     while let Some(node) = open.pop() {

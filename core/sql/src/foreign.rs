@@ -1,6 +1,9 @@
-//! Foreign tables. Which column of which relation a column of one shows is in its options, or in its name: a developer's own would
-//! show what is masked as something else, with no mask on it. So who sees masks makes none, and changes none of that, unless
-//! somebody who sees everything says yes (E3).
+//! Analyses DDL on foreign tables.
+//!
+//! The name and options of a foreign column select the remote column that it shows. A developer
+//! could use that to expose a masked column under another name, without a mask. A masked principal
+//! therefore needs approval from someone with unmasked access to create a foreign table or to
+//! change its mapping (E3).
 
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::{Relation, RelationKind};
@@ -12,7 +15,7 @@ use crate::walk::Walk;
 use pb::AlterTableType as T;
 
 impl Walk<'_> {
-    /// Notes what may show other rows or columns of another server after a definition.
+    /// Records DDL after which a foreign table may show different remote rows or columns.
     pub(crate) fn shows_elsewhere(&mut self, definition: Option<&NodeEnum>) {
         let is_foreign = |relation: &Relation| relation.kind == RelationKind::ForeignTable;
         let named = match definition {
@@ -26,7 +29,7 @@ impl Walk<'_> {
             Some(NodeEnum::RenameStmt(rename))
                 if rename.rename_type() == pb::ObjectType::ObjectSchema =>
             {
-                // A table's options need not say in which schema it is there.
+                // The remote schema defaults to the local schema's name.
                 let mut relations = self.catalog.base().relations().iter();
                 if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
                 {
@@ -55,7 +58,7 @@ impl Walk<'_> {
     }
 }
 
-/// Whether a command of ALTER TABLE says what a column shows.
+/// Returns true if an ALTER TABLE subcommand changes the remote source of a column.
 fn points(command: &pg_query::Node) -> bool {
     match &command.node {
         Some(NodeEnum::AlterTableCmd(command)) => matches!(

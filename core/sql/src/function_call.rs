@@ -1,13 +1,13 @@
-//! The protocol's FunctionCall message names a function by its object id. It is decided as the SELECT that does the
-//! same.
+//! Translates the protocol's FunctionCall message, which names a function by oid, into an
+//! equivalent SELECT that policy can decide.
 
 use writ_model::Catalog;
 use writ_model::catalog::FIRST_USER_OID;
 
 use crate::mask::quoted;
 
-/// The functions that client libraries call this way: those of large objects. The server's own object ids never
-/// change (PostgreSQL's `pg_proc.dat`).
+/// The large object functions, which client libraries call with this message. Built-in oids never
+/// change (see PostgreSQL's `pg_proc.dat`).
 const LARGE_OBJECTS: [(u32, &str); 13] = [
     (715, "lo_create"),
     (952, "lo_open"),
@@ -24,8 +24,10 @@ const LARGE_OBJECTS: [(u32, &str); 13] = [
     (3172, "lo_truncate64"),
 ];
 
-/// The SELECT that calls function `oid` with `arguments` parameters; `None` where it is neither one of the users' nor
-/// one of large objects. Functions of one name are told apart by a comment.
+/// Returns the SELECT that calls function `oid` with `arguments` parameters. A comment with the oid
+/// distinguishes overloads.
+///
+/// Returns `None` unless the function is user-defined or a large object function.
 #[must_use]
 pub fn function_call_text(catalog: &Catalog, oid: u32, arguments: u32) -> Option<String> {
     let system = LARGE_OBJECTS.iter().find(|(known, _)| *known == oid);

@@ -1,7 +1,8 @@
-//! The server's own functions by what they may do and tell.
+//! Classifies PostgreSQL's built-in functions by what they can do and reveal.
 //!
-//! What is not known to be harmless is not trusted (E2). What tells of the server's own work, such as WAL and counters, tells
-//! of the values that a change replaced: those functions are for who sees all columns as they are (E3).
+//! A function that is not known to be harmless is untrusted (E2). Functions that report server
+//! activity, such as WAL positions and counters, leak information about the values that a write
+//! replaced. Only principals without masks may call them (E3).
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -13,10 +14,10 @@ use crate::overlay::Seen;
 
 /// Functions that are not IMMUTABLE and that anybody may call.
 const HARMLESS: &str = include_str!("known/harmless.txt");
-/// Functions that tell of the server's work.
+/// Functions that report server activity.
 const OF_WORK: &str = include_str!("known/physical.txt");
 
-/// Functions of the server that run text as SQL somewhere, or read relations by name.
+/// Built-in functions that run a string as SQL, or read relations by name.
 const DYNAMIC: &[&str] = &[
     "query_to_xml",
     "query_to_xmlschema",
@@ -39,7 +40,7 @@ const DYNAMIC: &[&str] = &[
     "connectby",
     "xpath_table",
     "plpgsql_inline_handler",
-    // Input of types that are made of others, by their numbers: checks of domains may be behind it.
+    // Input functions that take a type oid. They may run the checks of a domain.
     "anycompatiblemultirange_in",
     "anycompatiblerange_in",
     "anymultirange_in",
@@ -52,17 +53,17 @@ const DYNAMIC: &[&str] = &[
     "record_in",
 ];
 
-/// Harmless functions that leave their arguments where other sessions look: whoever writes code with them for others to call
-/// learns what it was given.
+/// Harmless functions whose arguments other sessions can observe. The author of a function that
+/// calls them could learn its callers' data.
 const CARRYING: &[&str] =
     &["pg_notify", "set_config", "setval", "pg_sleep", "pg_sleep_for", "pg_sleep_until"];
 
-/// Whether code that calls this function of the server does more than compute.
+/// Returns true if other sessions can observe the arguments of this built-in function.
 pub(crate) fn carries_away(name: &str) -> bool {
     CARRYING.contains(&name) || name.contains("advisory")
 }
 
-/// Functions of the server that reach files, other sessions, replication or the server's state.
+/// Built-in functions that access files, other sessions, replication or server state.
 const UNTRUSTED: &[&str] = &[
     "pg_terminate_backend",
     "pg_cancel_backend",
@@ -122,7 +123,7 @@ const UNTRUSTED: &[&str] = &[
     "binary_upgrade_create_empty_extension",
 ];
 
-/// Beginnings of names of the same sort.
+/// Name prefixes of further untrusted functions.
 const UNTRUSTED_PREFIXES: &[&str] = &[
     "pg_read_",
     "pg_ls_",
@@ -140,7 +141,7 @@ const UNTRUSTED_PREFIXES: &[&str] = &[
     "pg_event_trigger_",
 ];
 
-/// Names of the prefixes above that only look.
+/// Read-only functions that are exempt from the prefixes above.
 const TRUSTED: &[&str] = &["pg_wal_lsn_diff", "pg_event_trigger_table_rewrite_oid"];
 
 pub(crate) fn is_system_schema(schema: &str) -> bool {
@@ -152,7 +153,7 @@ pub(crate) fn is_untrusted(name: &str) -> bool {
     UNTRUSTED.contains(&name) || (prefixed && !TRUSTED.contains(&name))
 }
 
-/// What keeps something for its session, or for all, and harms nobody by it.
+/// Volatile functions whose side effects are harmless.
 const KEEPS_LITTLE: &[&str] = &[
     "clock_timestamp",
     "gen_random_uuid",
@@ -165,8 +166,11 @@ const KEEPS_LITTLE: &[&str] = &[
     "unique_key_recheck",
 ];
 
-/// Whether a function of the server does nothing but compute or look, whatever it is called with: it may stand behind an
-/// operator, a cast or an aggregate, where nobody sees its arguments. What reads a setting, or takes a lock, is judged by them.
+/// Returns true if a built-in function only computes or reads, whatever its arguments are.
+///
+/// Such a function may implement an operator, a cast or an aggregate, where its arguments are not
+/// visible. Functions that read a setting or take a lock do not qualify, because they are judged by
+/// their arguments.
 pub(crate) fn is_plain(function: &Function) -> bool {
     let name = function.name.as_str();
     let changes = function.volatility == Volatility::Volatile
@@ -179,12 +183,12 @@ pub(crate) fn is_plain(function: &Function) -> bool {
         && !tells_of_work(name)
 }
 
-/// Whether a function runs text as SQL.
+/// Returns true if a function runs a string as SQL.
 pub(crate) fn is_dynamic(name: &str) -> bool {
     DYNAMIC.contains(&name)
 }
 
-/// Whether a line of a list is a comment.
+/// Returns true if a line of a list file is a comment.
 pub(crate) fn is_comment(line: &str) -> bool {
     line.starts_with('#')
 }
@@ -204,26 +208,26 @@ fn is_harmless(name: &str) -> bool {
     HARMLESS_NAMES.contains(name)
 }
 
-/// Whether a function tells of WAL, positions, buffers, statistics or counters.
+/// Returns true if a function reports WAL, positions, buffers, statistics or counters.
 fn tells_of_work(name: &str) -> bool {
     !is_harmless(name)
         && (OF_WORK_NAMES.contains(name)
             || OF_WORK_BEGINNINGS.iter().any(|beginning| name.starts_with(beginning)))
 }
 
-/// What the server's functions of one name may tell.
+/// The information that the built-in functions of one name can reveal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tells {
-    /// Nothing but what their arguments, definitions, the session and the time give.
+    /// Only what follows from their arguments, the catalog, the session and the time.
     Nothing,
-    /// What changes cost.
+    /// Server activity, such as the cost of writes.
     Work,
-    /// Nobody has said.
+    /// The function is not classified.
     Unknown,
 }
 
-/// What the server's functions called `name` tell. A snapshot without functions cannot say of one that it is IMMUTABLE:
-/// there what is on no list tells nothing.
+/// Returns what the built-in functions called `name` can reveal. If the snapshot has no functions,
+/// volatility is unknown, and an unlisted function is assumed to reveal nothing.
 pub(crate) fn tells(catalog: Seen<'_>, name: &str) -> Tells {
     if tells_of_work(name) {
         return Tells::Work;

@@ -1,19 +1,21 @@
-//! Values that a text gives: in which shapes they come, and how they are put into expressions that this crate writes.
+//! Recognises the forms of value expressions that clients write, and substitutes such values into
+//! the SQL that this crate generates.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 
 use crate::children::{Visitor, descend};
 use crate::{mask, parse};
 
-/// Parameters that stand for values until those are put in. No client has so many.
+/// The first parameter number that is used as a placeholder. No client has this many parameters.
 const PLACE: i32 = 1_000_000;
 
-/// The parameter that stands for value `n`.
+/// Returns the placeholder parameter number for value `n`.
 pub(crate) fn place(n: usize) -> i32 {
     i32::try_from(n).map_or(PLACE, |n| PLACE.saturating_add(n))
 }
 
-/// Whether a value can be written twice: it is given by the text, its parameters or another relation, and nothing is called for it.
+/// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
+/// and column references, and calls no function.
 pub(crate) fn is_steady(value: &Node) -> bool {
     let all = |nodes: &[Node]| nodes.iter().all(is_steady);
     match &value.node {
@@ -21,7 +23,7 @@ pub(crate) fn is_steady(value: &Node) -> bool {
         Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_steady),
         Some(NodeEnum::CollateClause(collated)) => collated.arg.as_deref().is_some_and(is_steady),
         Some(NodeEnum::CoalesceExpr(first)) => all(&first.args),
-        // How mappers save many rows at once: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
+        // The bulk update of ORMs: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
         Some(NodeEnum::CaseExpr(case)) => {
             let parts = [&case.arg, &case.defresult];
             parts.into_iter().flatten().all(|part| is_steady(part)) && all(&case.args)
@@ -43,7 +45,7 @@ pub(crate) fn is_steady(value: &Node) -> bool {
     }
 }
 
-/// Looks for values in an expression.
+/// A visitor that searches an expression for constants, parameters, columns and subqueries.
 struct Values(bool);
 
 impl Visitor for Values {
@@ -56,7 +58,7 @@ impl Visitor for Values {
                 | NodeEnum::ColumnRef(_)
                 | NodeEnum::SelectStmt(_),
             ) => self.0 = true,
-            // What the walk does not know is opaque there.
+            // The analyser reports unknown nodes as opaque.
             Some(inner) => drop(descend(inner, self)),
         }
     }
@@ -68,14 +70,14 @@ impl Visitor for Values {
     }
 }
 
-/// Whether anything that is given goes into a value.
+/// Returns true if an expression contains a constant, a parameter, a column or a subquery.
 pub(crate) fn is_made_of_any(value: &Node) -> bool {
     let mut values = Values(false);
     values.node(&mut value.clone());
     values.0
 }
 
-/// The values of `ROW(x, y)` and of `(SELECT x, y)`, which reads nothing.
+/// Returns the values of `ROW(x, y)`, or of `(SELECT x, y)` without other clauses.
 pub(crate) fn row_of(value: &Node) -> Option<Vec<Node>> {
     let select = match &value.node {
         Some(NodeEnum::RowExpr(row)) => return Some(row.args.clone()),
@@ -96,12 +98,12 @@ pub(crate) fn row_of(value: &Node) -> Option<Vec<Node>> {
     (**select == alone).then(|| values(&select.target_list)).flatten()
 }
 
-/// `SELECT` as the parser leaves it.
+/// Returns an empty `SELECT` as the parser produces it.
 fn bare() -> pb::SelectStmt {
     parse::parse_query("SELECT").map_or_else(|_| pb::SelectStmt::default(), |select| *select)
 }
 
-/// NULL as a text: the printer of trees writes `interval NULL` for a cast of the bare word.
+/// Casts a bare NULL to `text`. The deparser would otherwise print a cast of it as `interval NULL`.
 fn with_a_type(value: &Node) -> Node {
     let is_null = matches!(&value.node, Some(NodeEnum::AConst(constant)) if constant.isnull);
     let typed = is_null.then(|| mask::expression("NULL::pg_catalog.text")).flatten();
@@ -128,7 +130,7 @@ impl Visitor for Places<'_> {
         }
         match node.node.as_mut() {
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
-            // What this crate wrote has no node that it does not know.
+            // SQL that this crate generated has no unknown nodes.
             Some(inner) => drop(descend(inner, self)),
             None => {}
         }
@@ -161,7 +163,7 @@ pub(crate) fn filled(text: &str, values: &[&Node]) -> Option<Node> {
     (!places.is_refused).then_some(expression)
 }
 
-/// `(a, b) = ROW(x, y)`, or `(SELECT x, y)`, as two assignments.
+/// Splits `(a, b) = ROW(x, y)` or `(a, b) = (SELECT x, y)` into separate assignments.
 pub(crate) fn spread(targets: &mut [Node]) {
     for target in targets {
         let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
@@ -177,7 +179,7 @@ pub(crate) fn spread(targets: &mut [Node]) {
     }
 }
 
-/// The part of `(a, b) = (SELECT …)` that a target is.
+/// Returns the multi-column assignment `(a, b) = (SELECT …)` that `target` is part of.
 pub(crate) fn row_at(target: &Node) -> Option<&pb::MultiAssignRef> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     match &target.val.as_deref()?.node {
@@ -186,7 +188,7 @@ pub(crate) fn row_at(target: &Node) -> Option<&pb::MultiAssignRef> {
     }
 }
 
-/// The same, to be changed.
+/// The mutable version of `row_at`.
 pub(crate) fn row_at_mut(target: &mut Node) -> Option<&mut pb::MultiAssignRef> {
     let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return None };
     match target.val.as_deref_mut()?.node.as_mut() {
@@ -195,7 +197,8 @@ pub(crate) fn row_at_mut(target: &mut Node) -> Option<&mut pb::MultiAssignRef> {
     }
 }
 
-/// Puts the query `(SELECT …)` in the place of the one in FROM of `outer`, which is such a query, too.
+/// Replaces the subquery in the FROM clause of `outer` by `query`. Both are of the form `(SELECT
+/// …)`.
 pub(crate) fn put_behind(outer: &mut Node, query: &Node) -> Option<()> {
     let (Some(NodeEnum::SubLink(outer)), Some(NodeEnum::SubLink(query))) =
         (outer.node.as_mut(), &query.node)
@@ -212,8 +215,8 @@ pub(crate) fn put_behind(outer: &mut Node, query: &Node) -> Option<()> {
     Some(())
 }
 
-/// The list behind `SELECT … FROM (VALUES …) AS v ORDER BY …`, which has as many rows as VALUES: so do mappers insert rows that
-/// have to come back in their order.
+/// Returns the alias and the VALUES list of `SELECT … FROM (VALUES …) AS v ORDER BY …`, which
+/// yields one row per list row. ORMs use this form to get inserted rows back in order.
 pub(crate) fn listed_behind(select: &pb::SelectStmt) -> Option<(&pb::Alias, &pb::SelectStmt)> {
     let [Node { node: Some(NodeEnum::RangeSubselect(from)) }] = select.from_clause.as_slice()
     else {
@@ -243,7 +246,7 @@ pub(crate) fn listed_behind(select: &pb::SelectStmt) -> Option<(&pb::Alias, &pb:
     from.alias.as_ref().filter(|_| is_list).map(|alias| (alias, &**list))
 }
 
-/// What a query shows, and what it sorts by.
+/// Returns the expressions of a query's select list and ORDER BY clause.
 pub(crate) fn in_front(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
     select.target_list.iter().chain(&select.sort_clause).filter_map(|part| match &part.node {
         Some(NodeEnum::ResTarget(target)) => target.val.as_deref(),
@@ -252,7 +255,8 @@ pub(crate) fn in_front(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
     })
 }
 
-/// Whether a name is a column's. Behind the name of a relation it may be a function's, if it is none of `columns`.
+/// Returns true if a reference is certainly a column. A qualified name that is not in `columns` may
+/// be a function call.
 pub(crate) fn is_column(named: &pb::ColumnRef, columns: &[String]) -> bool {
     let name = named.fields.last().and_then(parse::string);
     name.is_some_and(|name| named.fields.len() == 1 || columns.iter().any(|c| c == name))

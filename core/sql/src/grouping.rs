@@ -1,6 +1,8 @@
-//! GROUP BY a key: the server lets a query show every column of a table whose primary key it groups by. A subselect in
-//! the table's place has no key, so that the columns that are shown are named in GROUP BY too: each group has one value
-//! of them, so that the groups stay the same.
+//! Keeps GROUP BY on a primary key valid after a table is replaced by a masked subselect.
+//!
+//! PostgreSQL lets a query select any column of a table whose primary key it groups by. A subselect
+//! has no key, so the selected columns are added to GROUP BY. Each has one value per group, so the
+//! groups do not change.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,12 +19,12 @@ use crate::scope::{Entry, Hit, Source};
 use crate::walk::Walk;
 use crate::{mask, parse};
 
-/// Types that have no equality: the server cannot group by them.
+/// Types without an equality operator, which PostgreSQL cannot group by.
 const UNGROUPABLE: [&str; 10] =
     ["json", "xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "txid_snapshot"];
 
 impl Walk<'_> {
-    /// Adds to GROUP BY what depends on a key that is in it.
+    /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
     pub(crate) fn group_dependents(&mut self, select: &mut pb::SelectStmt) {
         if self.masks.is_none() || select.group_clause.is_empty() {
             return;
@@ -71,13 +73,14 @@ impl Walk<'_> {
         }
     }
 
-    /// The table that an entry stands for, if it is one.
+    /// Returns the table that an entry refers to, if it is a table.
     fn keyed(&self, entry: &Entry) -> Option<&Relation> {
         let Source::Relation { schema, name, .. } = &entry.source else { return None };
         self.catalog.relation(schema, name).filter(|found| found.definition.is_none())
     }
 
-    /// Whether the primary key is grouped by as it is, and no row of another table stands among those of this one.
+    /// Returns true if `grouped` contains the whole unmasked primary key, and the entry includes no
+    /// rows of inheritance children.
     fn has_key_in(&self, entry: &Entry, relation: &Relation, grouped: &BTreeSet<String>) -> bool {
         let Some(masks) = self.masks else { return false };
         let only = matches!(entry.source, Source::Relation { only: true, .. });
@@ -201,13 +204,13 @@ fn reference(alias: &str, column: &str) -> Node {
     Node { node: Some(NodeEnum::ColumnRef(pb::ColumnRef { fields: fields.into(), location: 0 })) }
 }
 
-/// The columns of `entry` that a query shows or sorts by.
+/// A visitor that collects the columns of `entry` that a query selects or sorts by.
 struct Used<'a> {
     entry: &'a Entry,
     columns: BTreeSet<String>,
     /// Whether the row is used as one value, as in `to_json(t)`.
     whole_row: bool,
-    /// How many were looked at.
+    /// The number of nodes visited.
     nodes: usize,
 }
 
@@ -252,7 +255,7 @@ impl Visitor for Used<'_> {
             Some(NodeEnum::ColumnRef(_)) => self.note(node),
             Some(NodeEnum::SelectStmt(select)) => self.select(select),
             Some(inner) => {
-                // What the walk does not know is opaque there; here it is only not a column.
+                // The analyser reports unknown nodes as opaque. Here they are just not columns.
                 let _ = descend(inner, self);
             }
             None => {}
@@ -261,7 +264,7 @@ impl Visitor for Used<'_> {
 
     fn range_var(&mut self, _: &mut pb::RangeVar) {}
 
-    /// A subquery can look at the rows of the query around it.
+    /// Visits a subquery, which can refer to the columns of the outer query.
     fn select(&mut self, select: &mut pb::SelectStmt) {
         clauses(select, self);
     }

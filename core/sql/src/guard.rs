@@ -1,7 +1,9 @@
-//! What guardrails ask of a text beside its reads and writes: SQL cursors by name, changes that no command tag counts,
-//! a way out of read-only mode, and the schemas and sorts of objects that are defined.
+//! Collects the facts that guardrails need besides reads and writes: SQL cursors, writes that no
+//! command tag counts, attempts to leave read-only mode, and the schemas and kinds of defined
+//! objects.
 //!
-//! A pass of its own over the statements of a text, not over their expressions. It changes nothing.
+//! This is a separate, read-only pass over the statements of a query string. It does not visit
+//! expressions.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::facts::{CursorUse, SessionEffect};
@@ -13,12 +15,13 @@ use crate::{parse, utility};
 /// DECLARE … WITH HOLD, as the server's grammar encodes it.
 const CURSOR_OPT_HOLD: i32 = 0x0020;
 
-/// Whether the setting called `name`, which is lower case, says if a transaction may change anything.
+/// Returns true if the setting `name`, in lower case, controls whether transactions are read-only.
 pub(crate) fn is_access_mode(name: &str) -> bool {
     matches!(name, "transaction_read_only" | "default_transaction_read_only")
 }
 
-/// Notes what the statements of `tree` do. Returns how many changes have a command tag that counts their rows.
+/// Adds the guardrail facts of `tree` to `facts`. Returns the number of writes whose command tag
+/// has a row count.
 pub(crate) fn note(
     tree: &pb::ParseResult,
     catalog: &Catalog,
@@ -33,7 +36,8 @@ pub(crate) fn note(
     guard.counted
 }
 
-/// Whether a statement may change what an unqualified name means to the next one. A function may do it too.
+/// Returns true if a statement may change how the next one resolves unqualified names. Any function
+/// call may do so.
 fn moves_names(statement: &NodeEnum) -> bool {
     use pb::TransactionStmtKind as K;
     match statement {
@@ -60,7 +64,8 @@ struct Guard<'a> {
     names: &'a Names,
     facts: &'a mut StatementFacts,
     counted: u32,
-    /// E2: an earlier statement of the text may change what an unqualified name means.
+    /// E2: true if an earlier statement of the query string may change how unqualified names
+    /// resolve.
     moved: bool,
 }
 
@@ -80,7 +85,7 @@ impl Guard<'_> {
                 self.inner(explain.query.as_deref());
                 self.counted = before;
                 let inner = explain.query.as_deref().and_then(|query| query.node.as_ref());
-                // What was prepared may be a change.
+                // The prepared statement may be a write.
                 self.facts.uncounted_changes |=
                     matches!(inner, Some(NodeEnum::ExecuteStmt(_))) && utility::runs(explain);
             }
@@ -115,7 +120,7 @@ impl Guard<'_> {
         }
     }
 
-    /// Transaction modes: BEGIN, SET TRANSACTION, SET SESSION CHARACTERISTICS.
+    /// Checks the transaction modes of BEGIN, SET TRANSACTION or SET SESSION CHARACTERISTICS.
     fn modes(&mut self, options: &[Node]) {
         for option in options {
             if let Some(NodeEnum::DefElem(option)) = &option.node
@@ -214,7 +219,7 @@ impl Guard<'_> {
         }
     }
 
-    /// A relation that is made: in its schema, or in the first of the search path.
+    /// Records a new relation, in its explicit schema or in the default creation schema.
     fn made(&mut self, relation: Option<&pb::RangeVar>, kind: pb::ObjectType) {
         let schema = relation.and_then(|r| match r.schemaname.as_str() {
             _ if r.relpersistence == "t" => Some("pg_temp".to_owned()),
@@ -240,7 +245,7 @@ impl Guard<'_> {
         Some(self.names.creation_schema()).filter(|schema| !schema.is_empty()).map(str::to_owned)
     }
 
-    /// A relation that is there already.
+    /// Records DDL on an existing relation.
     fn known(&mut self, relation: Option<&pb::RangeVar>, kind: pb::ObjectType) {
         let parts = match relation {
             None => Vec::new(),
@@ -250,7 +255,7 @@ impl Guard<'_> {
         self.existing(&parts, kind);
     }
 
-    /// An object named in whatever form the grammar gives it.
+    /// Records DDL on an object, named in any of the forms that the grammar uses.
     fn object(&mut self, object: Option<&Node>, kind: pb::ObjectType) {
         use pb::ObjectType as T;
         let mut parts = match object.and_then(|o| o.node.as_ref()) {
@@ -300,7 +305,7 @@ impl Guard<'_> {
     }
 }
 
-/// A constant that means `on` to the server.
+/// Returns true for a constant that PostgreSQL reads as `on`.
 fn is_on(value: Option<&Node>) -> bool {
     use pb::a_const::Val;
     match value.and_then(|v| v.node.as_ref()) {

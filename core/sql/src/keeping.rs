@@ -1,6 +1,8 @@
-//! Definitions that read masked columns: a view over them, a UNIQUE, a check. No rewrite can mask what the server keeps the text
-//! of. What can be read through the definition later is masked for whoever asks then, so making it is a question for somebody
-//! who may see the columns (E3); where the rows themselves would go somewhere else, it is refused.
+//! Handles DDL that reads masked columns, such as a view, a unique index or a check constraint.
+//!
+//! PostgreSQL stores the SQL of such a definition, so it cannot be rewritten. Later reads through
+//! it are masked for each reader, so creating it only needs approval from someone who may see the
+//! columns (E3). DDL that would copy the rows elsewhere is refused.
 
 use pg_query::{Node, NodeEnum};
 use writ_model::{OpaqueReason, Relation, RelationKind};
@@ -9,25 +11,26 @@ use crate::existing::is_total;
 use crate::mask;
 use crate::walk::Walk;
 
-/// What becomes of what the statement at hand reads.
+/// The use that the current statement makes of the data that it reads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Keeping {
-    /// It is shown, or stored as it is shown.
+    /// The data is returned to the client, or stored in its masked form.
     #[default]
     Nothing,
-    /// The server keeps the expression and looks through it later.
+    /// PostgreSQL stores the expression and evaluates it later.
     Code,
-    /// Rows are kept, or what they are decides about others.
+    /// The rows are stored, or their values determine what happens to other rows.
     Rows,
 }
 
 impl Keeping {
-    /// Of expressions that the server works out for each row at once: where one fails, the error quotes the value.
+    /// Classifies expressions that PostgreSQL evaluates at once for every row. If one can fail, the
+    /// error would quote the value.
     pub(crate) fn of<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
         if expressions.all(is_total) { Self::Code } else { Self::Rows }
     }
 
-    /// The same of what a definition adds to a table.
+    /// Classifies a column or constraint that is added to a table.
     pub(crate) fn of_element(element: Option<&Node>) -> Self {
         match element.and_then(|element| element.node.as_ref()) {
             Some(NodeEnum::Constraint(added)) => {
@@ -41,21 +44,22 @@ impl Keeping {
         }
     }
 
-    /// Whether there is no place for a masked value.
+    /// Returns true inside a definition, where masks cannot be applied.
     pub(crate) fn is_definition(&self) -> bool {
         *self != Self::Nothing
     }
 }
 
 impl Walk<'_> {
-    /// Walks what the server keeps.
+    /// Runs `work` with `what` as the use of the data that is read.
     pub(crate) fn keeping(&mut self, what: Keeping, work: impl FnOnce(&mut Self)) {
         let before = std::mem::replace(&mut self.keeping, what);
         work(self);
         self.keeping = before;
     }
 
-    /// Notes that a definition reads masked columns of a relation, and returns whether somebody may allow that.
+    /// Records that a definition reads masked columns of a relation. Returns true if that can be
+    /// approved.
     pub(crate) fn may_define(&mut self, relation: &Relation) -> bool {
         let may = !self.in_body && self.keeping == Keeping::Code;
         if may {
@@ -80,7 +84,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes that a definition reads rows in a way that no rewrite can mask.
+    /// Records that a definition reads rows in a way that no rewrite can mask.
     pub(crate) fn reads_rows(&mut self, relation: Option<&Relation>, columns: &[String]) {
         let Some(relation) = relation else { return };
         self.read(relation, columns, false);

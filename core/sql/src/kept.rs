@@ -1,10 +1,14 @@
-//! Masks that come back. Who was shown `***`, changes another field and saves the record writes `***` over what is there: forms
-//! and mappers write all columns. So a value that is the mask of what it would replace leaves that as it is, and a new row made
-//! of masks is refused where the table holds real values (docs/masking.md).
+//! Prevents masks from being written back over real values.
 //!
-//! The server compares, row by row, with the expression that the value was shown by: whatever way the value comes, and whatever
-//! the kind of mask. That tells nothing new, since it is what was shown. What may be another value when it is looked at again
-//! (a call, a subquery) is worked out once, in a subquery of its own.
+//! Forms and ORMs write all columns of a record. A user who was shown `***`, edits another field
+//! and saves would overwrite the real value with `***`. So an assigned value that equals the mask
+//! of the current value leaves the column unchanged. A new row that consists of masks is refused if
+//! the table holds real values (docs/masking.md).
+//!
+//! PostgreSQL compares each value, row by row, with the expression that masks the column. This
+//! works for every form of value and every kind of mask. It reveals nothing new, because the client
+//! has already seen the mask. A value that may differ between evaluations (a call, a subquery) is
+//! evaluated once, in its own subquery.
 
 mod new;
 
@@ -22,32 +26,34 @@ use crate::parse;
 use crate::scope::{Entry, Hit, Source};
 use crate::walk::Walk;
 
-/// What the server says where it refuses a new row made of masks: part of an error about a value.
+/// The text in PostgreSQL's invalid-value error when it rejects a new row that consists of masks.
 pub const MASKS_AS_DATA: &str = "writ: masks would be stored as data";
-/// The subquery that gives values to look at.
+/// The alias of the subquery that supplies the values to compare.
 const GIVEN: &str = "writ_given";
 
-/// A value that may be a mask which came back.
+/// An assigned value that may be a mask which the client is writing back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenBack {
     /// The column.
     pub column: String,
-    /// The parameter that gives the value; `None`: the text does, and it is the mask.
+    /// The parameter that supplies the value. `None` means that the value is a literal equal to the
+    /// mask.
     pub parameter: Option<u32>,
-    /// The mask as text; `None`: it differs from row to row.
+    /// The mask as text, or `None` if it differs from row to row.
     pub mask: Option<String>,
-    /// Whether the mask is a value that people write, such as 0: alone it is meant.
+    /// True if the mask is also an ordinary value, such as 0. Without other masks beside it, such a
+    /// value is taken as intended.
     pub ordinary: bool,
 }
 
-/// Where the value of an assignment can be looked at.
+/// The place where an assigned value can be evaluated for the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Seen {
-    /// Wherever one likes: it is the same each time.
+    /// Anywhere, because every evaluation gives the same result.
     Anywhere,
-    /// In a subquery of its own.
+    /// Once, in its own subquery.
     Once,
-    /// In the subquery that gives this column, by its number, and others: `(a, b) = (SELECT …)`.
+    /// In the subquery of `(a, b) = (SELECT …)`, as the column with this number.
     InRow(i32),
 }
 
@@ -60,7 +66,8 @@ struct Back<'m> {
 }
 
 impl Back<'_> {
-    /// Value `n`, where `from` is assigned; `None`: it is not to be had there.
+    /// Returns the SQL for this assignment's value, number `n`, inside the assignment `from`.
+    /// Returns `None` if it is not available there.
     fn given(&self, n: usize, from: &Back<'_>) -> Option<String> {
         let own = self.at == from.at;
         match (self.seen, from.seen) {
@@ -77,16 +84,18 @@ impl Back<'_> {
         }
     }
 
-    /// A value as one of the column's type.
+    /// Casts a value to the column's type.
     fn typed(&self, value: &str) -> String {
         format!("({value})::{}", unbounded(&self.column.type_name))
     }
 
-    /// Whether a value is what is shown of the column in the row called `alias`.
+    /// Returns a condition that is true if `value` equals the mask of the column in the row
+    /// `alias`.
     fn comparison(&self, value: &str, alias: &str) -> String {
         let typed = self.typed(value);
         if is_of_users(&self.column.type_name) {
-            // NULL is shown, which is no value of every domain. The branch that is never taken gives a parameter its type.
+            // The mask is NULL, which a domain may reject. The dead branch gives a parameter its
+            // type.
             return format!("(CASE WHEN false THEN {typed} IS NULL ELSE {value} IS NULL END)");
         }
         let name = format!("{}.{}", quoted(alias), quoted(&self.column.name));
@@ -111,7 +120,7 @@ impl Back<'_> {
         }
     }
 
-    /// Whether the text itself gives another text than the mask.
+    /// Returns true if `value` is a string literal that differs from the mask.
     fn surely_differs(&self, value: &Node) -> bool {
         let is_text = kinds::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
         let given = given_text(value).filter(|_| is_text);
@@ -137,7 +146,7 @@ impl Back<'_> {
     }
 }
 
-/// A value without its casts.
+/// Strips the casts from a value.
 fn inner(value: &Node) -> Option<&NodeEnum> {
     match value.node.as_ref()? {
         NodeEnum::TypeCast(cast) => inner(cast.arg.as_deref()?),
@@ -158,14 +167,15 @@ fn given_text(value: &Node) -> Option<String> {
     }
 }
 
-/// A type without what bounds its values: a cast to that would cut them, where an assignment fails.
+/// Strips the modifier from a type name. A cast would silently truncate a value that the assignment
+/// rejects.
 fn unbounded(type_name: &str) -> String {
     if let Some(element) = type_name.strip_suffix("[]") {
         return format!("{}[]", unbounded(element));
     }
     match kinds::split_type(type_name).0 {
         "character" => "bpchar".to_owned(),
-        // In the schema that it is in.
+        // Keep the extension's schema.
         "citext" => type_name.to_owned(),
         // Without its length it would be one bit.
         "bit" => type_name.to_owned(),
@@ -173,12 +183,12 @@ fn unbounded(type_name: &str) -> String {
     }
 }
 
-/// Whether a type is one that users made, and no array: of its values NULL is shown.
+/// Returns true for a user-defined type that is not an array. Its values are masked as NULL.
 fn is_of_users(type_name: &str) -> bool {
     type_name.contains('.') && !type_name.ends_with("[]") && !kinds::is_text(type_name)
 }
 
-/// The cast under which values of a type are compared by the server's own equality.
+/// Returns the cast, if any, that lets values of a type be compared with built-in equality.
 fn as_text(type_name: &str) -> &'static str {
     let base = kinds::split_type(type_name.trim_end_matches("[]")).0;
     let has_equality =
@@ -186,7 +196,7 @@ fn as_text(type_name: &str) -> &'static str {
     if has_equality { "" } else { "::pg_catalog.text" }
 }
 
-/// The columns that an expression names.
+/// A visitor that collects the column references of an expression.
 #[derive(Default)]
 struct Named(Vec<Vec<String>>);
 
@@ -194,7 +204,7 @@ impl Visitor for Named {
     fn node(&mut self, node: &mut Node) {
         match node.node.as_mut() {
             Some(NodeEnum::ColumnRef(column)) => self.0.push(parse::strings(&column.fields)),
-            // Its names are its own.
+            // A subquery has its own scope.
             None | Some(NodeEnum::SelectStmt(_)) => {}
             Some(inner) => drop(descend(inner, self)),
         }
@@ -205,7 +215,7 @@ impl Visitor for Named {
     fn select(&mut self, _: &mut pb::SelectStmt) {}
 }
 
-/// Whether a text writes masked columns of rows that are there, or makes rows of such a table.
+/// Returns true if a statement inserts or updates masked columns.
 pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let writes = [K::Insert, K::Update, K::Merge].iter().any(|kind| facts.kinds.contains(kind));
@@ -218,7 +228,7 @@ pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFa
 }
 
 impl Walk<'_> {
-    /// SET of rows that are there: what is masked stays where its mask comes back.
+    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back.
     pub(crate) fn keep_masked(
         &mut self,
         targets: &mut [Node],
@@ -259,7 +269,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Looks at the columns of a subquery that gives several, from the target `first` on.
+    /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target
+    /// `first`.
     fn put_row(
         &mut self,
         targets: &mut [Node],
@@ -282,7 +293,7 @@ impl Walk<'_> {
             given::put_behind(&mut looked_at, part.source.as_deref()?)?;
             Some((looked_at, usize::try_from(part.ncolumns).ok()?))
         });
-        let Some((source, count)) = source else { return self.refuse("values for masked columns") };
+        let Some((source, count)) = source else { return self.refuse("cannot check the values that are assigned to masked columns") };
         self.is_changed = true;
         for target in targets.iter_mut().skip(first).take(count) {
             if let Some(part) = given::row_at_mut(target) {
@@ -293,7 +304,7 @@ impl Walk<'_> {
 
     fn put(&mut self, targets: &mut [Node], at: usize, text: &str, values: &[&Node]) {
         let Some(expression) = filled(text, values) else {
-            return self.refuse("a value for a masked column");
+            return self.refuse("cannot check the value that is assigned to a masked column");
         };
         self.is_changed = true;
         if let Some(NodeEnum::ResTarget(target)) = targets.get_mut(at).and_then(|t| t.node.as_mut())
@@ -302,7 +313,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Values that are masked where they come from would be written over others, in every row.
+    /// Refuses assignments from masked columns of other relations, which would overwrite every row
+    /// with masks.
     fn refuse_masks_of_others(&mut self, targets: &[Node], relation: &Relation) {
         let Some(masks) = self.masks else { return };
         for target in targets {
@@ -360,7 +372,7 @@ fn backs<'m>(
             Some(NodeEnum::SetToDefault(_)) => return None,
             Some(NodeEnum::MultiAssignRef(part)) => Seen::InRow(part.colno),
             _ if given::is_steady(value) => Seen::Anywhere,
-            // `now()` is nothing that anybody was shown.
+            // `now()` cannot be a mask that the client was shown.
             _ if !given::is_made_of_any(value) => return None,
             _ => Seen::Once,
         };
@@ -371,17 +383,19 @@ fn backs<'m>(
     targets.iter().enumerate().filter_map(back).collect()
 }
 
-/// With so many others a value is compared that may be meant as it is: of a record with hundreds of columns each would be with each.
+/// The maximum number of other columns that are checked to decide whether an ordinary value is a
+/// mask. Without a limit, the SQL would grow quadratically for wide records.
 const OTHERS_MAX: usize = 8;
 
-/// What takes the place of value `n`, where that is looked at; `None`: it is meant, whatever it is.
+/// Returns the expression that replaces value `n`, or `None` if the value is always taken as
+/// intended.
 fn kept(backs: &[Back<'_>], n: usize, alias: &str) -> Option<String> {
     let back = backs.get(n)?;
     let seen = back.given(n, back)?;
     let own = back.comparison(&seen, alias);
     let condition = if back.is_ordinary() {
         let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
-        // A mask that is no ordinary value says most.
+        // A mask that is not an ordinary value is the strongest evidence.
         let (ordinary, telling): (Vec<_>, Vec<_>) = others.partition(|(_, b)| b.is_ordinary());
         let others = telling.into_iter().chain(ordinary).take(OTHERS_MAX);
         let others =

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 
 use crate::kinds::{Masked, literal, op};
 
-/// What stands for a value inside a document.
+/// The JSON value that replaces a masked value.
 const HIDDEN: &str = "'\"***\"'";
-/// Longer documents are redacted: the work per document is bounded. In characters.
+/// The maximum length of a document, in characters. Longer documents are redacted, which bounds the
+/// work.
 const DOCUMENT_CHARACTERS_MAX: usize = 1 << 20;
-/// Pieces of JSON that stay: keys with their colon, punctuation, and null; and those that do not: strings, numbers,
-/// true and false. Of two pieces that begin alike the longer is taken, so that a key is never a string.
+/// Matches JSON tokens. The first group is kept: keys with their colon, punctuation and null. The
+/// second is masked: strings, numbers and booleans. The longest match wins, so a key never matches
+/// as a string.
 const PIECES: &str = r#"("(?:[^"\\]|\\.)*"[[:space:]]*:|[][{},[:space:]]+|null)|("(?:[^"\\]|\\.)*"|[^][{},"[:space:]]+)"#;
 
-/// The values at `paths`, or all where there are none.
+/// Masks the values at `paths`, or all values if `paths` is empty.
 pub(crate) fn json(column: &Masked<'_>, paths: &BTreeSet<Vec<String>>) -> Option<String> {
     match (column.base, paths.is_empty()) {
         ("json" | "jsonb", true) => Some(all(column)),
@@ -22,7 +24,8 @@ pub(crate) fn json(column: &Masked<'_>, paths: &BTreeSet<Vec<String>>) -> Option
     }
 }
 
-/// Every string, number and boolean. The text is taken apart and put together again.
+/// Masks every string, number and boolean, by splitting the document into tokens and joining them
+/// again.
 fn all(column: &Masked<'_>) -> String {
     let Masked { type_name, value, .. } = column;
     let pieces = literal_with_backslashes(PIECES);
@@ -42,8 +45,8 @@ fn literal_with_backslashes(text: &str) -> String {
     format!("E{}", literal(&text.replace('\\', "\\\\")))
 }
 
-/// The values at some paths. Where a path meets anything but an object on its way, all of that is hidden, since what
-/// the path means cannot be found in it; a document that is no object is hidden as a whole.
+/// Masks the values at `paths`. If a path runs into a value that is not an object, that whole value
+/// is masked. A document that is not an object is masked entirely.
 fn some(column: &Masked<'_>, paths: &BTreeSet<Vec<String>>) -> String {
     let Masked { type_name, value, .. } = column;
     let mut masked = (*value).to_owned();
@@ -59,8 +62,11 @@ fn some(column: &Masked<'_>, paths: &BTreeSet<Vec<String>>) -> String {
     )
 }
 
-/// The path of what is to be hidden in this document; empty where there is nothing: `jsonb_set` does nothing then.
-/// All paths are judged on the document as it was, so that no expression is as large as all before it.
+/// Returns an expression for the path to mask in a document. The path is empty if there is nothing
+/// to mask, and `jsonb_set` then does nothing.
+///
+/// Every path is evaluated on the original document, so that no expression has to repeat all
+/// earlier ones.
 fn place(value: &str, path: &[String]) -> String {
     let array = |names: &[String]| {
         let names: Vec<String> = names.iter().map(|n| literal(n)).collect();

@@ -1,28 +1,31 @@
-//! Masks that a key chooses: HMAC-SHA-256 written with the server's own functions.
+//! Keyed masks, computed with HMAC-SHA-256 from PostgreSQL's built-in functions.
 //!
-//! The key is two settings of the session, hexadecimal: the key block of the HMAC with its inner and with its outer
-//! padding. Where a session has no such settings the masked value is NULL.
+//! The key is held in two session settings, in hexadecimal: the HMAC key block with its inner
+//! padding, and with its outer padding. If a session lacks these settings, the masked value is
+//! NULL.
 
 use crate::kind_values::in_range;
 use crate::kinds::{Masked, op};
 
-/// The settings that hold the mask key: its 64-byte block with the inner and with the outer padding of HMAC, as
-/// hexadecimal digits. They are to be given when a session starts, so that RESET returns to them.
+/// The settings that hold the mask key: its 64-byte block with HMAC's inner and outer padding, in
+/// hexadecimal. Set them at session startup, so that RESET restores them.
 pub const MASK_KEY_SETTINGS: [&str; 2] = ["writ.mask_key_inner", "writ.mask_key_outer"];
 
-/// Texts with less room than this are redacted: shorter hashes would join what differs.
+/// The minimum length of a hash, in characters. Shorter columns are redacted, because their hashes
+/// would collide.
 const HASH_ROOM_MIN: usize = writ_model::mask::HASH_CHARACTERS_MIN as usize;
-/// Longer texts are redacted, not tokenised: the work per character is bounded.
+/// The maximum length of a tokenised string, in characters. Longer strings are redacted, which
+/// bounds the work.
 const TOKEN_CHARACTERS_MAX: usize = 1_024;
-/// Numbers without bounds of their own get noise below this, and are redacted beyond.
+/// The magnitude from which numbers of an unbounded type are redacted instead of getting noise.
 const NOISE_MAX: &str = "1e30";
 /// Floating-point numbers closer to zero than this are redacted: noise could underflow.
 const NOISE_MIN: &str = "1e-30";
 const SECONDS_PER_DAY: u32 = 86_400;
-/// Noise is this fine: a fraction of ±1.
+/// The number of noise steps in each direction.
 const NOISE_STEPS: u32 = 1_000_000;
 
-/// What a mask is for; two masks of one value tell nothing of each other.
+/// The domain separator of an HMAC. It keeps different masks of one value unrelated.
 #[derive(Debug, Clone, Copy)]
 enum Purpose {
     Hash,
@@ -43,7 +46,8 @@ impl Purpose {
     }
 }
 
-/// The HMAC of `message`, an expression of bytes. The key is read once for a statement, not for each row.
+/// Returns SQL for the HMAC of `message`, a `bytea` expression. The key is read once per statement,
+/// not per row.
 fn hmac(purpose: Purpose, message: &str) -> String {
     let [inner, outer] = MASK_KEY_SETTINGS;
     let read = |setting: &str, suffix: &str| {
@@ -55,15 +59,15 @@ fn hmac(purpose: Purpose, message: &str) -> String {
     format!("pg_catalog.sha256({})", op(&outer, "||", &digest))
 }
 
-/// A number from 0 to 2^63 - 1 out of the first bytes of an HMAC.
+/// Returns SQL for a number from 0 to 2^63 - 1, taken from the first bytes of an HMAC.
 fn number_of(hmac: &str) -> String {
     let digits = format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 8), 'hex')");
     let bits = op("'x'::pg_catalog.text", "||", &digits);
     op(&format!("({bits}::bit(64))::pg_catalog.int8"), "&", "9223372036854775807")
 }
 
-/// The bytes of a value, the same in every session and for every type that can hold the value; `None` for types that
-/// no keyed mask is made for.
+/// Returns SQL for a value's bytes, which are the same in every session and for every type that can
+/// hold the value. Returns `None` for types without keyed masks.
 fn bytes(column: &Masked<'_>) -> Option<String> {
     let value = column.value;
     Some(match column.base {
@@ -89,7 +93,7 @@ fn bytes(column: &Masked<'_>) -> Option<String> {
     })
 }
 
-/// A keyed hash.
+/// Masks a value with a keyed hash.
 pub(crate) fn hash(column: &Masked<'_>, characters: u8) -> Option<String> {
     let type_name = column.type_name;
     let hmac = hmac(Purpose::Hash, &bytes(column)?);
@@ -115,7 +119,8 @@ fn uuid(hmac: &str) -> String {
     format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 16), 'hex')")
 }
 
-/// Other digits for digits, other letters for letters. Letters outside ASCII become small ASCII letters.
+/// Masks a value with a token that replaces digits by digits and letters by letters. Non-ASCII
+/// letters become lower-case ASCII letters.
 pub(crate) fn token(column: &Masked<'_>) -> Option<String> {
     let hmac = hmac(Purpose::Token, &bytes(column)?);
     match column.base {
@@ -125,7 +130,7 @@ pub(crate) fn token(column: &Masked<'_>) -> Option<String> {
     }
 }
 
-/// As many digits as the value has, within the type, and the same sign.
+/// Masks an integer with a token that has the same sign and number of digits, and fits the type.
 fn token_of_integer(column: &Masked<'_>, hmac: &str) -> Option<String> {
     let Masked { type_name, value, .. } = column;
     let max = integer_bounds(column.base)?.1;
@@ -193,7 +198,7 @@ fn integer_bounds(base: &str) -> Option<(i64, i64)> {
     }
 }
 
-/// A number changed by at most `percent`.
+/// Masks a number by changing it by at most `percent` percent.
 pub(crate) fn noise(column: &Masked<'_>, percent: u8) -> Option<String> {
     let Masked { type_name, value, base, .. } = column;
     let hmac = hmac(Purpose::Noise, &bytes(column)?);
@@ -251,7 +256,7 @@ fn numeric_bounds(type_name: &str) -> Option<(String, String)> {
     Some((format!("(OPERATOR(pg_catalog.-) {most})"), most))
 }
 
-/// A date moved by at most `days`; the same date always by the same time.
+/// Masks a date by shifting it by at most `days` days. Equal dates shift by the same amount.
 pub(crate) fn shift(column: &Masked<'_>, days: u16) -> Option<String> {
     let Masked { type_name, value, base, .. } = column;
     let by = |most: u32| {
@@ -263,8 +268,8 @@ pub(crate) fn shift(column: &Masked<'_>, days: u16) -> Option<String> {
     let moved = match *base {
         "date" => op(value, "+", &format!("{}::pg_catalog.int4", by(days)?)),
         "timestamp" | "timestamp without time zone" | "timestamp with time zone" => {
-            // Seconds, not days: a day of a time zone can be longer than another. Fractions of a second would be
-            // as good as a name.
+            // Shift by seconds, because days vary in length in a time zone. Drop fractions of a
+            // second, which would identify the row.
             let seconds = format!("{}::pg_catalog.float8", by(days * SECONDS_PER_DAY)?);
             let whole = format!("pg_catalog.date_trunc('second', {value})");
             op(&whole, "+", &op(&seconds, "*", "'1 second'::pg_catalog.interval"))

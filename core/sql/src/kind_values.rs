@@ -1,17 +1,18 @@
-//! Masks that need no key: parts of texts, and ranges of numbers and dates.
+//! Masks that need no key: partial strings, and buckets of numbers and dates.
 
 use writ_model::mask::{BucketSize, Part};
 
 use crate::kinds::{Masked, literal, op};
 
-/// How many stars stand for what is hidden: the same for every length, which is hidden with it.
+/// The number of stars that replace the hidden part. It is fixed, so that the length is hidden too.
 const STARS: usize = 4;
-/// What a host's name is made of, the frequent ones first: they are tried in this order.
+/// The characters of a host name. They are tried in this order, so frequent ones come first.
 const HOST_CHARACTERS: &str = ".eaoincmtrslhdugpykfbwv-xzjq0123456789EAOINCMTRSLHDUGPYKFBWVXZJQ";
-/// Floating-point numbers are put into buckets below this: beyond it neighbours are further apart than 1.
+/// The largest magnitude of a floating-point number that is bucketed. Beyond it, adjacent values
+/// are more than 1 apart.
 const FLOAT_BUCKET_MAX: &str = "1e15";
 
-/// A part of a text.
+/// Masks a string except for `part`.
 pub(crate) fn partial(column: &Masked<'_>, part: Part) -> Option<String> {
     if !column.is_text() {
         return None;
@@ -22,7 +23,8 @@ pub(crate) fn partial(column: &Masked<'_>, part: Part) -> Option<String> {
     }
 }
 
-/// The ends of texts of which they are at most half; other texts are redacted, since little would be hidden.
+/// Shows the first and last characters of a string. If that would reveal more than half of it, the
+/// string is redacted.
 fn ends(column: &Masked<'_>, first: usize, last: usize) -> Option<String> {
     let Masked { type_name, .. } = column;
     let shown = first + last;
@@ -42,7 +44,7 @@ fn ends(column: &Masked<'_>, first: usize, last: usize) -> Option<String> {
     Some(format!("CASE WHEN {short} THEN {constant} ELSE {joined}::{type_name} END"))
 }
 
-/// What follows the one `@`, where it looks like a host's name.
+/// Shows the part after the only `@`, if that part looks like a host name.
 fn domain(column: &Masked<'_>) -> String {
     let Masked { type_name, value, .. } = column;
     let text = column.text();
@@ -58,7 +60,7 @@ fn domain(column: &Masked<'_>) -> String {
     )
 }
 
-/// The beginning of the range that a value lies in.
+/// Masks a value with the start of its bucket.
 pub(crate) fn bucket(column: &Masked<'_>, size: BucketSize) -> Option<String> {
     match (size, size.unit()) {
         (BucketSize::Multiple(multiple), _) => number(column, multiple),
@@ -67,7 +69,7 @@ pub(crate) fn bucket(column: &Masked<'_>, size: BucketSize) -> Option<String> {
     }
 }
 
-/// Towards zero, so that what fits the type before fits it after.
+/// Rounds a number towards zero, so that the result always fits the type.
 fn number(column: &Masked<'_>, multiple: u32) -> Option<String> {
     let Masked { type_name, value, .. } = column;
     let max = match column.base {
@@ -78,7 +80,7 @@ fn number(column: &Masked<'_>, multiple: u32) -> Option<String> {
         _ => return None,
     };
     if multiple > max {
-        // Nothing of the type is as large: all of it is one bucket.
+        // The bucket is larger than any value of the type.
         return None;
     }
     let rest = op(value, "%", &format!("{multiple}::{}", column.base));
@@ -100,7 +102,8 @@ fn float(column: &Masked<'_>, multiple: u32) -> String {
     )
 }
 
-/// Time stamps with a zone are cut in UTC: cut in the session's zone, the client could move the edges of the ranges.
+/// Truncates a date or timestamp to `unit`. Timestamps with a time zone are truncated in UTC,
+/// because a client could otherwise move the bucket boundaries.
 fn date(column: &Masked<'_>, unit: &str) -> Option<String> {
     let Masked { type_name, value, .. } = column;
     let unit = literal(unit);
@@ -114,8 +117,8 @@ fn date(column: &Masked<'_>, unit: &str) -> Option<String> {
     Some(in_range(column, &format!("({cut})::{type_name}")))
 }
 
-/// `some` for dates of the years 1 to 9998, and the redacted value for others: near the ends of their range, dates
-/// cannot be moved.
+/// Returns SQL that yields `some` for dates in the years 1 to 9998, and the redacted value
+/// otherwise. Dates near the limits of their type cannot be shifted.
 pub(crate) fn in_range(column: &Masked<'_>, some: &str) -> String {
     let Masked { type_name, value, .. } = column;
     let zone = if column.base == "timestamp with time zone" { " 00:00:00+00" } else { "" };

@@ -1,17 +1,20 @@
-//! The expression that stands for a masked value: pure SQL of the server's own functions.
+//! Builds the SQL expression for a masked value, using only built-in functions.
 //!
-//! Every expression is total: no value makes it fail, since an error would tell something of the value (E3). None
-//! depends on a setting of the session such as `TimeZone` or `extra_float_digits`, which a client could turn to see
-//! the value from several sides. Functions and operators are named with their schema, so that nobody's own function
-//! of the same name is called with what is masked. No text holds a key: those that need one read
-//! [`MASK_KEY_SETTINGS`], which the edge sets when it connects.
+//! - No value makes an expression fail, because an error would reveal something about the value
+//!   (E3).
+//! - No expression depends on a session setting such as `TimeZone` or `extra_float_digits`. A
+//!   client could vary the setting to learn more.
+//! - Functions and operators are schema-qualified, so a user-defined function of the same name
+//!   never receives an unmasked value.
+//! - The SQL never contains a key. Keyed masks read [`MASK_KEY_SETTINGS`], which the edge sets when
+//!   it connects.
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Column, MaskKind};
 
 use crate::{kind_documents, kind_keyed, kind_values};
 
-/// The column under its mask: its type as the server prints it, and the expression of its value.
+/// A column to mask: its type as PostgreSQL prints it, and the expression for its value.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Masked<'a> {
     /// The whole type, such as `character varying(11)`.
@@ -39,18 +42,18 @@ impl Masked<'_> {
         }
     }
 
-    /// Whether the type is a text.
+    /// Returns true if the column has a string type.
     pub(crate) fn is_text(&self) -> bool {
         is_text(self.base)
     }
 
-    /// The value as text; only for texts.
+    /// Returns the value cast to `text`. Only for string types.
     pub(crate) fn text(&self) -> String {
         format!("({})::pg_catalog.text", self.value)
     }
 }
 
-/// Whether a type is a text.
+/// Returns true for a string type.
 pub(crate) fn is_text(type_name: &str) -> bool {
     let base = split_type(type_name).0;
     matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext")
@@ -59,8 +62,8 @@ pub(crate) fn is_text(type_name: &str) -> bool {
 /// The longest `name`, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
-/// The expression that stands for a masked column, which is called `name` where it stands: its type stays, and NULL
-/// stays NULL.
+/// Returns the masked expression for a column that is referenced as `name`. The type is preserved,
+/// and NULL stays NULL.
 pub(crate) fn value(column: &Column, mask: &ColumnMask, name: &str) -> String {
     let type_name = column.type_name.as_str();
     if let Some(element) = type_name.strip_suffix("[]") {
@@ -68,8 +71,8 @@ pub(crate) fn value(column: &Column, mask: &ColumnMask, name: &str) -> String {
     }
     match of_scalar(type_name, mask, name) {
         Some(masked) => masked,
-        // NULL of a type that need not be named: a domain may refuse NULL, and a name may mean another type in the
-        // client's session.
+        // A typed NULL without the type's name: a domain may reject NULL, and the name may resolve
+        // differently in the client's session.
         None => null_of(name),
     }
 }
@@ -84,7 +87,7 @@ pub(crate) fn constant_value(column: &Column, mask: &ColumnMask, table: &str) ->
     }
 }
 
-/// What is shown of every value of a column that is redacted, as text; `None` where that is NULL or an empty array.
+/// Returns the redacted value of a column as text, or `None` if it is NULL or an empty array.
 pub(crate) fn redacted(column: &Column, mask: &ColumnMask) -> Option<String> {
     let (base, length) = split_type(&column.type_name);
     constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
@@ -94,7 +97,7 @@ fn null_of(name: &str) -> String {
     format!("(SELECT {name} WHERE false)")
 }
 
-/// A masked value of a type of the server's own; `None` for any other type.
+/// Returns the masked expression for a built-in scalar type, or `None` for any other type.
 fn of_scalar(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
     let (base, length) = split_type(type_name);
     let redacted = constant(base, length, mask.tag.as_str())?;
@@ -105,7 +108,7 @@ fn of_scalar(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> 
     Some(by_kind(&column, &mask.kind).unwrap_or_else(|| redact(&column)))
 }
 
-/// The masked value; `None` where the kind is not made for the type.
+/// Returns the masked expression, or `None` if the kind of mask does not apply to the type.
 fn by_kind(column: &Masked<'_>, kind: &MaskKind) -> Option<String> {
     match kind {
         MaskKind::Redact | MaskKind::Null => None,
@@ -125,7 +128,8 @@ fn redact(column: &Masked<'_>) -> String {
     format!("CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE {some} END")
 }
 
-/// `redact` empties an array, since its length is a value too; other kinds mask each element.
+/// Masks an array. `redact` empties it, because its length is data too. Other kinds mask each
+/// element.
 fn array(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
     const ELEMENT: &str = "writ_elements.element";
     let (base, length) = split_type(element);
@@ -145,17 +149,18 @@ fn array(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> Strin
     }
 }
 
-/// `one` and `two` under an operator of the server's own. In parentheses: written like this, all operators bind alike.
+/// Applies a built-in operator to `one` and `two`. The result is parenthesised, because all
+/// `OPERATOR(…)` forms have the same precedence.
 pub(crate) fn op(one: &str, operator: &str, two: &str) -> String {
     format!("({one} OPERATOR(pg_catalog.{operator}) {two})")
 }
 
-/// `text` as a literal.
+/// Quotes `text` as an SQL string literal.
 pub(crate) fn literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// The text of a constant of the type; `None` where none is sure to be valid.
+/// Returns the redacted constant for a type, or `None` if no constant is certain to be valid.
 fn constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
     let fixed = match base {
         "text" | "character varying" | "character" | "bpchar" | "name" | "citext" => {
@@ -185,9 +190,9 @@ fn constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
     Some(fixed.to_owned())
 }
 
-/// `character varying(11)` as its name and its length; `timestamp(3) without time zone` without (3).
+/// Splits a type such as `character varying(11)` into its base name and its length.
 pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
-    // The extension's, in whatever schema it is: a text.
+    // `citext` is a string type, in whichever schema the extension is installed.
     if type_name.ends_with(".citext") {
         return ("citext", None);
     }
@@ -204,7 +209,7 @@ pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
     (base, inside.parse().ok())
 }
 
-/// What a redacted text looks like.
+/// Returns the redacted string for a tag.
 fn look(tag: &str) -> &'static str {
     let leaf = tag.rsplit('.').next().unwrap_or(tag);
     match leaf {

@@ -1,4 +1,5 @@
-//! `SET application_name` where the name carries who the connection is for: the label stays in front of what is set.
+//! Rewrites `SET application_name` so that the new name keeps the prefix that identifies the
+//! principal.
 
 use pg_query::{NodeEnum, protobuf as pb};
 use writ_model::label::{APPLICATION_NAME, LabelText};
@@ -9,14 +10,17 @@ use crate::walk::Walk;
 use crate::{Analysis, Names, parse};
 
 impl Analysis {
-    /// Whether the text gives the connection another name.
+    /// Returns true if the query string changes `application_name`.
     #[must_use]
     pub fn sets_application_name(&self) -> bool {
         self.facts.settings.contains(APPLICATION_NAME)
     }
 
-    /// The text with the label in front of each name that it sets; `None`: it only goes back to what the session began
-    /// with, which is labelled. Errors where a name is not written out in a SET of its own; nothing may run then.
+    /// Returns the SQL with `label` in front of each name that it sets. Returns `None` if the SQL
+    /// only resets the name to its initial value, which already has the label.
+    ///
+    /// Fails if a name is set in any other way than by a top-level SET with a constant. The
+    /// statement must not run then.
     pub fn labelled(
         &self,
         catalog: &Catalog,
@@ -57,10 +61,10 @@ fn is_name(set: &pb::VariableSetStmt) -> bool {
 }
 
 fn elsewhere() -> OpaqueReason {
-    OpaqueReason::Session(format!("{APPLICATION_NAME} set otherwise than by SET with a constant"))
+    OpaqueReason::Session(format!("{APPLICATION_NAME} can only be changed by SET with a constant"))
 }
 
-/// Whether there was a value to put it before.
+/// Prefixes the value of a SET with the label. Returns false if the statement has no value.
 fn put_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<bool, OpaqueReason> {
     if set.kind() != pb::VariableSetKind::VarSetValue {
         return Ok(false);

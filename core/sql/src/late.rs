@@ -1,13 +1,18 @@
-//! Definitions that come between a decision and what was decided: a function that is replaced, a trigger behind a table
-//! that others write, a table that goes and uncovers another one of its name.
+//! Guards against DDL that takes effect between a statement's decision and its execution. Examples
+//! are a replaced function, a new trigger on a table that others write, and a dropped table that
+//! uncovers another of the same name.
 //!
-//! A statement is decided with the definitions of that moment. The server looks functions up while it runs the statement,
-//! and takes no lock on them; every edge hears of a definition a moment after it was made; and a definition waits in an open
-//! transaction for as long as its author likes. Nothing that is asked when a statement comes can keep up with that, so it is
-//! asked of who defines (E3): code that statements can come to run does nothing but compute, and reads nothing that is
-//! masked for its author. Everything else is a question of policy. That a name is new helps nobody: it may be taken by the
-//! time that the definition is there. Nor does it that code is a session's own, a procedure's or a trigger's: it is called by
-//! what lasts longer, or replaced behind it.
+//! A statement is decided against the definitions of that moment, and no check at that time can
+//! prevent the race. PostgreSQL looks up functions during execution and does not lock them. Edges
+//! learn about DDL after a delay, and DDL can wait in an open transaction indefinitely.
+//!
+//! So the check applies to the author of the DDL (E3). Code that other statements may come to run
+//! must only compute, and must not read anything that is masked for its author. Policy decides
+//! everything else.
+//!
+//! A new name is no exception, because it may be taken by the time the DDL takes effect. Neither is
+//! the code of a session, a procedure or a trigger: longer-lived objects can call it, and it can be
+//! replaced under them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -27,16 +32,16 @@ use crate::session::{Meaning, meaning};
 use crate::walk::Walk;
 use crate::{bodies, functions, mask, parse, plpgsql};
 
-/// What a CREATE FUNCTION says of its code.
+/// The properties of the code that a CREATE FUNCTION defines.
 struct Code<'n> {
     language: String,
-    /// The text between the quotes.
+    /// The body, if it is given as a string.
     text: Option<&'n str>,
-    /// The schemas of its own search path.
+    /// The function's own search path, if it sets one.
     search_path: Option<Vec<String>>,
-    /// Whether it has other settings that names depend on.
+    /// True if the function has other settings that affect name resolution.
     unsure: bool,
-    /// Whether it returns `trigger`.
+    /// True if the function returns `trigger`.
     is_trigger: bool,
 }
 
@@ -56,7 +61,7 @@ impl<'n> Code<'n> {
                 Some(NodeEnum::String(name)) if option.defname == "language" => {
                     code.language = name.sval.to_lowercase();
                 }
-                // Of C there are two: a file and a name in it.
+                // A C function has two strings: a file and a symbol.
                 Some(NodeEnum::List(list)) if option.defname == "as" => {
                     code.text = list.items.first().and_then(parse::string);
                 }
@@ -84,7 +89,7 @@ impl<'n> Code<'n> {
 }
 
 impl Walk<'_> {
-    /// CREATE FUNCTION.
+    /// Analyses CREATE FUNCTION.
     pub(crate) fn defines_function(&mut self, create: &pb::CreateFunctionStmt) {
         let name = parse::strings(&create.funcname);
         let Some(last) = name.last().filter(|_| !self.planning) else { return };
@@ -96,13 +101,14 @@ impl Walk<'_> {
         if create.replace && self.catalog.functions_named(last).any(of_users) {
             self.kind(StatementKind::Alter);
         }
-        // Whoever calls one of that name, the server's own among them, may get this one from then on.
+        // Calls of any function with this name, even a built-in one, may now resolve to the new
+        // one.
         let takes = self.catalog.functions_named(last).next().is_some();
         let reads = if takes { None } else { self.new_code(last, create, &code) };
         self.replaces(format!("function {}", name.join(".")), reads, None);
     }
 
-    /// Other definitions by which code gets a name, or its names another meaning.
+    /// Analyses other DDL that gives code a name, or changes how the names in code resolve.
     pub(crate) fn defines_code(&mut self, definition: &NodeEnum) {
         match definition {
             NodeEnum::AlterFunctionStmt(alter) => self.alters_function(alter),
@@ -126,7 +132,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A function gets a name. Where there is one of it, calls may mean the new one from then on.
+    /// Records that a function gets `name`. If the name is in use, existing calls may resolve to
+    /// that function from now on.
     pub(crate) fn takes_function_name(&mut self, name: &[String]) {
         let taken = name.last().filter(|last| self.catalog.functions_named(last).next().is_some());
         if taken.is_some() && !self.planning {
@@ -134,7 +141,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A type gets a name. One of the server's, or one that the session finds first, is another for code that uses it.
+    /// Records that a type gets `name`. A temporary type, or one named like a built-in type, can
+    /// shadow a type that existing code uses.
     pub(crate) fn takes_type_name(&mut self, name: &[Node]) {
         let name = parse::strings(name);
         let own = name.first().filter(|_| name.len() > 1).map(String::as_str);
@@ -151,7 +159,8 @@ impl Walk<'_> {
         }
     }
 
-    /// The functions of this name may be run by statements that were decided without them.
+    /// Records that the functions called `name` may be run by statements that were decided without
+    /// them.
     pub(crate) fn names_function(&mut self, name: &[String]) {
         let Some(last) = name.last().filter(|_| !self.planning) else { return };
         let catalog = self.catalog.base();
@@ -177,7 +186,7 @@ impl Walk<'_> {
         self.replaces(format!("function {}", name.join(".")), all, None);
     }
 
-    /// ALTER FUNCTION: with another search path it does something else.
+    /// Analyses ALTER FUNCTION. A different search path changes what the function does.
     fn alters_function(&mut self, alter: &pb::AlterFunctionStmt) {
         let changes_names = |action: &Node| match &action.node {
             Some(NodeEnum::DefElem(option)) => match option.arg.as_deref().map(|arg| &arg.node) {
@@ -196,7 +205,8 @@ impl Walk<'_> {
         }
     }
 
-    /// CREATE TRIGGER: its function runs behind the writes of others, and behind one's own it may read what they may not.
+    /// Analyses CREATE TRIGGER. The function runs on other principals' writes, and on the author's
+    /// own writes it may read what the author may not.
     pub(crate) fn adds_trigger(&mut self, trigger: &pb::CreateTrigStmt) {
         let Some(table) = trigger.relation.as_ref().filter(|_| !self.planning) else { return };
         let found = self.names.resolve(self.catalog, &table.schemaname, &table.relname);
@@ -207,7 +217,7 @@ impl Walk<'_> {
         let name = parse::strings(&trigger.funcname);
         let Some(last) = name.last() else { return };
         let catalog = self.catalog;
-        // One that this text makes was judged for any table.
+        // A function that this query string creates was already checked for any table.
         let is_known = self.made_functions.contains(last) || self.knows_function(last);
         let mut all = is_known.then(BTreeSet::new);
         let of_users = catalog.functions_named(last).filter(|f| f.oid >= FIRST_USER_OID);
@@ -223,7 +233,7 @@ impl Walk<'_> {
         self.replaces(format!("trigger {} on {on}", trigger.trigname), all, None);
     }
 
-    /// Whether there is a function of this name, as far as the snapshot can tell.
+    /// Returns true if a function of this name exists, or if the snapshot does not list functions.
     fn knows_function(&self, name: &str) -> bool {
         !self.lists_functions() || self.catalog.functions_named(name).next().is_some()
     }
@@ -234,12 +244,12 @@ impl Walk<'_> {
         parsed.is_none_or(|body| body.pieces.iter().any(plpgsql::uses_whole_rows))
     }
 
-    /// A new relation takes a name that sessions with the default search path find before another one of it: what they write
-    /// comes here from then on.
+    /// Records that a new relation shadows another one in the default search path. Other sessions'
+    /// writes would go to the new relation.
     pub(crate) fn covers(&mut self, schema: &str, name: &str) {
         let path = &self.names.default_path.schemas;
         let place = |schema: &str| match path.iter().position(|of_path| of_path == schema) {
-            // Before all others, once it is there.
+            // The schema comes first as soon as it exists.
             None if self.names.begins_with(schema) => Some(0),
             place => place.map(|place| place + 1),
         };
@@ -253,7 +263,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A relation loses its name: whoever uses that without a schema may mean another one from now on.
+    /// Records that a relation loses its name. The unqualified name may resolve to another relation
+    /// from now on.
     pub(crate) fn uncovers(&mut self, gone: &Relation) {
         if self.planning {
             return;
@@ -270,7 +281,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The same for all relations of a schema.
+    /// Calls `uncovers` for every relation of a schema.
     pub(crate) fn uncovers_all_of(&mut self, schema: &str) {
         let catalog = self.catalog.base();
         for relation in catalog.relations().iter().filter(|r| r.schema == schema) {
@@ -287,8 +298,9 @@ impl Walk<'_> {
         self.facts.defined.replaces.insert(Replacement { name, reads, covered_by });
     }
 
-    /// Whether every function of this name has exactly this code already: a migration that runs again. What comes later in a
-    /// text runs later, and may find another one by then.
+    /// Returns true if every function of this name already has exactly this code, as when a
+    /// migration is run again. Applies only to the first statement of a query string, because the
+    /// function may change before a later one runs.
     fn is_as_it_was(&self, name: &str, create: &pb::CreateFunctionStmt, code: &Code<'_>) -> bool {
         let catalog = self.catalog.base();
         let arguments = argument_names(create);
@@ -311,7 +323,8 @@ impl Walk<'_> {
             && all.all(same)
     }
 
-    /// What new code reads, where it is known to do nothing else.
+    /// Returns the reads of a new function, or `None` if it may do anything besides read and
+    /// compute.
     fn new_code(
         &mut self,
         name: &str,
@@ -321,7 +334,7 @@ impl Walk<'_> {
         if code.unsure {
             return None;
         }
-        // Whoever runs it has other temporary relations.
+        // Its callers have other temporary relations.
         let mut names = Names::clone(&self.names);
         names.temp_relations.clear();
         names.temp_active.clear();
@@ -352,7 +365,7 @@ impl Walk<'_> {
                 })?
             }
             ("plpgsql", Some(text)) if code.is_trigger => {
-                // It may stand behind any relation.
+                // The function may be attached to any relation.
                 reads.insert(rows_of_any(text));
                 let body = plpgsql::parse(text, None)?;
                 if body.pieces.iter().any(plpgsql::uses_whole_rows) {
@@ -374,13 +387,14 @@ impl Walk<'_> {
         Some(reads)
     }
 
-    /// What a body reads, under whatever search path it may run. `fixed`: its names were resolved for good.
+    /// Returns the reads of a body under any search path. `fixed` is true if its names were
+    /// resolved at creation.
     fn reads_late(&self, facts: &StatementFacts, fixed: bool) -> Vec<RelationUse> {
         let mut reads: Vec<RelationUse> = facts.reads.iter().cloned().collect();
         if !fixed {
             for read in &facts.reads {
                 reads.extend(self.read_elsewhere(read));
-                // The snapshot may leave those of the server out.
+                // The snapshot may omit system relations.
                 reads.extend(["pg_catalog", "information_schema"].map(|schema| RelationUse {
                     oid: u32::MAX,
                     schema: schema.to_owned(),
@@ -391,8 +405,8 @@ impl Walk<'_> {
         reads
     }
 
-    /// What the same words read where the name stands for another relation. A whole row has other columns there, and a word that
-    /// was found further out may be a column of it.
+    /// Returns the reads that result if the relation's name resolves to another schema. A whole-row
+    /// reference has other columns there, and a name from an outer scope may match one of them.
     pub(crate) fn read_elsewhere(&self, read: &RelationUse) -> Vec<RelationUse> {
         let catalog = self.catalog.base();
         let here = catalog.relation_by_oid(read.oid);
@@ -406,8 +420,9 @@ impl Walk<'_> {
     }
 }
 
-/// Whether the functions of users that a statement of these `facts` calls do, with the names and definitions of now, nothing
-/// but compute and read what is not masked. Which functions those are was settled when it was planned.
+/// Returns true if, under the current names and definitions, the user-defined functions in `facts`
+/// only compute and read unmasked data. The set of functions was fixed when the statement was
+/// planned.
 #[must_use]
 pub fn code_may_run(
     facts: &StatementFacts,
@@ -454,7 +469,8 @@ fn used(relation: &Relation, columns: BTreeSet<String>) -> RelationUse {
     }
 }
 
-/// The words of a trigger's body, as columns of the rows that it is given.
+/// Returns a read of an unspecified relation, with every word of a trigger's body as a possible
+/// column.
 fn rows_of_any(text: &str) -> RelationUse {
     let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
     let words = text.split(|c| !is_word(c)).filter(|word| !word.is_empty());
@@ -468,7 +484,7 @@ fn rows_of_any(text: &str) -> RelationUse {
     }
 }
 
-/// The names of the arguments of a function that is made, of those that have one.
+/// Returns the names of a new function's named arguments.
 fn argument_names(create: &pb::CreateFunctionStmt) -> Vec<String> {
     let name = |parameter: &Node| match &parameter.node {
         Some(NodeEnum::FunctionParameter(parameter)) => Some(parameter.name.clone()),
@@ -477,7 +493,7 @@ fn argument_names(create: &pb::CreateFunctionStmt) -> Vec<String> {
     create.parameters.iter().filter_map(name).filter(|name| !name.is_empty()).collect()
 }
 
-/// The level of the arguments of a function that is made: their names, which the function's own may qualify.
+/// Returns the scope of a new function's arguments, which the function's name may qualify.
 fn arguments(name: &str, create: &pb::CreateFunctionStmt) -> Level {
     let named = argument_names(create);
     let rows = named.iter().map(|a| Entry { unqualified: false, ..Entry::derived(a) });
@@ -486,7 +502,8 @@ fn arguments(name: &str, create: &pb::CreateFunctionStmt) -> Level {
     Level { entries, ..Level::default() }
 }
 
-/// The replacements by which others would read what is masked for their author, or by which nobody knows what runs.
+/// Returns a reason for each replacement that would make other statements read data that is masked
+/// for its author, or run unknown code.
 pub(crate) fn of(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -507,7 +524,7 @@ pub(crate) fn of(
             Some(now) => now
                 .keys()
                 .any(|column| read.columns.contains(column) && !before.contains_key(column)),
-            // One of the server's, whose masks go by its name.
+            // A system relation, whose masks are looked up by name.
             None => masks.relation(&read.schema, &read.name).is_some(),
         })
     };

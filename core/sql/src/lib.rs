@@ -1,12 +1,14 @@
-//! SQL text and a catalog snapshot in; statement facts and the masked rewrite out. Pure, total:
-//! what cannot be known is `opaque` in the facts (E2), and a text with masked relations is rewritten
-//! at the source (E3) or refused.
+//! Analyses SQL against a catalog snapshot, and rewrites it to read masked values.
 //!
-//! A statement that stores what it reads (INSERT … SELECT, CREATE TABLE AS, UPDATE … FROM) stores the
-//! masked values: what a principal cannot see it cannot copy.
+//! The analysis is pure and never fails. Anything that it cannot determine is reported as `opaque`
+//! in the statement facts (E2). A statement that uses masked relations is either rewritten to mask
+//! them at the source (E3) or refused.
 //!
-//! View definitions in the snapshot should name relations with their schema, as `pg_get_viewdef` does
-//! in a session whose `search_path` is `pg_catalog`; a bare name is understood only if it is unique.
+//! A statement that stores what it reads (INSERT … SELECT, CREATE TABLE AS, UPDATE … FROM) stores
+//! the masked values, so a principal cannot copy data that it cannot see.
+//!
+//! View definitions in the snapshot should use schema-qualified names, as `pg_get_viewdef` prints
+//! them when `search_path` is `pg_catalog`. An unqualified name is resolved only if it is unique.
 
 mod alter;
 mod ascii;
@@ -113,60 +115,61 @@ use offered::Offered;
 use overlay::{Changes, Seen};
 use walk::Walk;
 
-/// By how much the rewrite of a relation that is no view is deeper than its name, in levels of the tree.
+/// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
 const REWRITE_LEVELS: usize = 16;
 
-/// What a text does, and the text, which the rewrite starts from again.
+/// The result of analysing a query string. It keeps the SQL, which the rewrite parses again.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Analysis {
     text: String,
     facts: StatementFacts,
-    /// Whether a part of the text defines what a later one may use.
+    /// True if a statement of the query string defines something that a later one may use.
     defines_for_itself: bool,
-    /// Whether it reads settings whose names are given later.
+    /// True if the query string reads a setting whose name is a parameter.
     asks_settings: bool,
-    /// Functions that policy may open by their names, with what they read.
+    /// The functions that policy may permit by name, with their reads.
     code_reads: Vec<(String, StatementFacts)>,
-    /// The rows that INSERTs offer, and their ON CONFLICTs.
+    /// The number of rows that INSERTs propose, and their ON CONFLICT clauses.
     offered: Offered,
-    /// Whether rows that look like others were left out of `text`.
+    /// True if similar rows of a bulk INSERT were removed from `text`.
     is_shortened: bool,
-    /// The schemas that have to be written out in `text`.
+    /// The schema qualifiers to insert into `text`.
     qualified: qualified::Places,
 }
 
-/// The text to run in place of the client's.
+/// The SQL to run for a client's query string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Rewrite {
-    /// The client's own text: it reads no relation with masked columns.
+    /// Run the client's SQL unchanged. It reads no relation with masked columns.
     #[default]
     Unchanged,
-    /// A text that reads masked values instead of the columns.
+    /// Run this SQL, which reads masked values instead of the columns.
     Text(String),
 }
 
-/// The text to run, and what was found on the way to it.
+/// The SQL to run, and the findings of the rewrite.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rewritten {
-    /// The text.
+    /// The SQL to run.
     pub rewrite: Rewrite,
-    /// Values that may be masks which came back.
+    /// The assigned values that may be masks which the client is writing back.
     pub written_back: Vec<WrittenBack>,
-    /// Definitions over masked columns: policy has to judge each before the text may run.
+    /// The definitions over masked columns. Policy must decide each of them before the SQL may run.
     pub defined_over: BTreeSet<OpaqueReason>,
-    /// Whether the statement was changed only because it names a relation with masked columns, and uses none of them.
+    /// True if the statement names a relation with masked columns but uses none of them, and was
+    /// rewritten only as a precaution.
     pub is_precaution: bool,
     /// The masked columns that the statement filters, joins, groups or aggregates. Its result is computed from their masks.
     pub computed_on: Vec<ColumnRef>,
 }
 
-/// Whether an error that quotes a row of this relation would show a masked value.
+/// Returns true if an error that quotes a row of this relation would reveal a masked value.
 #[must_use]
 pub fn rows_are_masked(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
     mask::rows_are(catalog, masks, schema, name)
 }
 
-/// The masks of a relation by column, with those of the relations that share its rows.
+/// Returns a relation's masks by column, including those of its partitions, parents and children.
 #[must_use]
 pub fn masks_of(
     catalog: &Catalog,
@@ -201,7 +204,8 @@ pub fn readable_columns(
     open.chain(system).map(str::to_owned).collect()
 }
 
-/// Analyses a text. Never fails: what is not known is in [`StatementFacts::opaque`].
+/// Analyses a query string. Never fails: anything unknown is reported in
+/// [`StatementFacts::opaque`].
 #[must_use]
 pub fn analyze(text: &str, catalog: &Catalog, names: &Names) -> Analysis {
     if names.standard_conforming_strings
@@ -239,7 +243,7 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &Names) -> Analysis {
     }
 }
 
-/// What a walk finds beside the facts: see [`Analysis`].
+/// The results of the analysis besides the facts. See [`Analysis`].
 #[derive(Default)]
 struct More {
     defines_for_itself: bool,
@@ -249,14 +253,14 @@ struct More {
     qualified: qualified::Places,
 }
 
-/// `None` where a small stack cannot hold the definitions of the views that the text names.
+/// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
 fn facts_of(
     text: &str,
     catalog: &Catalog,
     names: &Names,
 ) -> Result<Option<(StatementFacts, More)>, OpaqueReason> {
     if !names.standard_conforming_strings && text.contains('\\') {
-        let why = "a backslash while standard_conforming_strings is off".to_owned();
+        let why = "the statement contains a backslash while standard_conforming_strings is off".to_owned();
         return Err(OpaqueReason::Session(why));
     }
     let mut tree = parse::parse(text)?;
@@ -275,7 +279,7 @@ fn facts_of(
     Ok((!walk.too_deep).then(|| (walk.into_facts(), more)))
 }
 
-/// Walks every statement of a text in order.
+/// Analyses every statement of a query string in order.
 fn walk_all(walk: &mut Walk<'_>, tree: &mut pb::ParseResult) {
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
@@ -288,7 +292,7 @@ fn walk_all(walk: &mut Walk<'_>, tree: &mut pb::ParseResult) {
         let ran_code = std::mem::take(&mut walk.ran_code);
         if std::mem::take(&mut walk.names_changing) {
             if ran_code {
-                let why = "code of users in a statement that changes what its names mean";
+                let why = "a statement that changes name resolution also calls user-defined code";
                 walk.opaque(OpaqueReason::Session(why.to_owned()));
             }
             walk.names_changed = true;
@@ -302,20 +306,20 @@ fn walk_all(walk: &mut Walk<'_>, tree: &mut pb::ParseResult) {
 }
 
 impl Analysis {
-    /// What the text does.
+    /// Returns the statement facts.
     #[must_use]
     pub fn facts(&self) -> &StatementFacts {
         &self.facts
     }
 
-    /// The text with the schemas of its relations written out; `None`: its names can mean nothing else. `text`: the one that was
-    /// analysed.
+    /// Returns `text` with schema-qualified relation names, or `None` if its names cannot resolve
+    /// differently. `text` must be the SQL that was analysed.
     #[must_use]
     pub fn qualified(&self, text: &str) -> Option<Qualified> {
         if self.qualified.is_empty() {
             return None;
         }
-        // Rows that were left out have no names in them: what is behind them is moved.
+        // Removed rows contain no names, so only the offsets after them shift.
         let same = text.bytes().zip(self.text.bytes()).take_while(|(a, b)| a == b).count();
         let moved = text.len().saturating_sub(self.text.len());
         let place = |at: usize| if at < same { at } else { at + moved };
@@ -323,20 +327,21 @@ impl Analysis {
         Some(Qualified::new(text, &places.collect()))
     }
 
-    /// Where the values of the text come from. Nothing is decided by it, so that it is worked out when it is asked for.
+    /// Returns the column lineage of the query string. No decision depends on it, so it is computed
+    /// on demand.
     #[must_use]
     pub fn lineage(&self, catalog: &Catalog, names: &Names) -> Lineage {
         let unknown = || Lineage { partial: true, ..Lineage::default() };
         if self.defines_for_itself {
-            // The snapshot is from before the text.
+            // The snapshot does not have the new definitions.
             return unknown();
         }
         let of_tree = || Ok(Some(lineage::of(&parse::parse(&self.text)?, catalog, names)));
         parse::with_stack(&self.text, 0, of_tree).unwrap_or_else(|_| unknown())
     }
 
-    /// Whether the text reads a masked column, as far as the facts know. What they do not know is
-    /// in `opaque`, and for policy to judge.
+    /// Returns true if the facts show a read of a masked column. Anything unknown is in `opaque`,
+    /// for policy to decide.
     #[must_use]
     pub fn touches_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
         !masks.is_empty() && mask::touched(catalog.into(), masks, &self.facts)
@@ -356,13 +361,14 @@ impl Analysis {
             let moved = format!("{}.{}", relation.schema, relation.name);
             loses.then(|| {
                 OpaqueReason::Rewrite(format!(
-                    "{moved} gets another name, or a column of it does, among other statements, which would find no masks under it: send that one by itself"
+                    "{moved} or one of its columns is renamed in a multi-statement query, whose other statements would miss its masks; send the rename by itself"
                 ))
             })
         })
     }
 
-    /// Whether it reads a materialised view that code of users took part in: that may have read more than it would now.
+    /// Returns true if the query string reads a materialized view and involves user-defined
+    /// functions. They may have read more at the last refresh than they would now.
     fn reads_what_code_filled(&self, catalog: &Catalog) -> bool {
         let stores = |read: &RelationUse| {
             let relation = catalog.relation_by_oid(read.oid);
@@ -372,14 +378,18 @@ impl Analysis {
         self.facts.functions.iter().any(of_users) && self.facts.reads.iter().any(stores)
     }
 
-    /// Whether the text shows the plan of a prepared statement, whose own text is not at hand.
+    /// Returns true if the query string explains a prepared statement, whose SQL is not available
+    /// here.
     fn explains_prepared(&self, masks: &ColumnMasks) -> bool {
         let explains = self.facts.kinds.contains(&StatementKind::Explain);
         explains && !self.facts.executes.is_empty() && !masks.is_empty()
     }
 
-    /// How many values a constraint would answer about: rows that are listed, or named by a key. `None`: nobody knows, or more than that
-    /// is told of each.
+    /// Returns the number of values that the query string could probe through a constraint: the
+    /// rows that it lists or selects by key.
+    ///
+    /// Returns `None` if the number is unknown, or if the statement reveals more than whether each
+    /// value exists.
     #[must_use]
     pub fn values_tried(&self, catalog: &Catalog, masks: &ColumnMasks) -> Option<u32> {
         use StatementKind as K;
@@ -389,7 +399,8 @@ impl Analysis {
         self.offered.rows.filter(|_| !silent && !unbounded).map(|rows| rows.max(1))
     }
 
-    /// Functions that would show what is masked: for policy to open by name, or not.
+    /// Returns a reason for each function that reads masked columns. Policy may permit such a
+    /// function by name.
     fn code_that_reads_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
         let shows =
             |(_, facts): &&(String, StatementFacts)| mask::touched(catalog.into(), masks, facts);
@@ -397,24 +408,28 @@ impl Analysis {
         found.map(|(name, _)| OpaqueReason::UntrustedFunction(name.clone())).collect()
     }
 
-    /// The constraints that would answer about masked values, by an error or by a count of rows: `schema.relation.constraint`.
+    /// Returns the constraints that could reveal masked values through an error or a row count, as
+    /// `schema.relation.constraint`.
     #[must_use]
     pub fn constraints_asked(&self, catalog: &Catalog, masks: &ColumnMasks) -> BTreeSet<String> {
         oracles::of(catalog, masks, &self.facts)
     }
 
-    /// Whether what a UNIQUE over masked columns tells is told also where the text is committed: it answers without an error, or values
-    /// are taken away about which it has answered when they were stored.
+    /// Returns true if a unique constraint on masked columns leaks information even when the
+    /// statement commits. Either it answers without an error, or the statement removes values whose
+    /// earlier insertion was itself a probe.
     #[must_use]
     pub fn tells_of_masked_keys(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
         self.offered.answers_always(catalog, masks) || oracles::frees(catalog, masks, &self.facts)
     }
 
-    /// All through which the text can ask about masked values (E3), each as a reason for policy to judge: no rewrite can
-    /// keep a UNIQUE from answering.
+    /// Returns every way in which the query string can probe masked values (E3), as reasons for
+    /// policy to decide. No rewrite can stop a unique constraint from revealing that a value
+    /// exists.
     #[must_use]
     pub fn oracles(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
-        // An error is counted, like the changes that it undoes, and so is each row that ON CONFLICT leaves out.
+        // Errors are counted like the writes that they undo, and so is each row that ON CONFLICT
+        // skips.
         let counted = self.values_tried(catalog, masks).is_some();
         let mut found = self.constraints_asked(catalog, masks);
         found.retain(|_| !counted);
@@ -428,8 +443,10 @@ impl Analysis {
             .collect()
     }
 
-    /// The text that reads masked values in place of masked columns (E3). `catalog` and `names` must
-    /// be those of the analysis. Errors where no sound rewrite is known; nothing may run then.
+    /// Rewrites the query string to read masked values in place of masked columns (E3). `catalog`
+    /// and `names` must be those of the analysis.
+    ///
+    /// Fails if no sound rewrite is known. The statement must not run then.
     pub fn rewrite(
         &self,
         catalog: &Catalog,
@@ -443,7 +460,8 @@ impl Analysis {
         }
     }
 
-    /// The same, with what somebody has to judge or be told.
+    /// Like [`Self::rewrite`], but also returns the findings that policy must decide or the client
+    /// must be told about.
     pub fn rewrite_noting(
         &self,
         catalog: &Catalog,
@@ -461,7 +479,7 @@ impl Analysis {
         if !names_masked && !expects && !tells && !filled && !self.asks_settings {
             return Ok(Rewritten::default());
         }
-        // An untrusted function is a question of policy; anything else leaves masked reads unseen.
+        // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
         let unseen = |r: &&OpaqueReason| !matches!(r, OpaqueReason::UntrustedFunction(_));
         if let Some(reason) = self.facts.opaque.iter().find(unseen) {
             return Err(reason.clone());
@@ -487,7 +505,7 @@ impl Analysis {
             }
             if !walk.defined_over.is_empty() {
                 if self.facts.statements > 1 {
-                    let why = "a definition over masked columns, which later statements of the text would use: send it by itself";
+                    let why = "a definition over masked columns cannot be part of a multi-statement query; send it by itself";
                     return Err(OpaqueReason::Rewrite(why.to_owned()));
                 }
                 let defined_over = std::mem::take(&mut walk.defined_over);
@@ -497,7 +515,7 @@ impl Analysis {
                 return Ok(Some(Rewritten::default()));
             }
             if self.is_shortened {
-                let why = "a text of this length cannot be changed for what is masked in it: send fewer rows at a time";
+                let why = "the statement is too long to be rewritten for masking; send fewer rows at a time";
                 return Err(OpaqueReason::Limit(why.to_owned()));
             }
             work::quiet(&mut tree, tells, expects);

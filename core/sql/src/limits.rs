@@ -1,26 +1,30 @@
-//! Bounds that hold before the C parser sees a text: one linear scan, no allocation per token.
+//! Checks size and nesting limits before SQL reaches the C parser, in one linear scan without
+//! per-token allocation.
 
 use writ_model::OpaqueReason;
 
-/// The longest text that is analysed, in bytes.
+/// The maximum length of a query string that is analysed, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
 /// The deepest nesting of parentheses and brackets.
 pub const NESTING_MAX: usize = 500;
 /// The deepest nesting of comments: the C scanner is quadratic in it.
 pub(crate) const COMMENT_NESTING_MAX: usize = 32;
-/// The most tokens on one way down through lists and parentheses: bounds the depth of chains of operators, joins and unions.
+/// The maximum number of tokens on one path through lists and parentheses. This bounds the depth of
+/// chains of operators, joins and unions.
 pub(crate) const CHAIN_TOKENS_MAX: usize = 8_000;
 /// The longest run of operator characters: the C scanner is quadratic in it.
 pub(crate) const OPERATOR_RUN_MAX: usize = 64;
-/// The most statements in one text.
+/// The maximum number of statements in a query string.
 pub const STATEMENTS_MAX: usize = 10_000;
 
-/// A statement, or what is in one pair of parentheses.
+/// The depth estimate for a statement, or for the contents of one pair of parentheses.
 #[derive(Default, Clone, Copy)]
 struct Group {
-    /// UNION, INTERSECT and EXCEPT: each puts all before it one level down, whatever commas are between.
+    /// The number of UNION, INTERSECT and EXCEPT operators. Each nests everything before it one
+    /// level deeper, even across commas.
     set_operators: usize,
-    /// Tokens of the list element at hand: each may put all before it one level down.
+    /// The number of tokens in the current list element. Each may nest everything before it one
+    /// level deeper.
     tokens: usize,
     /// The depth of the deepest group that was closed in that element.
     inner: usize,
@@ -37,7 +41,7 @@ impl Group {
 struct Scan<'a> {
     bytes: &'a [u8],
     at: usize,
-    /// The innermost one that is open, and those around it.
+    /// The innermost open group. `around` holds the enclosing ones.
     group: Group,
     around: Vec<Group>,
     longest: usize,
@@ -48,8 +52,9 @@ fn limit<T>(text: String) -> Result<T, OpaqueReason> {
     Err(OpaqueReason::Limit(text))
 }
 
-/// Checks `text` against every limit of this file. Gives the depth that its tree has, in nodes, by a guess on the safe side: it
-/// chooses the stack. What that stack holds is what parsing itself takes no more of.
+/// Checks `text` against every limit in this module. Returns a conservative estimate of the depth
+/// of its parse tree, which is used to choose a stack. Parsing separately enforces the depth that
+/// the chosen stack can hold.
 pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
     if text.len() > TEXT_BYTES_MAX {
         return limit(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
@@ -95,7 +100,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// What was in the group lies below whatever follows it.
+    /// Closes the current group, whose contents are nested below whatever follows.
     fn close(&mut self) {
         if let Some(around) = self.around.pop() {
             self.group = Group { inner: around.inner.max(self.group.depth()), ..around };
@@ -155,7 +160,7 @@ impl Scan<'_> {
             }
             self.statements += 1;
             if self.statements > STATEMENTS_MAX {
-                return limit(format!("the text has more than {STATEMENTS_MAX} statements"));
+                return limit(format!("the query string has more than {STATEMENTS_MAX} statements"));
             }
         }
         Ok(())
@@ -226,7 +231,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Whether a string goes on in another after white space, in the same escape mode. Moves there.
+    /// Returns true if the string continues in another quoted part after white space, in the same
+    /// escape mode, and advances to that part.
     fn continues(&mut self) -> bool {
         let end = self.at;
         loop {

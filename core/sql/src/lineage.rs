@@ -1,5 +1,6 @@
-//! Where the values of a text come from: a pass of its own over the tree, without a change to it. What it does not know
-//! it says: a value is `Unknown`, the uses are `partial`.
+//! Computes column lineage in a separate, read-only pass over the parse tree.
+//!
+//! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::lineage::{Derivation, Lineage, Place, SourceColumn, Value};
@@ -10,21 +11,22 @@ use crate::parse;
 pub(crate) use masked::masked_in_computations;
 use sum::{Sum, sort};
 
-/// Subqueries in subqueries are followed this deep.
+/// The maximum depth of nested subqueries that is followed.
 const QUERY_DEPTH_MAX: usize = 64;
-/// Columns and sources that one text may touch: bounds the work of hostile texts.
+/// The maximum number of columns and sources that one query string may touch. This bounds the work
+/// for hostile input.
 const WORK_MAX: usize = 200_000;
-/// The columns of one query; the server has no more either.
+/// The maximum number of output columns of a query, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1_664;
 
-/// A column that a FROM item has.
+/// A column of a FROM item, with its lineage.
 #[derive(Clone)]
 pub(crate) struct Column {
     pub(crate) name: String,
     pub(crate) value: Value,
 }
 
-/// What a FROM item is made of.
+/// The columns of a FROM item.
 enum Columns<'a> {
     Relation(&'a Relation),
     Derived(Vec<Column>),
@@ -36,18 +38,18 @@ struct Item<'a> {
     alias: &'a str,
     renames: &'a [Node],
     columns: Columns<'a>,
-    /// Whether a name without a qualifier can mean it.
+    /// True if an unqualified name can refer to this item.
     unqualified: bool,
 }
 
-/// The items of one query and of those around it.
+/// The FROM items and CTEs of one query, linked to those of the enclosing queries.
 struct Scope<'a, 's> {
     items: Vec<Item<'a>>,
     around: Option<&'s Scope<'a, 's>>,
     ctes: Vec<(&'a str, Option<Vec<Column>>)>,
 }
 
-/// Which definitions a pass follows.
+/// The kinds of view that a pass expands.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Into {
     Nothing,
@@ -56,18 +58,18 @@ pub(crate) enum Into {
     All,
 }
 
-/// The pass over one text.
+/// The state of the lineage pass over one query string.
 pub(crate) struct Pass<'a> {
     catalog: &'a Catalog,
     names: &'a Names,
-    /// Which definitions are followed into their relations.
+    /// The kinds of view that are expanded to their base relations.
     into: Into,
     pub(crate) found: Lineage,
     depth: usize,
     work: usize,
 }
 
-/// The lineage of a text's statements.
+/// Returns the lineage of the statements in `tree`.
 pub(crate) fn of(tree: &pb::ParseResult, catalog: &Catalog, names: &Names) -> Lineage {
     let mut pass = Pass::new(catalog, names, Into::Nothing);
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
@@ -76,8 +78,8 @@ pub(crate) fn of(tree: &pb::ParseResult, catalog: &Catalog, names: &Names) -> Li
     pass.finish()
 }
 
-/// The columns of a view's or a materialised view's definition, and what decides on its rows, followed into the
-/// relations below it. `None` where the definition cannot be read.
+/// Returns the output columns of a view or materialized view, and the columns that determine its
+/// rows, traced to its base relations. Returns `None` if the definition cannot be analysed.
 pub(crate) fn of_definition(
     definition: &str,
     catalog: &Catalog,
@@ -98,13 +100,13 @@ impl<'a> Pass<'a> {
         self.found
     }
 
-    /// Counts work; whether there may be as much.
+    /// Charges `work` to the budget. Returns false if the budget is exhausted.
     fn afford(&mut self, work: usize) -> bool {
         self.work = self.work.saturating_add(work);
         self.work <= WORK_MAX
     }
 
-    /// Adds what a value looks at.
+    /// Adds the sources of `value` to `sum`.
     fn add(&mut self, sum: &mut Sum, value: &Value) {
         if self.afford(1 + value.sources.len()) {
             sum.add(value);
@@ -113,7 +115,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Follows a definition, on what is left of this pass's bounds.
+    /// Analyses a view definition within this pass's remaining budget.
     fn below(&mut self, definition: &str) -> Option<(Vec<Column>, Lineage)> {
         let levels = crate::limits::check(definition).ok()?;
         if !parse::fits_here(levels) {
@@ -279,7 +281,7 @@ impl<'a> Pass<'a> {
         self.found.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
     }
 
-    /// The columns of a query's result; `None` where it is not followed.
+    /// Returns the output columns of a query, or `None` if it cannot be followed.
     fn select(
         &mut self,
         select: &'a pb::SelectStmt,
@@ -327,7 +329,7 @@ impl<'a> Pass<'a> {
         }
         for item in &select.distinct_clause {
             match &item.node {
-                // Plain DISTINCT looks at all that is shown.
+                // Plain DISTINCT compares all output columns.
                 None => columns.iter().for_each(|c| self.place_value(Place::Group, &c.value)),
                 Some(_) => self.sorted(Place::Group, item, &scope, &columns),
             }
@@ -346,8 +348,9 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// An item of ORDER BY, GROUP BY or DISTINCT ON: it can name a column of the result or its place. Places are not
-    /// told apart: texts that differ in integers alone have the same facts.
+    /// Analyses an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or position of
+    /// an output column. A position counts as every column, so that statements which differ only in
+    /// integers have the same facts.
     fn sorted(&mut self, place: Place, node: &'a Node, scope: &Scope<'a, '_>, columns: &[Column]) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
@@ -433,7 +436,7 @@ impl<'a> Pass<'a> {
         for node in &clause.ctes {
             let Some(NodeEnum::CommonTableExpr(cte)) = &node.node else { continue };
             if clause.recursive {
-                // Its own name in it stands for columns that are not known yet.
+                // A recursive reference has columns that are not known yet.
                 scope.ctes.push((&cte.ctename, None));
             }
             let columns = match cte.ctequery.as_deref().map(|q| &q.node) {

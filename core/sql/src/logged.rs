@@ -1,5 +1,7 @@
-//! What triggers write into other tables: the log of changes that many databases have. Where a row's column is sensitive, what
-//! is kept of it there is too. Read from the words of the function, like all that triggers fill.
+//! Finds the columns that triggers write in other tables, such as audit or history tables.
+//!
+//! A copy of a sensitive column is sensitive too. As for other columns that triggers fill, the
+//! analysis uses only the words of the function body.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,30 +12,33 @@ use writ_model::{Catalog, Relation};
 
 use crate::derived;
 
-/// What functions store, by oid: columns, and whether whole rows go there.
+/// A cache of the columns that each function writes, by oid. The flag is true if whole rows are
+/// written.
 pub(crate) type Followed = RefCell<BTreeMap<u32, Vec<(Vec<SourceColumn>, bool)>>>;
 
-/// Columns of a relation, and the words that they are made of.
+/// Columns that a trigger writes, and the tokens of the written values.
 pub(crate) struct Stored<'t> {
     pub(crate) columns: Vec<SourceColumn>,
     pub(crate) made_of: &'t [String],
-    /// Whole rows go there: a column holds the one of its own name, where there is one.
+    /// True if whole rows are written. Each column then derives from the source column of the same
+    /// name, if there is one.
     pub(crate) by_name: bool,
 }
 
-/// The words of a trigger's function, and what it is told.
+/// The tokens of a trigger function, with the trigger's relation and arguments.
 pub(crate) struct Code<'c, 't> {
     pub(crate) catalog: &'c Catalog,
-    /// Whose rows it is given.
+    /// The relation that the trigger is attached to.
     pub(crate) own: &'c Relation,
     pub(crate) arguments: &'c [String],
     pub(crate) tokens: &'t [String],
-    /// The functions that were followed.
+    /// The cached results for called functions.
     pub(crate) followed: &'c Followed,
 }
 
 impl<'t> Code<'_, 't> {
-    /// What INSERT, UPDATE and MERGE of it store, and what the functions that it calls do.
+    /// Returns the columns written by the body's INSERT, UPDATE and MERGE statements, and by the
+    /// functions that it calls.
     pub(crate) fn stored(&self) -> Vec<Stored<'t>> {
         let mut found = Vec::new();
         for statement in self.tokens.split(|token| token == ";") {
@@ -56,7 +61,8 @@ impl<'t> Code<'_, 't> {
         found
     }
 
-    /// What a function of users stores may be made of all that it is called with.
+    /// Adds the writes of the user-defined function `name`, which may derive from any of its
+    /// arguments.
     fn called(&self, name: &str, statement: &'t [String], found: &mut Vec<Stored<'t>>) {
         let of_users = self.catalog.functions().iter().filter(|f| f.oid >= FIRST_USER_OID);
         for function in of_users.filter(|f| f.name.to_lowercase() == name) {
@@ -70,7 +76,7 @@ impl<'t> Code<'_, 't> {
         if let Some(known) = self.followed.borrow().get(&function) {
             return known.clone();
         }
-        // One that calls itself has nothing more to say.
+        // A recursive call adds nothing.
         self.followed.borrow_mut().insert(function, Vec::new());
         let body = self.catalog.body(function).and_then(|body| body.body.as_deref());
         let text = body.unwrap_or_default();
@@ -81,7 +87,8 @@ impl<'t> Code<'_, 't> {
         stored
     }
 
-    /// The relations that the name at `at` may mean, and what follows it. What is written through a view is in what it reads.
+    /// Returns the relations that the name at `at` may refer to, and the index after the name. For
+    /// a view, includes the relations that it reads.
     fn relations(&self, statement: &[String], at: usize) -> (Vec<&Relation>, usize) {
         let is = |at: usize, wanted: &str| statement.get(at).is_some_and(|token| token == wanted);
         let at = if is(at, "only") { at + 1 } else { at };
@@ -105,8 +112,8 @@ impl<'t> Code<'_, 't> {
         all.filter(|relation| is(&relation.name.to_lowercase())).collect()
     }
 
-    /// The table's name is put together while it runs: from the trigger's arguments, from words of the statement, or from the
-    /// name of the table that it watches. If nothing of that is one, from words of the body.
+    /// Guesses the target of dynamic SQL from the trigger's arguments, the words of the statement,
+    /// or the name of the trigger's table. Falls back to the words of the whole body.
     fn named_by_values(&self, statement: &[String]) -> Vec<&Relation> {
         let own = self.own.name.to_lowercase();
         let says = |words: &[String], word: &str| words.iter().any(|token| token == word);
@@ -133,7 +140,7 @@ impl<'t> Code<'_, 't> {
             Some((named, behind)) => (Some(named), behind),
             None => (None, behind),
         };
-        // Text that is put together has its values elsewhere.
+        // Dynamic SQL has its values elsewhere in the statement.
         let is_text = statement.iter().any(|token| token == "execute");
         let is_row = statement.get(behind).is_some_and(|token| token == "values") && !is_text;
         let row = is_row.then(|| list(statement, behind + 1)).flatten();
@@ -186,7 +193,8 @@ impl<'t> Code<'_, 't> {
     }
 }
 
-/// What a SET in `rest` gives values to. `text`: the whole statement, where it is put together and has its values elsewhere.
+/// Returns the columns that a SET clause in `rest` assigns. For dynamic SQL, `text` is the whole
+/// statement, which holds the values.
 fn assigned<'t>(
     relation: &Relation,
     rest: &'t [String],
@@ -208,7 +216,7 @@ fn columns(relation: &Relation, wanted: impl Fn(&str) -> bool) -> Vec<SourceColu
     named.map(|c| SourceColumn { relation: relation.oid, column: c.number }).collect()
 }
 
-/// The parts of a list in parentheses that begins at `at`, and what follows it.
+/// Returns the items of the parenthesised list that starts at `at`, and the index after it.
 fn list(statement: &[String], at: usize) -> Option<(Vec<&[String]>, usize)> {
     statement.get(at).filter(|token| *token == "(")?;
     let (mut parts, mut depth, mut start) = (Vec::new(), 0_usize, at + 1);
@@ -230,7 +238,7 @@ fn list(statement: &[String], at: usize) -> Option<(Vec<&[String]>, usize)> {
     None
 }
 
-/// `row.*`, which is as many values as it has columns.
+/// Returns true for `row.*`, which expands to one value per column.
 fn is_whole(value: &[String]) -> bool {
     matches!(value, [.., dot, star] if dot == "." && star == "*")
 }

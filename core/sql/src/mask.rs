@@ -1,4 +1,5 @@
-//! What replaces a masked relation: a subselect with a masked value in place of each value to hide.
+//! Builds the subselect that replaces a masked relation, with a mask in place of each masked
+//! column.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::overlay::Seen;
 use crate::scope::family;
 use crate::{parse, system};
 
-/// The masks of a relation by column, with those of the relations that share its rows.
+/// Returns a relation's masks by column, including those of its partitions, parents and children.
 pub(crate) fn of(
     catalog: Seen<'_>,
     masks: &ColumnMasks,
@@ -36,7 +37,7 @@ pub(crate) fn of(
     found
 }
 
-/// Whether the facts read a masked column.
+/// Returns true if `facts` include a read of a masked column.
 pub(crate) fn touched(catalog: Seen<'_>, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
     facts.reads.iter().any(|read| {
         let Some(masked) = masks.relation(&read.schema, &read.name) else { return false };
@@ -56,8 +57,8 @@ pub(crate) fn names_masked(catalog: &Catalog, masks: &ColumnMasks, facts: &State
     used.any(|used| masks.relation(&used.schema, &used.name).is_some() || is_inlined(used))
 }
 
-/// Whether a row of the relation, as an error may quote it, holds something masked. A relation that the snapshot
-/// does not have may hold anything, unless it is the session's own temporary one.
+/// Returns true if a row of the relation, as quoted in an error, may contain a masked value. A
+/// relation that is not in the snapshot may contain anything, unless it is temporary.
 pub(crate) fn rows_are(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
     if masks.is_empty() || schema.starts_with("pg_temp") {
         return false;
@@ -71,7 +72,7 @@ pub(crate) fn rows_are(catalog: &Catalog, masks: &ColumnMasks, schema: &str, nam
 pub(crate) struct MaskedSource<'a> {
     pub(crate) relation: &'a Relation,
     pub(crate) masked: &'a BTreeMap<String, ColumnMask>,
-    /// Whether inheritance children are left out (`ONLY`).
+    /// True if inheritance children are excluded (`ONLY`).
     pub(crate) only: bool,
     /// The system columns to pass through.
     pub(crate) places: &'a [&'static str],
@@ -111,7 +112,7 @@ impl MaskedSource<'_> {
                 Some(mask) if !self.computed.contains(&column.name) => {
                     format!("{} AS {name}", kinds::constant_value(column, mask, &table))
                 }
-                // Which statistics there are depends on the data: none are shown to be.
+                // Even the presence of a statistic depends on the data, so show NULL.
                 Some(mask) if !keys.is_empty() && !column.not_null => {
                     let mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
                     format!("{} AS {name}", value(column, &mask, &name))
@@ -169,7 +170,7 @@ fn subquery(query: Box<pb::SelectStmt>, alias: pb::Alias) -> NodeEnum {
     }))
 }
 
-/// The expression of an oid.
+/// Returns the expression for an oid constant.
 pub(crate) fn oid(oid: u32) -> Option<NodeEnum> {
     expression(&format!("{oid}::pg_catalog.oid"))
 }
@@ -180,7 +181,7 @@ pub(crate) fn value_of(written: &[String], column: &Column, mask: &ColumnMask) -
     expression(&value(column, mask, &parts.join(".")))
 }
 
-/// The same for a role that may not read the column.
+/// Like `value_of`, for a role that may not read the column.
 pub(crate) fn constant_of(
     relation: &Relation,
     column: &Column,
@@ -201,7 +202,7 @@ pub(crate) fn expression(text: &str) -> Option<NodeEnum> {
     }
 }
 
-/// `name` as a quoted identifier.
+/// Quotes `name` as an SQL identifier.
 pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -213,7 +214,8 @@ pub(crate) fn has_places(relation: &Relation) -> bool {
         && system::keys_of(&relation.schema, &relation.name).is_empty()
 }
 
-/// Where rows lie in the server's statistics depends on the widths of samples of data: they come in an order of their own.
+/// Returns an ORDER BY clause for a statistics catalog. The physical order of its rows depends on
+/// the widths of sampled values.
 fn order(relation: &Relation, keys: &[&str]) -> String {
     let here: Vec<String> =
         keys.iter().filter(|key| relation.column(key).is_some()).map(|key| quoted(key)).collect();

@@ -1,9 +1,9 @@
-//! The sanctioned filter by equality: where policy lets a principal match a masked column, `WHERE ssn = $1` compares the
-//! column itself, and everything else about the statement still sees the mask.
+//! Equality filters on masked columns. If policy lets a principal match a column, `WHERE ssn = $1`
+//! compares the real value, while the rest of the statement still sees the mask.
 //!
-//! Only conditions that every row of the result must meet move, and only comparisons with values that the text or its
-//! parameters give: what such a filter tells is whether rows with that value are there, which is what was permitted. It
-//! goes to where the column is, beside the mask, so that an index on the column serves it.
+//! Only top-level conjuncts that compare the column with constants or parameters qualify. Such a
+//! filter reveals only whether rows with that value exist, which is what policy permitted. The
+//! filter is moved into the masking subselect, so it can use an index on the column.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{ColumnRef, Relation};
@@ -15,15 +15,17 @@ use crate::{kinds, mask, parse};
 /// The longest list of `IN (…)` that is matched.
 const VALUES_MAX: usize = 1_000;
 
-/// A type whose equality is the server's own and tells nothing but itself.
+/// A type with built-in equality that reveals nothing but the result of the comparison.
 struct Comparable {
     /// The types of columns, as `format_type` prints them without modifiers.
     columns: &'static [&'static str],
-    /// What the value is made before it is compared: then nothing is made of the column, and no error can quote it.
+    /// The type that the value is cast to. The column itself is then never converted, so no error
+    /// can quote it.
     as_type: &'static str,
-    /// The types that a value may be cast to in the text: others would be another comparison.
+    /// The types that the client may cast the value to. Other casts would select a different
+    /// comparison.
     casts: &'static [&'static str],
-    /// Whether a constant with a fraction is a value of the type.
+    /// True if a constant with a fractional part is a value of the type.
     fractions: bool,
 }
 
@@ -64,12 +66,12 @@ fn comparable_type(type_name: &str) -> Option<&'static Comparable> {
 /// A condition on a column that may be matched.
 struct Matched {
     alias: String,
-    /// On the column itself, by its own name.
+    /// The condition, rewritten to use the real column under its own name.
     condition: Node,
 }
 
 impl Walk<'_> {
-    /// Moves what may be matched from `condition` into the subselects of `from`.
+    /// Moves the permitted equality filters from `condition` into the subselects of `from`.
     pub(crate) fn match_filters(&self, condition: &mut Option<Box<Node>>, from: &mut [Node]) {
         self.matching(condition, |matched| {
             let mut places = from.iter_mut().filter_map(|item| subselect_of(item, &matched.alias));
@@ -83,7 +85,8 @@ impl Walk<'_> {
         });
     }
 
-    /// Takes what may be matched on the target of a change out of `condition`. It has to be put back with [`put_back`].
+    /// Removes the permitted equality filters on a write's target from `condition`. The caller must
+    /// restore them with [`put_back`].
     pub(crate) fn match_target(
         &self,
         condition: &mut Option<Box<Node>>,
@@ -100,7 +103,8 @@ impl Walk<'_> {
         taken
     }
 
-    /// Offers each part of `condition` that may be matched to `take`, and drops those that it takes.
+    /// Passes each permitted equality filter in `condition` to `take`, and removes those that it
+    /// accepts.
     fn matching(&self, condition: &mut Option<Box<Node>>, mut take: impl FnMut(Matched) -> bool) {
         if !self.masks.is_some_and(writ_model::ColumnMasks::matches_any) {
             return;
@@ -126,7 +130,7 @@ impl Walk<'_> {
         let (column, value) = if turned { (right, left) } else { (left, right) };
         let (entry, name, comparable) = self.matchable(column)?;
         let alias = entry.alias.clone();
-        // In a subselect the column stands alone; a change's condition sees other relations too.
+        // A subselect has only one relation, but a write's condition can see others too.
         let qualifier = entry.target.then_some(alias.as_str());
         let equal = |value: &Node| {
             let one = comparable.fits(value).then(|| cast(value, comparable.as_type))?;
@@ -134,7 +138,8 @@ impl Walk<'_> {
         };
         let condition = match (compared.kind(), &value.node) {
             (K::AexprOp, _) => equal(value)?,
-            // An array that is not in the text could hold every value there is: that would be a range.
+            // An array parameter could hold every possible value, which would amount to a range
+            // query.
             (K::AexprOpAny, _) if listed(value)? <= VALUES_MAX => {
                 let all = cast(value, &format!("{}[]", comparable.as_type));
                 comparison(K::AexprOpAny, qualifier, &name, all)
@@ -148,7 +153,8 @@ impl Walk<'_> {
         Some(Matched { alias, condition })
     }
 
-    /// The entry of this level and its real column that `node` names, where that column is masked and may be matched.
+    /// Returns the entry of this level and the real column that `node` refers to, if that column is
+    /// masked and may be matched.
     fn matchable(&self, node: &Node) -> Option<(&Entry, String, &'static Comparable)> {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
         let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
@@ -195,7 +201,7 @@ impl Walk<'_> {
     }
 }
 
-/// Puts conditions that were taken out back.
+/// Restores the conditions that `match_target` removed.
 pub(crate) fn put_back(condition: &mut Option<Box<Node>>, taken: Vec<Node>) {
     if taken.is_empty() {
         return;
@@ -205,11 +211,12 @@ pub(crate) fn put_back(condition: &mut Option<Box<Node>>, taken: Vec<Node>) {
     *condition = together(parts);
 }
 
-/// Whether `value` is given by the text or its parameters, and `=` compares a column of `type_name` with it by the
-/// server's own equality of that type.
+/// Returns true if `value` is a constant or a parameter, and `=` compares it with a column of
+/// `type_name` using that type's built-in equality.
 pub(crate) fn is_exact(type_name: &str, value: &Node) -> bool {
     use pb::a_const::Val;
-    // The grammar takes an integer beyond 32 bits for a number with a fraction; the server does not.
+    // The grammar parses an integer beyond 32 bits as a float, but PostgreSQL treats it as an
+    // integer.
     let is_whole = match &value.node {
         Some(NodeEnum::AConst(constant)) => match &constant.val {
             Some(Val::Fval(number)) => {
@@ -223,7 +230,7 @@ pub(crate) fn is_exact(type_name: &str, value: &Node) -> bool {
         && comparable_type(type_name).is_some_and(|comparable| is_whole || comparable.fits(value))
 }
 
-/// Whether every value of a column of `type_name` is the same one after a cast to `to`, a type of the server's own.
+/// Returns true if a cast to the built-in type `to` preserves every value of `type_name`.
 pub(crate) fn holds_all(type_name: &str, to: &pb::TypeName) -> bool {
     let names = parse::strings(&to.names);
     let is_whole = to.typmods.is_empty() && to.array_bounds.is_empty();
@@ -237,7 +244,7 @@ pub(crate) fn holds_all(type_name: &str, to: &pb::TypeName) -> bool {
         .is_some_and(|own| own.as_type == name || (own.as_type == "text" && name == "varchar"))
 }
 
-/// Whether nothing in `node` depends on a row.
+/// Returns true if `node` is a constant or a parameter, possibly with casts.
 pub(crate) fn is_fixed(node: &Node) -> bool {
     match &node.node {
         Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)) => true,
@@ -247,7 +254,7 @@ pub(crate) fn is_fixed(node: &Node) -> bool {
 }
 
 impl Comparable {
-    /// Whether `value` is one that can be made this type without being another afterwards.
+    /// Returns true if `value` can be cast to this type without changing it.
     fn fits(&self, value: &Node) -> bool {
         use pb::a_const::Val;
         match &value.node {
@@ -274,12 +281,12 @@ impl Comparable {
     }
 }
 
-/// How many elements an array has that is written as a constant, at most.
+/// Returns an upper bound on the number of elements in an array literal.
 fn listed(value: &Node) -> Option<usize> {
     parse::constant(value).map(|text| text.matches(',').count() + 1)
 }
 
-/// `value` as a type of the server's own.
+/// Casts `value` to a built-in type.
 fn cast(value: &Node, type_name: &str) -> Node {
     let (element, array) = match type_name.strip_suffix("[]") {
         Some(element) => (element, true),
@@ -301,7 +308,7 @@ fn text(text: &str) -> Node {
     Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) }
 }
 
-/// The parts of a condition that all have to hold.
+/// Returns the conjuncts of a condition.
 fn parts_of(condition: Node) -> Vec<Node> {
     match condition.node {
         Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
@@ -341,8 +348,8 @@ fn add(query: &mut pb::SelectStmt, condition: Node) {
     query.where_clause = together(before.into_iter().chain([condition]).collect());
 }
 
-/// The query of the subselect called `alias`, where each of its rows that the join shows is one of its own: no outer
-/// join can put NULLs in its place.
+/// Returns the query of the subselect called `alias`, unless it is on the nullable side of an outer
+/// join.
 fn subselect_of<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::SelectStmt> {
     match item.node.as_mut()? {
         NodeEnum::RangeSubselect(found) => {

@@ -1,4 +1,4 @@
-//! What a name in a statement means: the session's search path against the catalog snapshot.
+//! Resolves relation names against the catalog snapshot, using the session's search path.
 
 use std::sync::Arc;
 
@@ -9,30 +9,32 @@ use crate::overlay::Seen;
 /// The session state that names are resolved with.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Names {
-    /// The schemas in the order of lookup, as `current_schemas(true)` tells. `pg_catalog` comes
-    /// first, and before it the session's temporary schema, where the list does not place them. It begins with `pg_temp`
-    /// where what is made without a schema is temporary.
+    /// The schemas in lookup order, as `current_schemas(true)` reports them. Unless the list places
+    /// them, the temporary schema comes first and `pg_catalog` second. The list starts with
+    /// `pg_temp` if unqualified new objects are temporary.
     pub search_path: Vec<String>,
     /// The current role.
     pub role: String,
     /// The relations of the session's temporary schema.
     pub temp_relations: Vec<String>,
-    /// Those of them that run something of their own: views, and tables with triggers, rules or code behind columns.
+    /// The temporary relations that run code: views, and tables with triggers, rules or code
+    /// attached to columns.
     pub temp_active: Vec<String>,
-    /// The setting of that name. With `off` a backslash quotes in plain strings.
+    /// The setting of that name. With `off`, a backslash is an escape character in plain strings.
     pub standard_conforming_strings: bool,
-    /// The search path that sessions of the role begin with where their client asks for none.
+    /// The search path that the role's sessions start with if the client requests none.
     pub default_path: Arc<DefaultPath>,
-    /// Schemas that the search path names and that are not there, or not for this role. They come first once they are.
+    /// The schemas in the search path that do not exist or are not accessible to this role. They
+    /// take precedence once they become available.
     pub missing: Vec<String>,
 }
 
-/// A search path that many sessions begin with.
+/// The default search path of a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct DefaultPath {
-    /// The schemas in the order of lookup; empty: not known.
+    /// The schemas in lookup order. Empty if they are unknown.
     pub schemas: Vec<String>,
-    /// Those that it names and that are not there.
+    /// The schemas in the path that do not exist.
     pub missing: Vec<String>,
 }
 
@@ -53,33 +55,33 @@ impl Default for Names {
     }
 }
 
-/// What a relation name stands for.
+/// The result of resolving a relation name.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Resolved<'a> {
     /// A relation of the catalog snapshot.
     Relation(&'a Relation),
-    /// A relation of the server's own that the snapshot leaves out: its schema.
+    /// A system relation that the snapshot omits. The field is its schema.
     System(&'static str),
     /// A temporary relation of this session.
     Temporary,
-    /// Nothing that is known here.
+    /// The name is unknown.
     Unknown,
 }
 
-/// The temporary schema by the name that it has in every session.
+/// The alias that every session has for its temporary schema.
 const TEMPORARY: &str = "pg_temp";
 
 fn is_temporary(schema: &str) -> bool {
     schema == "pg_temp" || schema.starts_with("pg_temp_")
 }
 
-/// The schemas of a path that are not a session's own.
+/// Returns the schemas of a path without the temporary schema.
 fn lasting(path: &[String]) -> impl Iterator<Item = &String> {
     path.iter().filter(|schema| !is_temporary(schema))
 }
 
 impl Names {
-    /// Whether names are looked up as in a session that nobody has changed.
+    /// Returns true if the session has the role's default search path.
     pub(crate) fn has_default_path(&self) -> bool {
         let DefaultPath { schemas, missing } = &*self.default_path;
         !schemas.is_empty()
@@ -87,8 +89,8 @@ impl Names {
             && lasting(&self.search_path).eq(lasting(schemas))
     }
 
-    /// Whether a name that is found in `schema` is found there whatever others make and drop. That they may not take names of
-    /// the default path is seen to where they would (`late`).
+    /// Returns true if a name found in `schema` keeps resolving there, whatever other sessions
+    /// create or drop. `concurrent_ddl` guards against shadowing in the default path.
     pub(crate) fn is_first(&self, schema: &str) -> bool {
         let implicit = |s: &str| is_temporary(s) || s == "pg_catalog";
         let before = self.path().take_while(|of_path| *of_path != schema);
@@ -96,14 +98,15 @@ impl Names {
             || self.missing.is_empty() && before.filter(|s| !implicit(s)).count() == 0
     }
 
-    /// Whether sessions of the role look into a schema as soon as there is one of that name.
+    /// Returns true if the role's sessions search `schema` by default, as soon as it exists.
     pub(crate) fn begins_with(&self, schema: &str) -> bool {
         let named = |path: &[String]| path.iter().any(|of_path| of_path == schema);
         let DefaultPath { schemas, missing } = &*self.default_path;
         schema == self.role || named(missing) || named(schemas)
     }
 
-    /// The schema for what is made without one; empty where there is none.
+    /// Returns the schema for new objects with unqualified names, or the empty string if there is
+    /// none.
     pub(crate) fn creation_schema(&self) -> &str {
         match self.search_path.first() {
             Some(first) if first == TEMPORARY => TEMPORARY,
@@ -122,7 +125,7 @@ impl Names {
         temporary.into_iter().chain(system).chain(named())
     }
 
-    /// What `schema.name`, or `name` where `schema` is empty, stands for.
+    /// Resolves `schema.name`, or the unqualified `name` if `schema` is empty.
     pub(crate) fn resolve<'a>(&self, catalog: Seen<'a>, schema: &str, name: &str) -> Resolved<'a> {
         if !schema.is_empty() {
             return match self.resolve_in(catalog, schema, name) {
@@ -163,7 +166,8 @@ fn has_system_relations(catalog: Seen<'_>) -> bool {
         .all(|name| catalog.relation("pg_catalog", name).is_some())
 }
 
-/// The schemas that a value of the setting `search_path` names, in its order; `None`: the server would not take it.
+/// Parses a value of the `search_path` setting into its schemas. Returns `None` if PostgreSQL would
+/// reject the value.
 #[must_use]
 pub fn schemas_of(value: &str) -> Option<Vec<String>> {
     let mut schemas = Vec::new();

@@ -1,15 +1,17 @@
-//! Rows that a text offers to tables, and what comes of those that are there already. A UNIQUE over a masked column answers by an error,
-//! which is counted when it comes, or by ON CONFLICT, which answers each time.
+//! Tracks the rows that INSERTs propose, and how they handle conflicts.
+//!
+//! A unique constraint on a masked column reveals that a value exists in one of two ways. An error
+//! is counted when it occurs. ON CONFLICT gives an answer on every execution.
 
 use pg_query::protobuf as pb;
 use writ_model::{Catalog, ColumnMasks, Relation};
 
 use crate::mask;
 
-/// What a text offers.
+/// The rows that the INSERTs of a query string propose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Offered {
-    /// How many rows; `None`: nobody knows.
+    /// The number of rows, or `None` if it is unknown.
     pub(crate) rows: Option<u32>,
     /// Each ON CONFLICT.
     conflicts: Vec<Conflict>,
@@ -24,9 +26,9 @@ impl Default for Offered {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Conflict {
     relation: Option<u32>,
-    /// The columns by which a row is there already; `None`: those of any key.
+    /// The columns of the conflict target. `None` stands for those of any key.
     columns: Option<Vec<String>>,
-    /// Whether the row that is there is changed: then it can be found by that.
+    /// True for DO UPDATE, whose change identifies the conflicting row.
     updates: bool,
 }
 
@@ -46,18 +48,19 @@ impl Offered {
         self.conflicts.push(Conflict { relation, columns, updates });
     }
 
-    /// Whether a masked column decides which row is changed.
+    /// Returns true if a masked column determines which row is updated.
     pub(crate) fn finds_by_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
         self.conflicts.iter().any(|one| one.updates && one.is_masked(catalog, masks))
     }
 
-    /// Whether it is told of each row that a masked column has its value, without an error.
+    /// Returns true if DO NOTHING reveals, without an error, whether a masked column already has a
+    /// proposed value.
     pub(crate) fn answers_always(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
         self.conflicts.iter().any(|one| !one.updates && one.is_masked(catalog, masks))
     }
 }
 
-/// Whether ON CONFLICT does more than to leave a row out.
+/// Returns true unless the action of ON CONFLICT is DO NOTHING.
 pub(crate) fn updates(clause: &pb::OnConflictClause) -> bool {
     clause.action() != pb::OnConflictAction::OnconflictNothing
 }

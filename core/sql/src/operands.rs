@@ -85,7 +85,7 @@ impl Operands<'_> {
         }
     }
 
-    /// What a column is given: an integer, or a column and an integer.
+    /// Visits an assigned value: an integer, or an operation on a column and an integer.
     fn value(&mut self, value: Option<&Node>) {
         let before = self.places.len();
         match value.and_then(|v| v.node.as_ref()) {
@@ -102,10 +102,12 @@ impl Operands<'_> {
         self.places.extend(integers);
     }
 
-    /// Conditions that must all hold, down to what columns are compared with.
+    /// Visits the conjuncts of a condition, and collects the literals that are compared with
+    /// columns.
     fn condition(&mut self, condition: Option<&Node>) {
         match condition.and_then(|c| c.node.as_ref()) {
-            // `id = 5 OR id <> 5` is no condition, `id = 5 OR id <> 6` is one: arms are compared with each other.
+            // Skip OR: `id = 5 OR id <> 5` is always true and `id = 5 OR id <> 6` is not, so its
+            // literals affect the facts.
             Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
                 all.args.iter().for_each(|part| self.condition(Some(part)));
             }
@@ -121,7 +123,7 @@ impl Operands<'_> {
         }
     }
 
-    /// A literal beside a column, or a list of them.
+    /// Collects a literal operand, or a list of them.
     fn operand(&mut self, operand: Option<&Node>) {
         match operand.and_then(|o| o.node.as_ref()) {
             Some(NodeEnum::AConst(constant)) => self.constant(constant),
@@ -137,7 +139,8 @@ impl Operands<'_> {
         }
     }
 
-    /// A negative number begins at its sign, which is part of the shape.
+    /// Collects a constant's offset. The sign of a negative number is skipped, because it is part
+    /// of the shape.
     fn constant(&mut self, constant: &pb::AConst) {
         let place = usize::try_from(constant.location).ok();
         let Some((place, rest)) = place.and_then(|at| Some((at, self.text.get(at..)?))) else {
@@ -162,7 +165,7 @@ fn is_column(node: Option<&Node>) -> bool {
     matches!(node.and_then(|n| n.node.as_ref()), Some(NodeEnum::ColumnRef(_)))
 }
 
-/// Whether it is a comparison or a sum in the plainest form.
+/// Returns true for a comparison or an arithmetic operation with an unqualified standard operator.
 fn is_builtin(expression: &pb::AExpr) -> bool {
     use pb::AExprKind as K;
     let known = |name: &str| matches!(name, "=" | "<>" | "<" | ">" | "<=" | ">=" | "+" | "-" | "*");

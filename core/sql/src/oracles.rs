@@ -1,8 +1,10 @@
-//! Writes that tell of masked values: a constraint answers whether a value is there, by an error or a row count.
+//! Finds writes that can probe masked values through a constraint, which reveals by an error or a
+//! row count whether a value exists.
 //!
-//! UNIQUE and EXCLUDE answer about the columns that they cover, a foreign key about the columns that it points to and,
-//! when the row there goes or changes, about those that point to it; CHECK answers about the columns of the row that the
-//! change leaves as they are.
+//! - UNIQUE and EXCLUDE reveal values of the columns that they cover.
+//! - A foreign key reveals values of the referenced columns. When a referenced row is deleted or
+//!   updated, it reveals values of the referencing columns.
+//! - CHECK reveals values of the columns that the write leaves unchanged.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +15,8 @@ use writ_model::{
 
 use crate::mask;
 
-/// The constraints through which `facts` can ask about masked columns, as `schema.relation.constraint`.
+/// Returns the constraints through which `facts` can probe masked columns, as
+/// `schema.relation.constraint`.
 pub(crate) fn of(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -35,8 +38,8 @@ pub(crate) fn of(
     found
 }
 
-/// Whether `facts` takes values away from under a UNIQUE over masked columns. Each may be one that was tried out a moment ago:
-/// that it could be stored has told that it was not there.
+/// Returns true if `facts` remove values from a unique constraint on masked columns. Each may be a
+/// recent guess, whose successful insertion revealed that the value did not exist.
 pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
     let deletes = facts.kinds.contains(&Kind::Delete);
     let changes = deletes || [Kind::Update, Kind::Merge].iter().any(|k| facts.kinds.contains(k));
@@ -78,7 +81,7 @@ fn asks(
                 own.iter().filter(|c| !write.columns.contains(**c)).copied().collect();
             changes && given(&own) && any_masked(catalog, masks, key.relation, &left)
         }
-        // Definitions ask, not rows.
+        // Only DDL can probe through this, not writes.
         KeyKind::DefaultPartition => false,
         KeyKind::Foreign => {
             let other = other();

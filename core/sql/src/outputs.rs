@@ -1,4 +1,4 @@
-//! The names of a query's output columns, as far as the text alone says them for sure.
+//! Determines the output column names of a query, as far as they follow from the SQL alone.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ use crate::parse;
 use crate::scope::Hit;
 use crate::walk::Walk;
 
-/// Names that a query's output surely has. It may have others: `*` and most expressions do not tell.
+/// Returns the names that a query's output is certain to have. It may have more, because `*` and
+/// most expressions are not resolved.
 pub(crate) fn sure(select: &pb::SelectStmt) -> Vec<String> {
     // The first arm of a set operation names the columns.
     let mut first = select;
@@ -23,7 +24,7 @@ pub(crate) fn sure(select: &pb::SelectStmt) -> Vec<String> {
     first.target_list.iter().filter_map(name).collect()
 }
 
-/// Those of a statement in WITH or FROM.
+/// Like `sure`, for a statement in WITH or FROM.
 pub(crate) fn sure_of(query: Option<&Node>) -> Vec<String> {
     match query.map(|q| &q.node) {
         Some(Some(NodeEnum::SelectStmt(select))) => sure(select),
@@ -49,7 +50,7 @@ fn name(target: &Node) -> Option<String> {
     }
 }
 
-/// The name that an item of ORDER BY, GROUP BY or DISTINCT ON is, if it is only a name.
+/// Returns the name if an item of ORDER BY, GROUP BY or DISTINCT ON is an unqualified name.
 fn bare(item: &Node) -> Option<&str> {
     let item = match &item.node {
         Some(NodeEnum::SortBy(sort)) => sort.node.as_deref()?,
@@ -65,7 +66,8 @@ fn bare(item: &Node) -> Option<&str> {
 }
 
 impl Walk<'_> {
-    /// Items of ORDER BY or DISTINCT ON: a name alone is first of all an output column's.
+    /// Analyses the items of ORDER BY or DISTINCT ON, where an unqualified name matches an output
+    /// column first.
     pub(crate) fn ordered(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             match bare(item) {
@@ -80,8 +82,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Items of GROUP BY: a name alone is first of all a column's of this level, and then an output
-    /// column's.
+    /// Analyses the items of GROUP BY, where an unqualified name matches an input column first, and
+    /// then an output column.
     pub(crate) fn grouped(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
         for item in items {
             if let Some(NodeEnum::GroupingSet(set)) = item.node.as_mut() {

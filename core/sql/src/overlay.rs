@@ -1,6 +1,7 @@
-//! The catalog as the statements of a text see it one after the other: what the text itself has altered, renamed,
-//! dropped or made lies over the snapshot. What cannot be followed exactly is not followed: the walk then takes no name
-//! for known any more (E2).
+//! The catalog as each statement of a query string sees it: the snapshot, overlaid with what
+//! earlier statements created, altered, renamed or dropped.
+//!
+//! After a change that cannot be tracked exactly, the analyser treats every name as unknown (E2).
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -10,23 +11,25 @@ use writ_model::{Catalog, Function, Relation};
 
 use crate::names::Names;
 
-/// One text changes at most this many relations of the snapshot before its later statements are not known.
+/// The maximum number of relation changes that are tracked for one query string. After that, later
+/// statements are opaque.
 pub(crate) const CHANGES_MAX: usize = 256;
 
-/// One relation as a statement left it.
+/// The definition of one relation after a statement.
 #[derive(Debug)]
 struct Change {
     oid: u32,
-    /// `None`: dropped.
+    /// The new definition, or `None` if the relation was dropped.
     relation: Option<Relation>,
     next: Changes,
 }
 
-/// The changes of one text in order, each in a place of its own, so that what a name was resolved to stays where it is.
+/// An append-only list of the changes of one query string. Entries never move, so references to
+/// resolved relations stay valid.
 #[derive(Debug, Default)]
 pub(crate) struct Changes(OnceCell<Box<Change>>);
 
-/// The snapshot with the changes over it.
+/// The catalog snapshot with the changes applied.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen<'a> {
     base: &'a Catalog,
@@ -40,12 +43,12 @@ impl<'a> From<&'a Catalog> for Seen<'a> {
 }
 
 impl<'a> Seen<'a> {
-    /// Whether the text changed a relation of the snapshot.
+    /// Returns true if the query string changed a relation of the snapshot.
     pub(crate) fn has_changes(self) -> bool {
         self.changes.is_some_and(|c| c.0.get().is_some())
     }
 
-    /// The snapshot with the room for changes.
+    /// Creates an overlay that records its changes in `changes`.
     pub(crate) fn new(base: &'a Catalog, changes: &'a Changes) -> Self {
         Self { base, changes: Some(changes) }
     }
@@ -55,12 +58,14 @@ impl<'a> Seen<'a> {
         std::iter::successors(first, |change| change.next.0.get()).map(|c| &**c)
     }
 
-    /// The newest form of a relation that the text changed: `None` inside where it is gone.
+    /// Returns the latest definition of a relation that the query string changed. The inner `None`
+    /// means that it was dropped.
     fn changed(self, oid: u32) -> Option<Option<&'a Relation>> {
         self.changes().filter(|c| c.oid == oid).last().map(|c| c.relation.as_ref())
     }
 
-    /// Notes what became of a relation; false where too much has changed already.
+    /// Records the new definition of a relation. Returns false if there are too many changes
+    /// already.
     pub(crate) fn change(self, oid: u32, relation: Option<Relation>) -> bool {
         let Some(mut end) = self.changes else { return false };
         let mut count = 0;
@@ -96,12 +101,12 @@ impl<'a> Seen<'a> {
         self.newest(self.base.relation_by_oid(oid)?)
     }
 
-    /// Inheritance is as in the snapshot: what changes it is not followed.
+    /// Returns the children of a relation in the snapshot. Changes to inheritance are not tracked.
     pub(crate) fn children(self, oid: u32) -> &'a [u32] {
         self.base.children(oid)
     }
 
-    /// Whether a relation shares its rows with no other.
+    /// Returns true if a relation has no parents and no children.
     pub(crate) fn stands_alone(self, relation: &Relation) -> bool {
         relation.parents.is_empty() && self.base.children(relation.oid).is_empty()
     }
@@ -114,12 +119,12 @@ impl<'a> Seen<'a> {
         self.base.relations().iter().filter_map(move |r| self.newest(r))
     }
 
-    /// Whether the snapshot has what is behind statements.
+    /// Returns true if the snapshot includes implicit code.
     pub(crate) fn knows_behind(self) -> bool {
         self.base.knows_behind()
     }
 
-    /// The snapshot as it was before the text.
+    /// Returns the snapshot without the changes.
     pub(crate) fn base(self) -> &'a Catalog {
         self.base
     }
@@ -163,25 +168,28 @@ impl<'a> Seen<'a> {
     }
 }
 
-/// What is in a relation that the text makes.
+/// The origin of the rows in a relation that the query string creates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// What this text puts there: nothing that is masked, because it can read nothing that is.
+    /// Only rows that this query string writes. It cannot read unmasked values, so the rows contain
+    /// none.
     Own,
-    /// Maybe rows from elsewhere: a foreign table's, or those of a relation that was there already, unknown to the
-    /// snapshot, so that `IF NOT EXISTS` did nothing. It may be written and not read.
+    /// Possibly rows from elsewhere. The relation is a foreign table, or it may have existed
+    /// without the snapshot knowing, so that `IF NOT EXISTS` did nothing. It may be written but not
+    /// read.
     Unsure,
 }
 
-/// A relation that the text makes.
+/// A relation that the query string creates.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Made {
     pub(crate) content: Content,
-    /// Whether a write of it does what stands elsewhere: in a view's definition, in a trigger.
+    /// True if a write to the relation has further effects, through a view definition or a trigger.
     pub(crate) hooked: bool,
 }
 
-/// What the text makes, by schema and name. An empty schema is one that is not known.
+/// The relations that the query string creates, by schema and name. An empty schema means that it
+/// is unknown.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MadeRelations(BTreeMap<(String, String), Made>);
 
@@ -194,12 +202,14 @@ impl MadeRelations {
         self.0.insert((schema.to_owned(), name.to_owned()), made);
     }
 
-    /// The relation of the text that a name may mean: without a schema, one of `path` where that is known.
+    /// Returns the created relation that a name may refer to. An unqualified name is looked up in
+    /// `path`, if that is known.
     pub(crate) fn get(&self, schema: &str, name: &str, path: Option<&[&str]>) -> Option<Made> {
         self.find(schema, name, path).map(|(_, made)| *made)
     }
 
-    /// The schema of the one that a bare name may mean, where it is known.
+    /// Returns the schema of the created relation that an unqualified name may refer to, if it is
+    /// known.
     pub(crate) fn schema_of(&self, name: &str, path: Option<&[&str]>) -> Option<&str> {
         let found = self.find("", name, path);
         found.map(|((schema, _), _)| schema.as_str()).filter(|schema| !schema.is_empty())
@@ -219,7 +229,7 @@ impl MadeRelations {
         self.0.iter().find(|((s, n), _)| n == name && fits(s))
     }
 
-    /// Notes that writes of a relation of the text do what stands elsewhere.
+    /// Records that writes to a created relation have further effects.
     pub(crate) fn hook(&mut self, schema: &str, name: &str) {
         let schema = plain(schema);
         for ((s, n), made) in &mut self.0 {
@@ -227,8 +237,8 @@ impl MadeRelations {
         }
     }
 
-    /// Takes away the relation that a name means, with its schema; `None` where it means none of the text's, or not surely
-    /// one.
+    /// Removes the relation that a name refers to, and returns it with its schema. Returns `None`
+    /// unless the name matches exactly one created relation.
     pub(crate) fn remove(&mut self, schema: &str, name: &str) -> Option<(String, Made)> {
         let schema = plain(schema);
         let fits = |k: &&(String, String)| k.1 == name && (k.0 == schema || schema.is_empty());
@@ -245,7 +255,7 @@ fn plain(schema: &str) -> &str {
     if schema.starts_with("pg_temp") { "pg_temp" } else { schema }
 }
 
-/// Where a new relation goes that is written `schema.name`, or `name` where `schema` is empty.
+/// Returns the schema in which `schema.name` is created. `schema` is empty for an unqualified name.
 pub(crate) fn creation_schema(names: &Names, schema: &str, temporary: bool, sure: bool) -> String {
     if temporary || schema.starts_with("pg_temp") {
         return "pg_temp".to_owned();

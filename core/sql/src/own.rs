@@ -1,6 +1,8 @@
-//! A column's own value in its own place: `SET name = COALESCE($1, name)`. It stays as it is and tells nothing of what it is, so that
-//! who sees a mask may write that. What is made of the value, or decided by it, is read like any other, but for whether it is NULL: a
-//! mask shows that.
+//! Allows a masked column to be assigned its own value, as in `SET name = COALESCE($1, name)`.
+//!
+//! The value stays unchanged and nothing is revealed, so a masked principal may do this. Any
+//! computation or condition on the value counts as a normal read. The exception is a test for NULL,
+//! which the mask reveals anyway.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::mask::ColumnMask;
@@ -11,13 +13,14 @@ use crate::scope::{Entry, Source};
 use crate::walk::Walk;
 use crate::{given, kinds, matching, parse};
 
-/// Where a constant says to stand that is there for the column's own value: no text has such a place.
+/// The location that marks a temporary placeholder for the column's own value. No real location is
+/// negative like this.
 const ASIDE: i32 = -9;
 
-/// Which parts of an expression may become its value as they are.
+/// Finds the parts of an expression that can become its result unchanged.
 struct Parts<'c> {
     column: &'c Column,
-    /// Whether it is no news that the value is NULL.
+    /// True if the mask already reveals whether the value is NULL.
     shows_null: bool,
 }
 
@@ -39,7 +42,7 @@ impl Parts<'_> {
                 collated.arg.iter_mut().for_each(|arg| self.each(arg, take));
             }
             Some(NodeEnum::CoalesceExpr(first)) => {
-                // What comes behind one that is not NULL is not taken.
+                // Every argument but the last is tested for NULL.
                 let skipped = if self.shows_null { 0 } else { first.args.len().saturating_sub(1) };
                 first.args.iter_mut().skip(skipped).for_each(|arg| self.each(arg, take));
             }
@@ -57,7 +60,7 @@ impl Parts<'_> {
 }
 
 impl Walk<'_> {
-    /// Walks what a change assigns to rows that are there, and keeps what is masked in them.
+    /// Analyses the SET list of a write, and protects its masked columns from write-back.
     pub(crate) fn assignments(
         &mut self,
         targets: &mut [Node],
@@ -84,7 +87,8 @@ impl Walk<'_> {
         self.keep_masked(targets, relation, entry);
     }
 
-    /// Whether `name IS NULL` asks of a masked column in the target of a change what its mask shows.
+    /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
+    /// already reveals NULLs.
     pub(crate) fn tests_what_is_shown(&mut self, test: &pb::NullTest) -> bool {
         let (Some(_), Some(tested)) = (self.masks, test.arg.as_deref()) else { return false };
         let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
@@ -120,12 +124,12 @@ impl Walk<'_> {
     }
 }
 
-/// Whether NULL is shown of a column where there is NULL, and nowhere else.
+/// Returns true if a column's mask is NULL exactly when the value is NULL.
 fn shows_null(column: &Column, mask: &ColumnMask) -> bool {
     mask.kind != MaskKind::Null && kinds::redacted(column, mask).is_some()
 }
 
-/// Whether a value is the column itself, in the row of the change's target.
+/// Returns true if `value` is a reference to `column` of the write's target.
 fn is_own(value: &Node, column: &str, target: &Entry) -> bool {
     let Some(NodeEnum::ColumnRef(named)) = &value.node else { return false };
     let named: Option<Vec<&str>> = named.fields.iter().map(parse::string).collect();

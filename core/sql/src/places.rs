@@ -1,5 +1,8 @@
-//! System columns of masked relations: `SELECT t.*, ctid` is how tools open a table. The subselect that stands in place of a
-//! masked table has them too where a query asks for them, and what `*` means is written out then.
+//! Passes system columns through the subselect that replaces a masked table. Tools open a table
+//! with `SELECT t.*, ctid`.
+//!
+//! The subselect includes the system columns that the query names. `*` is then expanded, so that it
+//! does not include them.
 
 use std::rc::Rc;
 
@@ -10,11 +13,12 @@ use crate::parse;
 use crate::scope::{Entry, Source, WRITTEN_COLUMN_COST};
 use crate::walk::Walk;
 
-/// Those that say where a row is, and in which version. What they tell of masked values is in SECURITY.md. `xmax` is left out: it
-/// says which row a new foreign key refers to, by whatever value.
+/// The system columns that are passed through: a row's location and version. SECURITY.md describes
+/// what they reveal about masked values. `xmax` is excluded, because it reveals which row a new
+/// foreign key value refers to.
 pub(crate) const SHOWN: [&str; 3] = ["ctid", "xmin", "tableoid"];
 
-/// The system columns that a query names, in whatever depth.
+/// A visitor that collects the system columns that a query names, at any depth.
 #[derive(Default)]
 struct Asked(Vec<&'static str>);
 
@@ -46,7 +50,7 @@ impl Visitor for Asked {
     }
 }
 
-/// Whether a FROM item merges columns of two sides into one, which `*` shows once.
+/// Returns true if a FROM item has a join that merges columns, which `*` shows only once.
 fn merges(item: &Node) -> bool {
     match &item.node {
         Some(NodeEnum::JoinExpr(join)) => {
@@ -60,7 +64,8 @@ fn merges(item: &Node) -> bool {
 }
 
 impl Walk<'_> {
-    /// Notes the system columns that a query wants of the relations in its FROM clause. Returns those of the query around it.
+    /// Records the system columns that a query needs from the relations in its FROM clause. Returns
+    /// those of the enclosing query.
     pub(crate) fn ask_places(&mut self, select: &mut pb::SelectStmt) -> Vec<&'static str> {
         let mut asked = Asked::default();
         if self.masks.is_some() && !select.from_clause.is_empty() {
@@ -69,7 +74,8 @@ impl Walk<'_> {
         std::mem::replace(&mut self.places, asked.0)
     }
 
-    /// The same for the FROM or USING list of a write, as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
+    /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
+    /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
     pub(crate) fn ranges_of_write(&mut self, items: &mut [Node], condition: Option<&mut Node>) {
         let mut asked = Asked::default();
         if let Some(condition) = condition.filter(|_| self.masks.is_some() && !items.is_empty()) {
@@ -80,7 +86,7 @@ impl Walk<'_> {
         self.places = around;
     }
 
-    /// Writes out `*` where it would show system columns that were added.
+    /// Expands each `*` that would otherwise include the added system columns.
     pub(crate) fn write_out_stars(&mut self, select: &mut pb::SelectStmt) {
         let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
         if entries.iter().all(|entry| entry.places.is_empty()) {
@@ -107,7 +113,7 @@ impl Walk<'_> {
             match columns.filter(|_| !merged) {
                 Some(columns) => list.extend(columns.into_iter().flatten()),
                 None => {
-                    self.refuse("system columns beside `*` of a join: name the columns");
+                    self.refuse("system columns cannot be combined with `*` over this join; list the columns instead");
                     list.push(target);
                 }
             }
@@ -116,7 +122,7 @@ impl Walk<'_> {
     }
 }
 
-/// Whether an output is `*`, and of which entry.
+/// Returns `Some` if an output column is `*`, with its qualifier if it has one.
 fn star_of(target: &Node) -> Option<Option<String>> {
     let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
     let Some(NodeEnum::ColumnRef(column)) = &target.val.as_deref()?.node else { return None };
@@ -129,7 +135,7 @@ fn star_of(target: &Node) -> Option<Option<String>> {
     }
 }
 
-/// All columns of an entry as outputs; `None` where they are not known.
+/// Returns all columns of an entry as output columns, or `None` if they are unknown.
 fn columns(entry: &Entry) -> Option<Vec<Node>> {
     let Source::Relation { columns: Some(columns), .. } = &entry.source else { return None };
     let renamed = entry.renames.iter().chain(columns.iter().skip(entry.renames.len()));

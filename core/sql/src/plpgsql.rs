@@ -1,7 +1,7 @@
-//! PL/pgSQL as the server's own parser reads it: the SQL in a body, and the names that its variables bring.
+//! Extracts the SQL and the variable names from a PL/pgSQL body, using PostgreSQL's own parser.
 //!
-//! Only bodies are taken apart in which all SQL is written out. EXECUTE, CALL and what ends transactions do what is not in
-//! the text, and what the parser refuses is nothing that is known (E2).
+//! Only bodies with static SQL are supported. A body is unknown (E2) if it does not parse, or if it
+//! uses EXECUTE, CALL or transaction control, whose effects are not visible in it.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,12 @@ use serde_json::Value as Json;
 
 use crate::{limits, refcursors};
 
-/// The most words in a body that open a block: the parser's printer recurses for each within another.
+/// The maximum number of block-opening keywords in a body. The parser's JSON printer recurses for
+/// each nested block.
 const BLOCKS_MAX: usize = 400;
 const BLOCK_WORDS: [&str; 8] = ["begin", "if", "elsif", "elseif", "case", "loop", "while", "for"];
 
-/// Statements that do nothing but what their SQL does.
+/// The PL/pgSQL statements that have no effect beyond that of their SQL.
 const PLAIN: [&str; 22] = [
     "PLpgSQL_stmt_assert",
     "PLpgSQL_stmt_assign",
@@ -40,7 +41,8 @@ const PLAIN: [&str; 22] = [
     "PLpgSQL_stmt_while",
 ];
 
-/// What a trigger's function is given beside its rows. As parameters, since the parser cannot print them otherwise.
+/// The special variables of a trigger function. They are declared as parameters, because the parser
+/// cannot print them otherwise.
 const OF_TRIGGERS: &str = "new record, old record, tg_name text, tg_when text, tg_level text, tg_op text, tg_relid oid, \
      tg_relname text, tg_table_name text, tg_table_schema text, tg_nargs int, tg_argv text[]";
 
@@ -49,7 +51,7 @@ const OF_TRIGGERS: &str = "new record, old record, tg_name text, tg_when text, t
 pub(crate) enum Piece {
     /// A statement.
     Statement(String),
-    /// What may follow SELECT.
+    /// An expression, or anything else that may follow SELECT.
     Value(String),
 }
 
@@ -61,7 +63,7 @@ impl Piece {
     }
 }
 
-/// A body in its parts.
+/// The SQL fragments and the variables of a body.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Body {
     pub(crate) pieces: Vec<Piece>,
@@ -69,7 +71,7 @@ pub(crate) struct Body {
     pub(crate) variables: BTreeSet<String>,
 }
 
-/// Takes a body apart. `arguments`: their names; `None` for the function of a trigger.
+/// Parses a body. `arguments` holds the argument names, or is `None` for a trigger function.
 pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<Body> {
     limits::check(text).ok()?;
     let opens = |word: &&str| BLOCK_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
@@ -80,7 +82,8 @@ pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<Body> {
     if arguments.is_none() && declares_alias(text) {
         return None;
     }
-    // What a function may return decides which RETURN the parser takes, and what a name is which assignments.
+    // The return type determines which RETURN forms parse, and an argument's type which assignments
+    // do.
     let forms: Vec<(String, &str)> = match arguments {
         None => vec![(OF_TRIGGERS.to_owned(), "record")],
         Some(names) => {
@@ -125,8 +128,10 @@ fn words_of(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
-/// What variables are declared to begin with. The parser's printer leaves it out for records, so it is read from the text, for
-/// all of them: where this takes something else for a declaration, what it finds is known twice or not at all (E2).
+/// Returns the initial values of the declared variables.
+///
+/// The parser's output omits them for records, so all are read from the source. If something else
+/// is mistaken for a declaration, it is either analysed twice or makes the body unknown (E2).
 fn declared(text: &str) -> Option<Vec<Piece>> {
     let scanned = pg_query::scan(text).ok()?;
     let is_comment = |t: Token| matches!(t, Token::SqlComment | Token::CComment);
@@ -150,7 +155,7 @@ fn declared(text: &str) -> Option<Vec<Piece>> {
     for part in words.split(|(_, _, word)| *word == ";") {
         let word = |at: usize| part.get(at).map_or("", |(_, _, word)| *word);
         declares &= !is(word(0), "begin");
-        // A column may be called DECLARE, so what stands behind each is looked at.
+        // A column may be called DECLARE, so check what follows every occurrence.
         let behind = (0..part.len()).filter(|at| is(word(*at), "declare")).map(|at| at + 1);
         let behind: Vec<usize> = behind.collect();
         let continues = declares && !is(word(0), "declare");
@@ -198,8 +203,8 @@ fn read(parsed: &Json) -> Option<Body> {
     Some(body)
 }
 
-/// The SQL of an expression. Its mode says what it is, by the parser's numbers: a statement, a value, or an assignment to a
-/// name of so many parts.
+/// Returns the SQL fragments of an expression. Its parse mode identifies it as a statement, a value
+/// or an assignment.
 fn pieces(expression: &Json) -> Option<Vec<Piece>> {
     let text = expression.get("query")?.as_str()?;
     match expression.get("parseMode")?.as_u64()? {
@@ -210,7 +215,7 @@ fn pieces(expression: &Json) -> Option<Vec<Piece>> {
     }
 }
 
-/// `name[…] := value`: the value, and what stands in brackets.
+/// Splits `name[…] := value` into its value and its subscripts.
 fn assignment(text: &str) -> Option<Vec<Piece>> {
     let tokens = pg_query::scan(text).ok()?.tokens;
     let mut depth = 0_u32;
@@ -232,7 +237,7 @@ fn assignment(text: &str) -> Option<Vec<Piece>> {
     None
 }
 
-/// Whether a piece uses all columns of a trigger's rows at once: which those are, it does not say.
+/// Returns true if a fragment uses NEW or OLD as a whole row, without naming columns.
 pub(crate) fn uses_whole_rows(piece: &Piece) -> bool {
     let text = piece.text();
     let Ok(scanned) = pg_query::scan(text) else { return true };

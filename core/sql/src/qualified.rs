@@ -1,10 +1,12 @@
-//! Names with their schemas written out. A statement is decided by what its names mean then; the server looks them up again
-//! when it runs it, and others may have made or dropped relations meanwhile: a schema that the search path names and that did
-//! not exist, a view in an earlier schema, a temporary table that went with a type that it used. Where a name could come to
-//! mean another relation, the text goes on with the schema of the one that was decided on, so that it means that or nothing
-//! (E2, C4).
+//! Adds schema qualifiers to relation names that could resolve differently at execution time.
 //!
-//! With the search path that the role begins with, nobody takes a name unnoticed (`late`), and texts stay as they are.
+//! A statement is decided with the current meaning of its names, but PostgreSQL resolves them again
+//! when it runs. In between, another session may create a missing schema of the search path, create
+//! a view in an earlier schema, or drop a type and with it a temporary table. A qualified name
+//! resolves to the relation that was decided on, or fails (E2, C4).
+//!
+//! With the role's default search path, `concurrent_ddl` prevents unnoticed shadowing, and the SQL
+//! is left unchanged.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +16,20 @@ use crate::mask::quoted;
 use crate::names::Resolved;
 use crate::walk::Walk;
 
-/// The schemas to write out, by where in the text the name stands, in bytes.
+/// The schemas to insert, by the byte offset of the name that each qualifies.
 pub(crate) type Places = BTreeMap<usize, String>;
 
-/// Schemas that a text needs, as the walk finds them.
+/// The schema qualifiers that the analyser has found to be needed.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     names: Places,
-    /// DROP gives no places: the statement, counted from 1, and which of its names.
+    /// The qualifiers for DROP, whose names have no locations. The key is the 1-based statement
+    /// number and the index of the name.
     dropped: BTreeMap<(u32, usize), String>,
 }
 
 impl Found {
-    /// All places in the text that was walked.
+    /// Returns all qualifiers by their byte offsets in `text`.
     pub(crate) fn places(self, text: &str, tree: &pb::ParseResult) -> Places {
         let mut places = self.names;
         for ((statement, name), schema) in self.dropped {
@@ -40,12 +43,12 @@ impl Found {
     }
 }
 
-/// A text with schemas written out.
+/// SQL with schema qualifiers inserted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Qualified {
-    /// The text.
+    /// The qualified SQL.
     pub text: String,
-    /// Where something was put in, and how long it is: in characters of `text`.
+    /// The offset and length of each insertion, in characters of `text`.
     put_in: Vec<(usize, usize)>,
 }
 
@@ -61,13 +64,15 @@ impl Qualified {
         Self { text: written(text, places), put_in }
     }
 
-    /// Another text in the place of one that cannot fail.
+    /// Wraps replacement SQL for a statement that cannot fail, so that no error positions need
+    /// mapping.
     #[must_use]
     pub fn instead(text: String) -> Self {
         Self { text, put_in: Vec::new() }
     }
 
-    /// Where in the text as it was stands what the server calls `position`: in characters, the first is 1.
+    /// Maps an error position from PostgreSQL back to the original SQL. Both positions count
+    /// characters from 1.
     #[must_use]
     pub fn position_before(&self, position: usize) -> usize {
         let earlier = self.put_in.iter().take_while(|(start, _)| *start < position);
@@ -76,7 +81,7 @@ impl Qualified {
     }
 }
 
-/// The text with the schemas in it.
+/// Returns `text` with the schema qualifiers inserted.
 pub(crate) fn written(text: &str, places: &Places) -> String {
     let mut out = String::with_capacity(text.len() + 16 * places.len());
     let mut from = 0;
@@ -91,7 +96,7 @@ pub(crate) fn written(text: &str, places: &Places) -> String {
     out
 }
 
-/// Where the names begin in the DROP that begins at `start`.
+/// Returns the byte offsets of the names in the DROP statement at offset `start`.
 fn dropped_names(text: &str, start: usize) -> Vec<usize> {
     let rest = text.get(start..).unwrap_or_default();
     let Ok(scanned) = pg_query::scan(rest) else { return Vec::new() };
@@ -115,14 +120,14 @@ fn dropped_names(text: &str, start: usize) -> Vec<usize> {
 }
 
 impl Walk<'_> {
-    /// Notes what a name without a schema was taken for.
+    /// Records the schema that an unqualified name resolved to, if it needs a qualifier.
     pub(crate) fn settle_name(&mut self, relation: &pb::RangeVar, found: Resolved<'_>) {
         if !relation.schemaname.is_empty() || self.in_view() {
             return;
         }
         let schema = self.unsure_schema(&relation.relname, found);
         if self.in_body {
-            // What stands in a body stays as it is. Where the name could mean another one there, it is not known.
+            // A function body cannot be rewritten, so an ambiguous name in it is unknown.
             let count = self.catalog.base().relations_named(&relation.relname).take(2).count();
             let others = count > usize::from(matches!(found, Resolved::Relation(_)));
             if schema.is_some() && others {
@@ -135,14 +140,14 @@ impl Walk<'_> {
         }
     }
 
-    /// The same for a name of DROP, by which of its names it is.
+    /// Like `settle_name`, for name number `at` of a DROP statement.
     pub(crate) fn settle_dropped(&mut self, at: usize, name: &str, found: Resolved<'_>) {
         if let Some(schema) = self.unsure_schema(name, found) {
             self.qualified.dropped.insert((self.facts.statements, at), schema);
         }
     }
 
-    /// The schema of what a name means, where it could come to mean something else.
+    /// Returns the schema that a name resolved to, if it could resolve differently later.
     fn unsure_schema(&self, name: &str, found: Resolved<'_>) -> Option<String> {
         let made;
         let schema = match found {

@@ -1,4 +1,4 @@
-//! Queries: SELECT, its CTEs and what stands in a FROM clause.
+//! Analyses queries: SELECT, its CTEs and its FROM clause.
 
 use std::rc::Rc;
 
@@ -43,7 +43,7 @@ impl Walk<'_> {
         set(self, false);
     }
 
-    /// One query.
+    /// Analyses one query.
     pub(crate) fn select_stmt(&mut self, select: &mut pb::SelectStmt) {
         if !select.locking_clause.is_empty() {
             self.effect(SessionEffect::RowLocks);
@@ -77,7 +77,8 @@ impl Walk<'_> {
             select.having_clause.children(walk);
             select.window_clause.children(walk);
             let lists = [&select.distinct_clause, &select.group_clause, &select.sort_clause];
-            // Each arm of a long chain of set operations would look at all before it.
+            // In a long chain of set operations, finding the names for every arm would be
+            // quadratic.
             let plain = lists.iter().all(|list| list.is_empty());
             let names =
                 if plain { Vec::new() } else { outputs::sure(select) }.into_iter().collect();
@@ -91,7 +92,7 @@ impl Walk<'_> {
         });
     }
 
-    /// The CTEs of a statement; they stay in scope until its level ends.
+    /// Analyses the CTEs of a statement. They stay in scope until its level ends.
     pub(crate) fn with(&mut self, clause: Option<&mut pb::WithClause>) {
         let Some(clause) = clause else { return };
         if clause.recursive {
@@ -127,7 +128,7 @@ impl Walk<'_> {
         into.options.children(self);
     }
 
-    /// One item of a FROM clause. May replace the node.
+    /// Analyses one item of a FROM clause, and may replace the node.
     pub(crate) fn range(&mut self, node: &mut Node) {
         let before = self.set_partly_visible(true);
         self.range_item(node);
@@ -202,7 +203,8 @@ impl Walk<'_> {
         }
     }
 
-    /// `columns`: those that it surely has, where its alias does not rename them.
+    /// Adds a derived entry. `columns` are the names that it is known to have, unless its alias
+    /// renames them.
     fn push_derived(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
         let (alias, renames) = alias_of(alias);
         let sure = if renames.is_empty() { columns } else { renames };
@@ -245,7 +247,7 @@ impl Walk<'_> {
         }
         if join.is_natural {
             if left.iter().chain(right).any(|entry| !entry.places.is_empty()) {
-                self.refuse("system columns beside a NATURAL JOIN of a masked relation: use USING");
+                self.refuse("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
             }
             self.natural(left, right);
             self.natural(right, left);
@@ -258,7 +260,7 @@ impl Walk<'_> {
             self.push(entry);
         }
         if let Some(alias) = &join.alias {
-            // The alias hides what is below it, and a name of it can mean any column below.
+            // The alias hides the joined relations, and its columns can be any of theirs.
             for entry in left.iter().chain(right) {
                 self.read_entry(entry, None);
             }
@@ -299,7 +301,7 @@ impl Walk<'_> {
         }
     }
 
-    /// A relation in a FROM clause; gives what replaces it.
+    /// Analyses a relation in a FROM clause, and returns its replacement, if any.
     fn scan(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
         let (alias, renames) = alias_of(relation.alias.as_ref());
         let alias = alias.to_owned();
@@ -376,13 +378,13 @@ impl Walk<'_> {
         self.places.iter().copied().filter(is_needed).collect()
     }
 
-    /// The oid of a table that has only rows of its own.
+    /// Returns the oid of a plain table without children, for which `tableoid` is constant.
     fn plain_oid(&self, relation: &Relation) -> Option<u32> {
         let alone = self.catalog.children(relation.oid).is_empty();
         (alone && relation.kind == RelationKind::Table).then_some(relation.oid)
     }
 
-    /// An outer join can put NULL in place of `tableoid`.
+    /// Clears the constant `tableoid` of the entries on the nullable side of an outer join.
     fn forget_oids(&mut self, kind: pb::JoinType, start: usize, middle: usize) {
         let Some(level) = self.levels.last_mut() else { return };
         for (at, entry) in level.entries.iter_mut().enumerate().skip(start) {
@@ -400,11 +402,12 @@ impl Walk<'_> {
 
     fn masked_system(&mut self, schema: &str, name: &str) {
         if self.masks.is_some_and(|m| m.relation(schema, name).is_some()) {
-            self.refuse(format!("{schema}.{name}: the snapshot does not have its columns"));
+            self.refuse(format!("{schema}.{name}: its columns are missing from the catalog snapshot"));
         }
     }
 
-    /// The subselect that yields what the principal may see of `found`; `None` where that is all.
+    /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
+    /// replaced.
     fn replace(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
         let masks = self.masks?;
         let only = !relation.inh;
@@ -420,7 +423,7 @@ impl Walk<'_> {
         if self.keeping.is_definition() {
             let is_guarded = !reaches && found.kind != RelationKind::View;
             if !is_guarded && !self.may_define(found) {
-                let why = "what is masked in it would be stored";
+                let why = "the definition would store its masked data";
                 self.refuse(format!("{}.{}: {why}", found.schema, found.name));
             }
             return None;
@@ -467,7 +470,7 @@ impl Walk<'_> {
     }
 }
 
-/// The columns that a CTE surely has.
+/// Returns the columns that a CTE is known to have.
 fn columns_of(cte: &pb::CommonTableExpr) -> Vec<String> {
     let named = parse::strings(&cte.aliascolnames);
     if named.is_empty() { outputs::sure_of(cte.ctequery.as_deref()) } else { named }

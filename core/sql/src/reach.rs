@@ -1,10 +1,13 @@
-//! Everything in a catalog that a text can mean by its words, and everything behind that: what an approver's yes is about
-//! (C4).
+//! Finds every catalog object that a query string may depend on, directly or indirectly. An
+//! approval covers this set (C4).
 //!
-//! Names are not resolved here. Every word of the text counts as a name in every schema where it could be looked up, and so
-//! do the words of each definition that is reached. Whatever may come to stand for a name later, such as another overload or
-//! a relation earlier in the search path, is then reached too, and nothing has to be right about how the server looks names
-//! up. What is reached beyond need costs little: an approval is asked for again where that changes.
+//! Names are not resolved here. Every word of the SQL counts as a name in every schema where it
+//! could be looked up, and so does every word of each definition that is found. The result
+//! therefore includes anything that a name may resolve to later, such as another overload or a
+//! relation earlier in the search path. It does not rely on modelling PostgreSQL's lookup
+//! correctly.
+//!
+//! Including too much is cheap: if such an object changes, the approval has to be requested again.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -17,7 +20,8 @@ use crate::Names;
 /// The characters that operators are written with.
 const OPERATOR_CHARACTERS: &str = "+-*/<>=~!@#%^&|`?";
 
-/// What a text reaches. Only what users made: the server's own definitions do not change.
+/// The user-defined objects that a query string may depend on. Built-in objects never change, so
+/// they are omitted.
 #[derive(Debug, Default)]
 pub struct Reached<'c> {
     /// Relations, by oid.
@@ -32,7 +36,7 @@ pub struct Reached<'c> {
     pub domains: Vec<&'c Domain>,
 }
 
-/// All that `texts` reach, whose `facts` are known.
+/// Returns all objects that `texts` may depend on. `facts` are their statement facts.
 #[must_use]
 pub fn reached<'c>(
     texts: &[&str],
@@ -50,7 +54,7 @@ pub fn reached<'c>(
         found: Reached::default(),
     };
     texts.iter().for_each(|text| search.read(text));
-    // What a temporary view or trigger uses is not in the catalog.
+    // The dependencies of temporary views and triggers are not in the catalog.
     search.unseen |= names.temp_active.iter().any(|name| search.words.contains(name));
     for used in facts.reads.iter().chain(&facts.writes) {
         search.relation(used.oid);
@@ -64,8 +68,8 @@ pub fn reached<'c>(
     search.found
 }
 
-/// The relations that a text itself names, as far as their names are looked up in the search path or written with their
-/// schema.
+/// Returns the relations that `text` names directly, either through the search path or with a
+/// schema qualifier.
 #[must_use]
 pub fn named_relations<'c>(text: &str, catalog: &'c Catalog, names: &Names) -> Vec<&'c Relation> {
     use RelationKind as K;
@@ -94,12 +98,13 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c| !is_word(c)).filter(|word| !word.is_empty())
 }
 
-/// The names that a word can stand for: without quotes the server reads it in lower case.
+/// Returns the names that a word can stand for: as written, and folded to lower case.
 fn forms(word: &str) -> [String; 2] {
     [word.to_owned(), word.to_ascii_lowercase()]
 }
 
-/// Names that are no single word, such as `"order items"`: they are looked for as they are.
+/// The catalog's names that are not a single word, such as `"order items"`. They are searched for
+/// as substrings.
 struct Odd<'c>(BTreeSet<&'c str>);
 
 impl<'c> Odd<'c> {
@@ -124,13 +129,13 @@ struct Search<'c> {
     /// Runs of characters that operators are written with.
     signs: HashSet<String>,
     odd: Odd<'c>,
-    /// Something runs whose body is not in the catalog: it may use any view and any function.
+    /// True if code runs whose body is not in the catalog. It may use any view and any function.
     unseen: bool,
     found: Reached<'c>,
 }
 
 impl<'c> Search<'c> {
-    /// Takes the names in a text or a definition.
+    /// Collects the words and operators of a query string or a definition.
     fn read(&mut self, text: &str) {
         self.words.extend(words(text).flat_map(forms));
         self.words.extend(self.odd.within(text));
@@ -140,12 +145,12 @@ impl<'c> Search<'c> {
         self.unseen |= ["u&\"", "u&'", "U&\"", "U&'"].iter().any(|escape| text.contains(escape));
     }
 
-    /// Whether names are looked up in this schema, as far as can be told by now.
+    /// Returns true if names may be looked up in `schema`, given the words collected so far.
     fn is_seen(&self, schema: &str) -> bool {
         self.path.iter().any(|of_path| of_path == schema) || self.words.contains(schema)
     }
 
-    /// Looks until nothing more is reached: each definition brings words of its own.
+    /// Repeats the lookup until it finds nothing new. Each definition can add more words.
     fn run(&mut self) {
         loop {
             let before = self.size();
@@ -172,7 +177,7 @@ impl<'c> Search<'c> {
             functions.extend(named.map(|function| function.oid));
         }
         if self.unseen {
-            // Tables are left out: who makes some all the time would let nobody's approval stand.
+            // Omit tables: where they are created often, every approval would be invalidated.
             let views = catalog.relations().iter().filter(|r| r.definition.is_some());
             relations.extend(views.map(|view| view.oid));
             functions.extend(catalog.functions().iter().map(|function| function.oid));
@@ -183,7 +188,7 @@ impl<'c> Search<'c> {
         self.types();
     }
 
-    /// A relation with all that changes along with it or runs behind it.
+    /// Adds a relation, its implicit code, and the relations that change with it.
     fn relation(&mut self, oid: u32) {
         let catalog = self.catalog;
         let mut next = vec![oid];
@@ -221,7 +226,8 @@ impl<'c> Search<'c> {
         };
         match &known.body {
             Some(body) => self.read(body),
-            // What is written in C calls nothing that is looked up by name, and an aggregate has functions below it.
+            // C code looks nothing up by name, and an aggregate's support functions are added
+            // below.
             None => self.unseen |= !matches!(function.language.as_str(), "c" | "internal"),
         }
         self.read(known.defaults.as_deref().unwrap_or_default());

@@ -1,21 +1,22 @@
-//! A text without the values in it, for the record: who asked what of which columns stays readable, about whom does not.
+//! Removes the literals from SQL for the audit record. The result shows which columns were queried,
+//! but not about whom.
 //!
-//! Every constant gives way to [`VALUE`], and comments are emptied: people write down there whom they looked for. Names,
-//! parameters, places in ORDER BY and how many rows were asked for stay. Code in dollar quotes (DO, CREATE FUNCTION) is read
-//! as a text of its own.
+//! Every constant is replaced by [`VALUE`]. Comments are emptied, because people mention the
+//! subjects of their queries there. Names, parameters, ORDER BY positions and row limits are kept.
+//! Code in dollar quotes (DO, CREATE FUNCTION) is redacted recursively.
 
 use pg_query::protobuf::{ScanToken, Token};
 
 use crate::limits;
 
-/// What stands in place of a constant. It is one itself, so that the text still parses.
+/// The placeholder for a constant. It is a constant itself, so that the SQL still parses.
 pub const VALUE: &str = "'…'";
-/// Code is read this deep within code.
+/// The maximum nesting depth of code that is redacted recursively.
 const CODE_DEPTH_MAX: usize = 2;
-/// The languages whose words and constants are the server's own.
+/// The languages that use PostgreSQL's own tokens.
 const READ_LANGUAGES: [&str; 2] = ["plpgsql", "sql"];
 
-/// Writes `text` without its values. `None` where it cannot be told what is one: the text does not scan.
+/// Returns `text` without its literals, or `None` if it cannot be tokenised.
 #[must_use]
 pub fn without_values(text: &str) -> Option<String> {
     without(text, 0)
@@ -74,7 +75,7 @@ fn is_comment(kind: Token) -> bool {
     matches!(kind, Token::SqlComment | Token::CComment)
 }
 
-/// A quote right behind a word would be read with it, as in `date'…'`.
+/// Appends the placeholder. A space separates it from a preceding word, as in `date'…'`.
 fn value(out: &mut String) {
     if out.ends_with(|c: char| c.is_alphanumeric() || c == '_') {
         out.push(' ');
@@ -82,7 +83,7 @@ fn value(out: &mut String) {
     out.push_str(VALUE);
 }
 
-/// `$tag$ … $tag$` with the code inside without its values.
+/// Redacts the code inside `$tag$ … $tag$`.
 fn code(quoted: &str, depth: usize) -> Option<String> {
     let tag_end = quoted.get(1..)?.find('$')? + 2;
     let (tag, rest) = quoted.split_at_checked(tag_end)?;
@@ -90,7 +91,7 @@ fn code(quoted: &str, depth: usize) -> Option<String> {
     Some(format!("{tag}{}{tag}", without(inside, depth)?))
 }
 
-/// Whether no part of the text names a language that is not read here: its constants look otherwise.
+/// Returns true unless the SQL names a language whose literals have a different syntax.
 fn languages_are_read(text: &str, tokens: &[ScanToken]) -> bool {
     let mut words = tokens.iter().filter(|token| !is_comment(token.token()));
     while let Some(word) = words.next() {
@@ -106,13 +107,13 @@ fn languages_are_read(text: &str, tokens: &[ScanToken]) -> bool {
     true
 }
 
-/// What came before a token, comments left out.
+/// The tokens that precede the current one, ignoring comments.
 #[derive(Default)]
 struct Seen {
     /// The first word of the statement.
     first: Option<Token>,
     last: Option<Token>,
-    /// Whether nothing but places of columns came since BY.
+    /// True if only column positions have followed BY.
     in_places: bool,
 }
 
@@ -131,13 +132,13 @@ impl Seen {
         self.last = Some(kind);
     }
 
-    /// Whether an integer here counts rows, or columns of the result.
+    /// Returns true if an integer here is a row count or an output column position.
     fn counts(&self) -> bool {
         use Token as T;
         self.in_places || matches!(self.last, Some(T::Limit | T::Offset | T::FirstP | T::Next))
     }
 
-    /// Whether a string here is code: the block of a DO, or what follows AS in a definition.
+    /// Returns true if a string here is code: the body of a DO, or the string after AS in a CREATE.
     fn holds_code(&self) -> bool {
         match self.first {
             Some(Token::Do) => true,

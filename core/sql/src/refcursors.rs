@@ -1,20 +1,22 @@
-//! Cursors of PL/pgSQL: whether a body fetches only from those that it has opened itself. A cursor variable is the name of a portal, and
-//! whoever sets it to another name runs what was bound or declared under that, which nobody has decided on, or puts something else
-//! in its place (E1).
+//! Checks that a PL/pgSQL body uses only cursors that it opened itself.
+//!
+//! A cursor variable holds the name of a portal. By assigning another name, a function could run a
+//! portal that was bound or declared elsewhere, without a decision, or replace that portal (E1).
 
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-/// The variables of cursors that are open for certain, by their numbers.
+/// The numbers of the cursor variables that are certainly open.
 type Opened = BTreeSet<u64>;
 
-/// Whether each FETCH, MOVE and CLOSE of a parsed body comes behind an OPEN of the same variable, which was not set since.
+/// Returns true if every FETCH, MOVE and CLOSE in a parsed body follows an OPEN of the same
+/// variable, with no assignment in between.
 pub(crate) fn are_its_own(function: &Json) -> bool {
     follow(function, &mut Opened::new())
 }
 
-/// A number that the parser leaves out where it is 0.
+/// Reads a numeric field, which the parser omits if it is 0.
 fn number(fields: &Json, name: &str) -> u64 {
     fields.get(name).and_then(Json::as_u64).unwrap_or_default()
 }
@@ -25,7 +27,7 @@ fn statement(node: &Json) -> Option<(&str, &Json)> {
     Some((name.as_str(), fields))
 }
 
-/// Follows statements in their order; returns whether all is well.
+/// Checks statements in order. Returns false if one may use a cursor that the body did not open.
 fn follow(node: &Json, opened: &mut Opened) -> bool {
     match node {
         Json::Array(all) => all.iter().all(|one| step(one, opened)),
@@ -49,14 +51,15 @@ fn step(node: &Json, opened: &mut Opened) -> bool {
             fields.get("body").is_none_or(|body| follow(body, opened))
         }
         _ => {
-            // What is inside may run again or not at all: it begins with what is open whatever happens, and leaves nothing open.
+            // Nested statements may run repeatedly or not at all. They start with the cursors that
+            // stay open in every case, and their OPENs do not count afterwards.
             forget_set(node, opened);
             inside(fields, opened)
         }
     }
 }
 
-/// Whether an EXIT is somewhere inside: it may leave the block before its end.
+/// Returns true if a block contains an EXIT, which may leave it early.
 fn may_be_left(fields: &Json) -> bool {
     match fields {
         Json::Array(all) => all.iter().any(may_be_left),
@@ -67,7 +70,7 @@ fn may_be_left(fields: &Json) -> bool {
     }
 }
 
-/// Follows each list of statements that is somewhere in `fields`.
+/// Checks each list of statements nested in `fields`.
 fn inside(fields: &Json, opened: &Opened) -> bool {
     match fields {
         Json::Array(_) => follow(fields, &mut opened.clone()),
@@ -76,7 +79,8 @@ fn inside(fields: &Json, opened: &Opened) -> bool {
     }
 }
 
-/// Variables that a statement sets, itself or inside, may be any portal's name.
+/// Removes from `opened` the variables that a statement or its children assign, because they may
+/// now name any portal.
 fn forget_set(fields: &Json, opened: &mut Opened) {
     match fields {
         Json::Array(all) => all.iter().for_each(|one| forget_set(one, opened)),

@@ -1,18 +1,20 @@
-//! Long lists of rows: a bulk INSERT has megabytes of them, and what it does shows in a few. Rows that look like one that is kept
-//! differ from it in numbers and strings alone, on which no fact depends.
+//! Shortens the VALUES list of a bulk INSERT before analysis. The list can have megabytes of rows,
+//! but a few of them determine the facts.
 //!
-//! Only what cannot be read in two ways is left out: rows of plain values, each followed by a comma or the row's end. Everything
-//! else (calls, names, comments, backslashes, strings in parts) has the text read whole.
+//! A row is removed only if it differs from a retained row in numbers and strings alone, on which
+//! no fact depends. All rows must be unambiguous: plain values, each followed by a comma or the end
+//! of the row. With anything else (calls, names, comments, backslashes, multi-part strings), the
+//! whole statement is analysed.
 
 use std::collections::HashSet;
 
-/// Shorter texts are read whole, in bytes.
+/// The length in bytes below which a statement is always analysed in full.
 const WHOLE_BYTES_MAX: usize = 256 << 10;
-/// How many rows are kept whatever they look like: more than a change may concern to be one of few rows.
+/// The number of rows that are always retained. It exceeds the row limit of a bounded write.
 const KEPT_ROWS: usize = 128;
-/// The longest text that is looked at, in bytes.
+/// The maximum length of a statement that can be shortened, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 64 << 20;
-/// Types of the server's own that drivers write behind a string.
+/// The built-in types that drivers cast string literals to.
 const CASTS: [&str; 16] = [
     "bool",
     "date",
@@ -32,21 +34,21 @@ const CASTS: [&str; 16] = [
     "varchar",
 ];
 
-/// What is shown of a masked date.
+/// The redacted value of a date.
 const REDACTED_DATE: &[u8] = b"1900-01-01";
 
-/// What a value is, without what it holds.
+/// The class of a value, regardless of its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Look {
     Number,
     Text(Option<&'static str>),
-    /// What a mask may look like: whether it is one that came back is asked of the value.
+    /// A string that may be a mask, and so has to be checked for write-back.
     Starred,
     Word(&'static str),
 }
 
-/// The text without the rows of VALUES that look like others before them; `None`: there is nothing to leave out, or its rows are
-/// not plain enough to tell.
+/// Returns `text` without the VALUES rows that have the same form as earlier ones. Returns `None`
+/// if there is nothing to remove, or if the rows are not plain.
 pub(crate) fn without_repeats(text: &str) -> Option<String> {
     if !(WHOLE_BYTES_MAX..=TEXT_BYTES_MAX).contains(&text.len()) {
         return None;
@@ -85,7 +87,7 @@ fn word(text: &[u8], at: usize) -> &[u8] {
     rest.get(..length).unwrap_or_default()
 }
 
-/// Where the first row begins in `INSERT INTO name (names) VALUES (`.
+/// Returns the offset of the first row in `INSERT INTO name (names) VALUES (`.
 fn first_list(text: &[u8]) -> Option<usize> {
     let mut at = skip_space(text, 0);
     if !word(text, at).eq_ignore_ascii_case(b"insert") {
@@ -109,7 +111,7 @@ fn first_list(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// The end of the row that begins at `at`, and what its values are.
+/// Scans the row at `at`. Returns its end and the classes of its values.
 fn row(text: &[u8], at: usize) -> Option<(usize, Vec<Look>)> {
     if text.get(at) != Some(&b'(') {
         return None;
@@ -127,7 +129,7 @@ fn row(text: &[u8], at: usize) -> Option<(usize, Vec<Look>)> {
     }
 }
 
-/// One value: a number, a plain string without a backslash, or a word that stands for one.
+/// Scans one value: a number, a plain string without a backslash, or a keyword such as NULL.
 fn value(text: &[u8], at: usize) -> Option<(usize, Look)> {
     match *text.get(at)? {
         b'\'' => {
@@ -160,7 +162,7 @@ fn value(text: &[u8], at: usize) -> Option<(usize, Look)> {
     }
 }
 
-/// Behind the quote that ends a string.
+/// Returns the offset after the closing quote of a string.
 fn string_end(text: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
     loop {

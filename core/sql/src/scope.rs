@@ -1,4 +1,4 @@
-//! Which names a clause can see: query levels, the range entries of each, and CTEs.
+//! The scopes for resolving column names: query levels and their range entries.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -7,15 +7,15 @@ use writ_model::Relation;
 
 use crate::overlay::Seen;
 
-/// So many names are looked through for one unit of a text's budget.
+/// The number of names that can be searched for one unit of the analysis budget.
 pub(crate) const NAMES_PER_COMPARISON: usize = 64;
-/// How many comparisons it counts for to write a column into the text.
+/// The budget cost of writing one column into the rewritten SQL.
 pub(crate) const WRITTEN_COLUMN_COST: usize = 8;
 
 /// The alias of a FROM item such as `coalesce(…)`, which PostgreSQL names by its own rules. Any qualifier may mean it.
 pub(crate) const UNKNOWN_ALIAS: &str = "\0";
 
-/// What a range entry stands for.
+/// The source of a range entry's columns.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
     /// A relation: its schema and name, which key the facts.
@@ -26,17 +26,17 @@ pub(crate) enum Source {
         name: String,
         /// The real names of the columns; `None` for a system relation outside the snapshot.
         columns: Option<Arc<[String]>>,
-        /// Whether only this relation is meant, without its children.
+        /// True if inheritance children are excluded (`ONLY`).
         only: bool,
     },
-    /// A subquery, CTE or function: what it reads was counted where it was written. It surely has
-    /// these columns, and maybe others.
+    /// A subquery, CTE or function, whose reads were recorded where it was defined. It has at least
+    /// these columns.
     Derived(Vec<String>),
     /// A derived entry of these columns and no others.
     Known(Vec<String>),
 }
 
-/// One entry of a FROM clause, or the target of a change.
+/// One entry of a FROM clause, or the target of a write.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     /// The name that qualifies its columns.
@@ -45,33 +45,34 @@ pub(crate) struct Entry {
     pub(crate) schema: String,
     /// New names of the first columns.
     pub(crate) renames: Vec<String>,
-    /// What it stands for.
+    /// The source of the entry's columns.
     pub(crate) source: Source,
-    /// Whether it cannot be replaced by a subselect: the target of a change, or a relation in a definition.
+    /// True if the entry cannot be replaced by a subselect: it is the target of a write, or a
+    /// relation in a definition.
     pub(crate) target: bool,
-    /// Whether the rewrite has put a subselect in its place.
+    /// True if the rewrite has replaced the entry by a subselect.
     pub(crate) replaced: bool,
-    /// What `tableoid` is in every row, where a subselect stands in place of one plain table.
+    /// The constant value of `tableoid`, if a subselect replaces a single plain table.
     pub(crate) oid: Option<u32>,
-    /// The system columns that the subselect in its place has.
+    /// The system columns that the replacing subselect passes through.
     pub(crate) places: Vec<&'static str>,
-    /// Whether a column name without a qualifier can mean this entry.
+    /// True if an unqualified column name can refer to this entry.
     pub(crate) unqualified: bool,
 }
 
 /// The columns that every table has.
 pub(crate) const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"];
 
-/// What a column name means in one entry.
+/// The result of looking up a column name in one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hit {
     /// This real column.
     Column(String),
     /// A system column.
     System(String),
-    /// A column of a derived entry, maybe.
+    /// Possibly a column of a derived entry.
     Maybe,
-    /// A column of a derived entry, surely.
+    /// Certainly a column of a derived entry.
     Derived,
     /// No column of the entry.
     None,
@@ -111,7 +112,7 @@ impl Entry {
         Self { schema, source, ..Self::derived(alias) }
     }
 
-    /// An entry of a server's relation that the snapshot leaves out.
+    /// An entry of a system relation that the snapshot omits.
     pub(crate) fn system(schema: &str, name: &str, alias: &str) -> Self {
         let source = Source::Relation {
             schema: schema.to_owned(),
@@ -124,7 +125,7 @@ impl Entry {
         Self { schema: schema.to_owned(), source, ..Self::derived(alias) }
     }
 
-    /// How many names of columns it has.
+    /// Returns the number of column names in the entry.
     pub(crate) fn width(&self) -> usize {
         let columns = match &self.source {
             Source::Relation { columns, .. } => columns.as_ref().map_or(0, |columns| columns.len()),
@@ -133,12 +134,12 @@ impl Entry {
         columns + self.renames.len()
     }
 
-    /// What looking for a name in it takes of a text's budget.
+    /// Returns the budget cost of looking up a name in the entry.
     pub(crate) fn cost(&self) -> usize {
         1 + self.width() / NAMES_PER_COMPARISON
     }
 
-    /// What `name` means here.
+    /// Looks up the column `name` in the entry.
     pub(crate) fn hit(&self, name: &str) -> Hit {
         match &self.source {
             Source::Derived(sure) if sure.iter().any(|c| c == name) => Hit::Derived,
@@ -176,20 +177,20 @@ impl Entry {
 /// One query level.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Level {
-    /// Whether the entries are the variables of a PL/pgSQL function.
+    /// True if the entries are the variables of a PL/pgSQL function.
     pub(crate) has_variables: bool,
-    /// What its FROM clause, or the change, brings into scope.
+    /// The entries that the FROM clause or the write brings into scope.
     pub(crate) entries: Vec<Rc<Entry>>,
-    /// Whether the level cannot be seen just now: a FROM subquery without LATERAL does not see it.
+    /// True while the level is out of scope, as it is for a FROM subquery without LATERAL.
     pub(crate) hidden: bool,
-    /// Whether PostgreSQL may hide some entries from the clause at hand: ON, TABLESAMPLE, a LATERAL item or MERGE's WHEN. A
-    /// match in this level then does not end the search for a name.
+    /// True if PostgreSQL may hide some entries from the current clause: ON, TABLESAMPLE, a LATERAL
+    /// item or MERGE's WHEN. A match in this level then does not end the search for a name.
     pub(crate) partly_visible: bool,
-    /// Whether names of output columns are in scope just now (ORDER BY, GROUP BY, DISTINCT ON).
+    /// True while output column names are in scope (ORDER BY, GROUP BY, DISTINCT ON).
     pub(crate) outputs: bool,
-    /// Whether it uses columns of a query around it, which may run it for each row.
+    /// True if the query uses columns of an enclosing query, which may run it once per row.
     pub(crate) correlated: bool,
-    /// Whether it takes advisory locks, of a few rows.
+    /// True if the query takes a bounded number of advisory locks.
     pub(crate) locks: bool,
 }
 

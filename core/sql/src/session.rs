@@ -1,4 +1,5 @@
-//! Settings by what they do to the meaning of later statements, and the settings that are the gateway's own.
+//! Classifies settings by their effect on later statements, and protects the gateway's own
+//! settings.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::{OpaqueReason, StatementKind};
@@ -8,12 +9,13 @@ use crate::scope::{Entry, Source};
 use crate::walk::Walk;
 use crate::{given, parse};
 
-/// The beginning of the names of the gateway's own settings.
+/// The name prefix of the gateway's own settings.
 const SETTINGS_PREFIX: &str = "writ.";
-/// The beginning of the names of those that no client may read.
+/// The name prefix of the settings that no client may read.
 const MASK_KEY_PREFIX: &str = "writ.mask";
 
-/// The beginnings of the names of settings that print trees, plans or what a sort took.
+/// The name prefixes of settings that print parse trees, plans or sort statistics. Plans reveal the
+/// planner's estimates for masked values (E3).
 const TELLING_PREFIXES: [&str; 7] = [
     "debug_print_",
     "auto_explain.",
@@ -24,20 +26,20 @@ const TELLING_PREFIXES: [&str; 7] = [
     "log_statement_stats",
 ];
 
-/// What a change of a setting means.
+/// The effect of changing a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Meaning {
-    /// Nothing that names or masks depend on.
+    /// No effect on name resolution or masks.
     Harmless,
-    /// Names or the lexer's rules change.
+    /// Name resolution or the lexer's rules change.
     Names,
     /// The role changes.
     Role,
-    /// Code is loaded, or the server's own protections go.
+    /// Code is loaded, or PostgreSQL's own protections are disabled.
     Server,
 }
 
-/// The meaning of the setting called `name`, which is lower case.
+/// Classifies the setting `name`, which must be in lower case.
 pub(crate) fn meaning(name: &str) -> Meaning {
     match name {
         "search_path"
@@ -60,17 +62,16 @@ pub(crate) fn meaning(name: &str) -> Meaning {
         // Off where columns are masked: a scan of an index alone gives rows in the order of what is masked (E3).
         | "enable_indexonlyscan"
         | "ignore_checksum_failure" => Meaning::Server,
-        // They tell the client the plan, with what the planner expects of the values behind masks (E3).
-        // What the grammar calls them.
+        // The grammar's names for SET TRANSACTION and SET SESSION CHARACTERISTICS.
         "transaction" | "transaction snapshot" | "session characteristics" => Meaning::Harmless,
-        // The server has none of such a name: whatever it is said to be, it is not what is meant.
+        // No setting has such a name, so fail closed.
         _ if !is_name(name) => Meaning::Server,
         _ if TELLING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => Meaning::Server,
         _ => Meaning::Harmless,
     }
 }
 
-/// Whether a setting may be called so: a word of the server's own, or a program's and one of its.
+/// Returns true if `name` is a valid setting name: identifiers separated by dots.
 fn is_name(name: &str) -> bool {
     let is_word = |part: &str| {
         !part.is_empty()
@@ -82,7 +83,8 @@ fn is_name(name: &str) -> bool {
     name.split('.').all(is_word)
 }
 
-/// Whether a client may begin its session with a setting of this name, which is lower case: what it may SET without a question.
+/// Returns true if a client may pass the setting `name`, in lower case, at startup. These are the
+/// settings that it may SET without restriction.
 #[must_use]
 pub fn may_begin_with(name: &str) -> bool {
     name.split('.').count() <= 2
@@ -91,7 +93,8 @@ pub fn may_begin_with(name: &str) -> bool {
         && meaning(name) == Meaning::Harmless
 }
 
-/// The name of a setting as a constant that means what is written: a cast such as `::varchar(3)` could change it.
+/// Returns a setting name that is given as a constant. Returns `None` if a cast such as
+/// `::varchar(3)` could change it.
 pub(crate) fn written_name(node: &Node) -> Option<String> {
     let inner = match node.node.as_ref()? {
         NodeEnum::TypeCast(cast) => {
@@ -109,7 +112,7 @@ pub(crate) fn written_name(node: &Node) -> Option<String> {
     }
 }
 
-/// Whether a value is a parameter: it is the same however often it is looked at.
+/// Returns true if a value is a parameter, which is safe to evaluate twice.
 fn is_parameter(value: &Node) -> bool {
     match &value.node {
         Some(NodeEnum::ParamRef(_)) => true,
@@ -119,46 +122,49 @@ fn is_parameter(value: &Node) -> bool {
 }
 
 impl Walk<'_> {
-    /// Notes that a setting is changed, by its name in lower case. The gateway's own hold the mask key and what the
-    /// database is told of the principal: whoever could set them would choose both.
+    /// Marks a change of one of the gateway's own settings as opaque. They hold the mask key and
+    /// the principal's identity, so a client must not choose them. `name` must be in lower case.
     pub(crate) fn guard_change(&mut self, name: &str) {
         if name.starts_with(SETTINGS_PREFIX) {
             self.opaque(OpaqueReason::Session(format!("only the gateway sets {name}")));
         }
     }
 
-    /// E1: a client whose texts cannot be read has nothing to say. `value`: where it is written out.
+    /// Marks a switch to an unsupported client encoding as opaque, because later SQL could not be
+    /// analysed (E1). `value` is the new value if it is a constant.
     pub(crate) fn guard_charset(&mut self, setting: &str, value: Option<&str>) {
         if setting.eq_ignore_ascii_case("client_encoding")
             && let Some(name) = value.and_then(Charset::named).and_then(Charset::unread)
         {
             let known = Charset::understood();
             self.opaque(OpaqueReason::Session(format!(
-                "client_encoding {name} is not understood; use one of {known}"
+                "client_encoding {name} is not supported; use one of {known}"
             )));
         }
     }
 
-    /// Notes that a setting is read, by its name in lower case. The principal may be; the mask key may not.
+    /// Marks a read of the mask key settings as opaque. The principal's identity may be read.
+    /// `name` must be in lower case.
     pub(crate) fn guard_read(&mut self, name: &str) {
         if name.starts_with(MASK_KEY_PREFIX) {
             self.opaque(OpaqueReason::Session(format!("only the gateway reads {name}")));
         }
     }
 
-    /// `current_setting(name)` is SHOW. Where the name is given later, the server looks whether it may be read.
+    /// Analyses `current_setting(name)` like SHOW. If the name is a parameter, the rewrite makes
+    /// PostgreSQL check it at execution time.
     pub(crate) fn current_setting(&mut self, args: &mut [Node]) {
         let Some(name) = args.first_mut() else {
-            let why = "current_setting of a setting not written out".to_owned();
+            let why = "current_setting with a setting name that is not a constant".to_owned();
             return self.opaque(OpaqueReason::Session(why));
         };
         match written_name(name) {
             Some(name) => self.guard_read(&name),
-            // The gateway's own settings are not in the list of all.
+            // The gateway's own settings are not listed in `pg_settings`.
             None if self.is_listed_setting(name) => {}
-            // What a definition has cannot be changed here.
+            // A view or a function body cannot be rewritten.
             None if self.in_body || self.in_view() || !is_parameter(name) => {
-                let why = "current_setting of a setting not written out".to_owned();
+                let why = "current_setting with a setting name that is not a constant".to_owned();
                 self.opaque(OpaqueReason::Session(why));
             }
             None => {
@@ -166,7 +172,8 @@ impl Walk<'_> {
                 if self.masks.is_some() {
                     self.is_changed = true;
                     let value = "($1000000)::pg_catalog.text";
-                    // The server folds names so, and other collations have other small letters.
+                    // PostgreSQL folds setting names this way. Other collations have other
+                    // lower-case letters.
                     let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
                     let text = format!(
                         "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
@@ -174,14 +181,14 @@ impl Walk<'_> {
                     );
                     match given::filled(&text, &[&*name]) {
                         Some(guarded) => *name = guarded,
-                        None => self.refuse("the name of a setting"),
+                        None => self.refuse("cannot check the setting name that is passed to current_setting"),
                     }
                 }
             }
         }
     }
 
-    /// Whether `node` is `pg_settings.name`, as psql's `\dconfig` asks for.
+    /// Returns true if `node` is `pg_settings.name`, as in psql's `\dconfig`.
     fn is_listed_setting(&mut self, node: &Node) -> bool {
         let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
         let fields = parse::strings(&column.fields);
@@ -195,19 +202,19 @@ impl Walk<'_> {
         name == "name" && !entries.likely.is_empty() && entries.all().all(listed)
     }
 
-    /// Notes a SET that is stored with a role, a database or a function.
+    /// Records a SET that is stored with a role, a database or a function.
     pub(crate) fn stored_setting(&mut self, set: Option<&pb::VariableSetStmt>) {
         if let Some(set) = set {
             let name = set.name.to_ascii_lowercase();
             self.guard_change(&name);
-            // Whoever runs it later is another then, whatever is asked of them.
+            // Later sessions or calls would switch role without a decision.
             if meaning(&name) == Meaning::Role {
                 self.kind(StatementKind::SetRole);
             }
         }
     }
 
-    /// Notes the settings among the options of a function.
+    /// Records the settings among a function's options.
     pub(crate) fn function_settings(&mut self, options: &[Node]) {
         for option in options {
             let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
@@ -218,7 +225,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes the settings that a definition stores.
+    /// Records the settings that a DDL statement stores.
     pub(crate) fn stored_settings(&mut self, definition: &NodeEnum) {
         match definition {
             NodeEnum::AlterRoleSetStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),

@@ -138,7 +138,7 @@ fn quoted_length(text: &[u8]) -> Option<usize> {
 /// Pieces of SQL, each followed by the number of a literal, and the last piece.
 type Pieces = (Vec<(Box<str>, usize)>, Box<str>);
 
-/// What one analysed statement says about the other statements of its shape.
+/// The decision's assumptions and the rewrite, shared by all statements of one shape.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Template {
     /// The literals that may not vary, by their number in the shape.

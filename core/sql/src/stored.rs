@@ -1,4 +1,5 @@
-//! Materialised views over masked relations: they hold what was read when they were filled.
+//! Checks materialized views over masked relations. They hold the unmasked data that was read at
+//! their last refresh.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +12,11 @@ use crate::mask;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// Whether a materialised view must stay closed: open is one whose every column that comes from a masked column is
-    /// masked itself, and whose rows do not depend on masked columns. Anything that is not known closes it (E2).
+    /// Returns true if reads of a materialized view must be refused.
+    ///
+    /// The view is readable only if every column that derives from a masked column is masked
+    /// itself, and its set of rows does not depend on masked columns. Anything unknown causes a
+    /// refusal (E2).
     pub(crate) fn closed_store(&self, view: &Relation, masks: &ColumnMasks) -> bool {
         let facts = self.facts_below(view);
         let definition = view.definition.as_deref();
@@ -45,11 +49,11 @@ impl Walk<'_> {
             }
             followed.extend(made.value.sources.iter().copied());
         }
-        // What the definition reads in a way that the lineage does not show, as in the body of a function.
+        // Reads that the lineage does not show, such as those in a function body.
         facts.reads.iter().any(|read| {
             let Some(relation) = self.catalog.relation_by_oid(read.oid) else { return false };
             if relation.kind == RelationKind::MaterializedView {
-                // What is below it is followed.
+                // Its base relations are followed.
                 return false;
             }
             let read = relation.columns.iter().filter(|c| read.columns.contains(&c.name));
@@ -59,8 +63,8 @@ impl Walk<'_> {
         })
     }
 
-    /// What code with names of its own may have read besides when a store was filled: with whose search path that was, nobody
-    /// knows.
+    /// Returns the further relations that function bodies may have read when a materialized view
+    /// was refreshed. The search path of that refresh is unknown.
     pub(crate) fn read_when_filled(&self, facts: &StatementFacts) -> Vec<RelationUse> {
         let runs_text = |name: &String| {
             let mut named = self.catalog.functions_named(name.rsplit('.').next().unwrap_or(name));

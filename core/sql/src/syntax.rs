@@ -1,4 +1,5 @@
-//! Calls that need a look beyond their name: those that a newer grammar takes for syntax, and locks for each row of a query.
+//! Handles two special cases of calls: functions that a newer grammar parses as syntax, and
+//! advisory locks taken once per row.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::OpaqueReason;
@@ -7,13 +8,14 @@ use writ_model::catalog::FIRST_USER_OID;
 use crate::parse;
 use crate::walk::Walk;
 
-/// The most advisory locks that one query takes. The server's table of locks holds some thousands for all sessions together.
+/// The maximum number of advisory locks that one query may take. PostgreSQL's lock table holds a
+/// few thousand for all sessions together.
 const LOCKS_MAX: i32 = 100;
 
-/// The version of the server since which all of it is syntax.
+/// The first PostgreSQL version in which all of these constructs are syntax.
 const FIRST_WITH_ALL: u32 = 170_000;
 
-/// What a server that does not know the syntax takes a node for: a call of the function with this name.
+/// Returns the names of the functions that an older server calls for this syntax.
 fn older_name(node: &NodeEnum) -> Option<&'static [&'static str]> {
     Some(match node {
         NodeEnum::JsonFuncExpr(_) => &["json_value", "json_query", "json_exists"],
@@ -32,7 +34,8 @@ fn older_name(node: &NodeEnum) -> Option<&'static [&'static str]> {
 }
 
 impl Walk<'_> {
-    /// Notes the functions of users that an older server calls where this grammar sees syntax.
+    /// Records the user-defined functions that an older server would call where this grammar sees
+    /// syntax.
     pub(crate) fn older_call(&mut self, node: &NodeEnum) {
         let catalog = self.catalog;
         if catalog.base().server_version_num >= FIRST_WITH_ALL {
@@ -48,8 +51,9 @@ impl Walk<'_> {
         }
     }
 
-    /// An advisory lock is for one thing, or for the few that a query takes from a queue. One for each row of a long list fills
-    /// the server's table of locks, and nobody can even connect.
+    /// Checks a call that may take an advisory lock. One lock is fine, and so are a few for rows
+    /// taken from a queue. One lock per row of a large table fills PostgreSQL's lock table, which
+    /// blocks even new connections.
     pub(crate) fn advisory_lock(&mut self, name: &str) {
         let locks = name.contains("advisory") && name.contains("lock") && !name.contains("unlock");
         let rows = self.levels.iter().any(|level| !level.entries.is_empty());
@@ -60,8 +64,8 @@ impl Walk<'_> {
         }
     }
 
-    /// A query that takes a few locks has ended. One around it that gives it another value for each row has it take as many
-    /// again each time.
+    /// Passes a subquery's advisory locks on to the enclosing query. A correlated subquery takes
+    /// them again for each outer row.
     pub(crate) fn locks_within(&mut self, correlated: bool) {
         if correlated {
             return self.locks_each_row();
@@ -73,13 +77,13 @@ impl Walk<'_> {
 
     fn locks_each_row(&mut self) {
         let why = format!(
-            "an advisory lock for each row: take locks one by one, or with LIMIT {LOCKS_MAX} at most and without ORDER BY"
+            "that takes an advisory lock for each row (take locks one at a time, or use LIMIT {LOCKS_MAX} or less without ORDER BY)"
         );
         self.opaque(OpaqueReason::UntrustedFunction(why));
     }
 }
 
-/// Whether a query stops after a few rows, and has not looked at more by then.
+/// Returns true if a query stops after a few rows, without having evaluated more.
 pub(crate) fn takes_few(select: &pb::SelectStmt) -> bool {
     let few = |limit: &Node| match &limit.node {
         Some(NodeEnum::AConst(value)) => {

@@ -1,4 +1,4 @@
-//! The server's own columns that hold secrets or users' data.
+//! Lists the system catalog columns that hold secrets or user data.
 
 /// One column: schema, relation, column.
 pub type SystemColumn = (&'static str, &'static str, &'static str);
@@ -6,8 +6,8 @@ pub type SystemColumn = (&'static str, &'static str, &'static str);
 const CATALOG: &str = "pg_catalog";
 const INFORMATION: &str = "information_schema";
 
-/// Columns that show passwords, connection strings, other people's statements, samples of data, or what the
-/// planner knows of it: frequencies, widths and the order of rows tell of values too (E3).
+/// The columns that contain passwords, connection strings, other sessions' statements, data samples
+/// or planner statistics. Frequencies, widths and row order reveal values too (E3).
 const SENSITIVE: &[SystemColumn] = &[
     (CATALOG, "pg_authid", "rolpassword"),
     (CATALOG, "pg_shadow", "passwd"),
@@ -88,7 +88,7 @@ const SENSITIVE: &[SystemColumn] = &[
     (INFORMATION, "_pg_user_mappings", "umoptions"),
 ];
 
-/// The server's columns that should be masked like users' secrets.
+/// Returns the system catalog columns that should be masked like users' secrets.
 #[must_use]
 pub fn sensitive_system_columns() -> &'static [SystemColumn] {
     SENSITIVE
@@ -99,7 +99,7 @@ pub(crate) fn sensitive_of(schema: &str, relation: &str) -> impl Iterator<Item =
     SENSITIVE.iter().filter(move |c| c.0 == schema && c.1 == relation).map(|c| c.2)
 }
 
-/// What tells the rows of a relation of statistics apart. Not each server has every column.
+/// The key columns of each statistics relation. Not every PostgreSQL version has every column.
 const KEYS: &[(&str, &[&str])] = &[
     ("pg_statistic", &["starelid", "staattnum", "stainherit"]),
     ("pg_statistic_ext_data", &["stxoid", "stxdinherit"]),
@@ -108,7 +108,8 @@ const KEYS: &[(&str, &[&str])] = &[
     ("pg_stats_ext_exprs", &["statistics_schemaname", "statistics_name", "expr", "inherited"]),
 ];
 
-/// The columns that order the rows of a relation whose order tells of data; none for others.
+/// Returns the columns to sort a relation by if its physical row order reveals data. Empty for
+/// other relations.
 pub(crate) fn keys_of(schema: &str, relation: &str) -> &'static [&'static str] {
     let found = KEYS.iter().find(|(name, _)| schema == CATALOG && *name == relation);
     found.map(|(_, keys)| *keys).unwrap_or_default()

@@ -1,6 +1,6 @@
-//! What code in PL/pgSQL reads and calls, the functions of triggers among it.
+//! Finds the reads and calls of PL/pgSQL functions, including trigger functions.
 //!
-//! Columns of NEW and OLD that it looks at count as read.
+//! The columns of NEW and OLD that a function uses count as read.
 
 use std::rc::Rc;
 
@@ -14,8 +14,8 @@ use crate::walk::Walk;
 use crate::{bodies, limits, parse};
 
 impl Walk<'_> {
-    /// What a trigger of `relation` reads and calls, where it is known to do nothing else. Without a relation, the rows that
-    /// it is given have any columns.
+    /// Returns the reads and calls of a trigger function on `relation`, or `None` if it may do
+    /// anything else. Without a relation, NEW and OLD may have any columns.
     pub(crate) fn trigger(
         &mut self,
         relation: Option<&Relation>,
@@ -31,7 +31,7 @@ impl Walk<'_> {
         self.trigger_code(relation, body.body.as_deref()?, &names)
     }
 
-    /// The same for the text of a trigger's function.
+    /// Like `trigger`, given the body of the trigger function.
     pub(crate) fn trigger_code(
         &mut self,
         relation: Option<&Relation>,
@@ -46,8 +46,10 @@ impl Walk<'_> {
         self.plpgsql(text, None, vec![row("new"), row("old")], names)
     }
 
-    /// What a body reads and calls, where it is known to do nothing else. `arguments`: their names; `None` for a trigger's.
-    /// `given`: names with fields that come with them.
+    /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
+    ///
+    /// `arguments` holds the argument names, or is `None` for a trigger function. `given` holds
+    /// further names with fields, such as NEW and OLD.
     pub(crate) fn plpgsql(
         &mut self,
         text: &str,

@@ -1,4 +1,5 @@
-//! Statements that are not queries: sessions, transactions, COPY, cursors, EXPLAIN and upkeep.
+//! Dispatches statements, and analyses utility statements: session and transaction control, COPY,
+//! cursors, EXPLAIN and maintenance.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use crate::walk::Walk;
 use crate::{mask, parse};
 
 impl Walk<'_> {
-    /// One statement of the text.
+    /// Analyses one statement.
     pub(crate) fn statement(&mut self, node: &mut Node) {
         let Some(inner) = node.node.as_mut() else { return };
         match inner {
@@ -37,14 +38,15 @@ impl Walk<'_> {
             }
             NodeEnum::ExecuteStmt(execute) => {
                 self.kind(Kind::Prepare);
-                // What the text itself has prepared is in its facts already. A change counts each time.
+                // A statement prepared in this query string is already in the facts, but a write
+                // counts on each execution.
                 let is_told = self.facts.prepares.contains(&execute.name)
                     && !self.facts.kinds.iter().any(|kind| kind.changes());
                 if !is_told {
                     self.facts.executes.insert(execute.name.clone());
                 }
                 if self.has_changed() {
-                    // The server plans it again, with the names of now.
+                    // PostgreSQL plans the statement again with the current names.
                     self.meaning_changed(&execute.name);
                 }
                 execute.children(self);
@@ -103,7 +105,7 @@ impl Walk<'_> {
         self.names_change();
     }
 
-    /// Notes code that is not in the statement.
+    /// Records that the statement runs code that cannot be analysed.
     fn unseen(&mut self, what: &str) {
         self.opaque(OpaqueReason::DynamicSql(what.to_owned()));
         self.names_change();
@@ -141,9 +143,10 @@ impl Walk<'_> {
         let prepared =
             [K::TransStmtPrepare, K::TransStmtCommitPrepared, K::TransStmtRollbackPrepared];
         if prepared.contains(&transaction.kind()) {
-            // It keeps its locks without a session, and whoever knows its name ends it: no revocation or approval reaches it.
+            // A prepared transaction keeps its locks without a session, and anyone who knows its
+            // name can end it. Revocations and approvals cannot reach it.
             self.opaque(OpaqueReason::Session(
-                "a prepared transaction outlives its session and what was approved in it: use BEGIN and COMMIT".to_owned(),
+                "a prepared transaction would outlive its session and its approvals; use BEGIN and COMMIT instead".to_owned(),
             ));
             self.definitions_change();
         }
@@ -169,7 +172,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether a SET ROLE is to the role that the session has, as tools write it after a migration.
+    /// Returns true if SET ROLE names the session's current role, as tools do after a migration.
     fn keeps_role(&self, set: &pb::VariableSetStmt) -> bool {
         let given = match set.args.as_slice() {
             [role] => parse::constant(role),
@@ -178,7 +181,8 @@ impl Walk<'_> {
         !self.names_changed && given.is_some_and(|role| role == self.names.role && role != "none")
     }
 
-    /// SET SESSION CHARACTERISTICS sets what later transactions begin with; SET TRANSACTION ends with its own.
+    /// Records the defaults that SET SESSION CHARACTERISTICS changes. SET TRANSACTION lasts only
+    /// until its transaction ends.
     fn characteristics(&mut self, set: &pb::VariableSetStmt) {
         if set.name != "SESSION CHARACTERISTICS" {
             return;
@@ -190,15 +194,18 @@ impl Walk<'_> {
         }
     }
 
-    /// What an end undoes is what earlier texts set or defined, which the session knows and this text does not; what
-    /// this text did is not followed across it, and what it made is open to others after it.
+    /// Records the end of a transaction.
+    ///
+    /// It may undo settings and DDL of earlier query strings, which only the session knows. This
+    /// query string's own changes are not tracked past it, because other sessions can then modify
+    /// the new objects.
     fn transaction_end(&mut self) {
         self.effect(SessionEffect::TransactionEnd);
         self.names_changing |= self.facts.session.contains(&SessionEffect::Names);
         self.definitions_changed |= self.has_defined();
     }
 
-    /// Notes relations that are named, without their columns.
+    /// Records uses of relations without any of their columns.
     pub(crate) fn mention(&mut self, relations: &[Node]) {
         for node in relations {
             match &node.node {
@@ -215,7 +222,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Notes one relation that is named; gives it where it is known.
+    /// Records a use of one relation without any of its columns, and returns the relation if it is
+    /// known.
     pub(crate) fn mention_one(&mut self, relation: &pb::RangeVar) -> Option<Relation> {
         match self.resolve(relation) {
             Resolved::Relation(found) => {
@@ -308,7 +316,7 @@ impl Walk<'_> {
         }
     }
 
-    /// `COPY t TO`: where `t` is masked it becomes the COPY of a query.
+    /// Analyses `COPY t TO`. If `t` is masked, rewrites the statement to copy from a query.
     fn copy_out(&mut self, copy: &mut pb::CopyStmt, found: &Relation, named: Vec<String>) {
         let columns = if named.is_empty() {
             found.columns.iter().filter(|c| !c.generated).map(|c| c.name.clone()).collect()
@@ -373,7 +381,7 @@ impl Walk<'_> {
             Some(NodeEnum::RefreshMatViewStmt(refresh)) => {
                 self.kind(Kind::Maintenance);
                 if refresh.skip_data {
-                    // Nobody can read it any more.
+                    // WITH NO DATA leaves the view unreadable.
                     self.kind(Kind::Truncate);
                 }
                 self.see_definition();
@@ -403,7 +411,7 @@ impl Walk<'_> {
     }
 }
 
-/// Whether an EXPLAIN runs its statement.
+/// Returns true if an EXPLAIN executes its statement.
 pub(crate) fn runs(explain: &pb::ExplainStmt) -> bool {
     explain.options.iter().any(|option| match &option.node {
         Some(NodeEnum::DefElem(option)) => option.defname == "analyze" && !is_off(option),

@@ -13,7 +13,7 @@ use crate::{mask, parse};
 const VIEW_EXPANSIONS_MAX: usize = 256;
 
 impl Walk<'_> {
-    /// Whether a view shows masked columns of the relations below it.
+    /// Returns true if a view may expose masked columns of its base relations.
     pub(crate) fn view_reaches(&self, view: &Relation, masks: &ColumnMasks) -> bool {
         let facts = self.facts_below(view);
         !facts.opaque.is_empty() || mask::touched(self.catalog, masks, &facts)
@@ -35,10 +35,10 @@ impl Walk<'_> {
         facts
     }
 
-    /// Notes what a view's definition reads.
+    /// Records the reads of a view's definition.
     pub(crate) fn follow_view(&mut self, view: &Relation) {
         let Some(definition) = &view.definition else { return };
-        // The server's own views are known; their sensitive columns are listed in `system`.
+        // System views are known. Their sensitive columns are listed in `system_catalogs`.
         if view.is_system() || !self.views_seen.insert(view.oid) {
             return;
         }
@@ -47,7 +47,7 @@ impl Walk<'_> {
         }
     }
 
-    /// The walked definition of a view.
+    /// Parses and analyses a view's definition, and returns the resulting query.
     pub(crate) fn expand_view(
         &mut self,
         view: &Relation,
@@ -55,12 +55,12 @@ impl Walk<'_> {
     ) -> Result<Box<pb::SelectStmt>, OpaqueReason> {
         self.view_expansions += 1;
         if self.view_depth >= VIEW_DEPTH_MAX || self.view_expansions > VIEW_EXPANSIONS_MAX {
-            return Err(OpaqueReason::Limit(format!("views below {} are too many", view.name)));
+            return Err(OpaqueReason::Limit(format!("view {} depends on too many other views", view.name)));
         }
         let levels = crate::limits::check(definition)?;
         if !parse::fits_here(levels + crate::REWRITE_LEVELS) {
             self.too_deep = true;
-            return Err(OpaqueReason::Limit("a view on a small stack".into()));
+            return Err(OpaqueReason::Limit("a view definition is nested too deeply".into()));
         }
         let mut select = parse::parse_query(definition)?;
         // The definition's names do not follow the session's search path: see `resolve`.

@@ -1,5 +1,7 @@
-//! The walk over one text: what every pass shares. It resolves names by scope, notes facts, and in a
-//! rewriting pass replaces what is masked on the way, so that both see the same tree the same way.
+//! The analyser, which traverses the parse tree of one query string.
+//!
+//! It resolves names by scope and records facts. In a rewriting pass, it also replaces masked
+//! relations along the way, so that analysis and rewrite interpret the tree identically.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,100 +22,101 @@ use crate::scope::{Entry, Level, SYSTEM_COLUMNS, Source, family};
 use crate::splice::Splice;
 use crate::{behind, bodies, parse, qualified, system};
 
-/// Views over views are followed this deep.
+/// The maximum depth of nested views that is followed.
 pub(crate) const VIEW_DEPTH_MAX: usize = 16;
 
-/// Range entries that the names of one text may be compared with: bounds the work of hostile texts.
+/// The maximum number of comparisons between names and range entries for one query string. This
+/// bounds the work for hostile input.
 pub(crate) const COMPARISONS_MAX: usize = 300_000;
 
-/// By schema and name: the oid, and the columns.
+/// The oid and the used columns of each relation, by schema and name.
 type Uses = BTreeMap<String, BTreeMap<String, (u32, BTreeSet<String>)>>;
 
-/// The state of one pass over one text.
+/// The state of one pass over one query string.
 pub(crate) struct Walk<'a> {
     pub(crate) catalog: Seen<'a>,
     pub(crate) names: Cow<'a, Names>,
-    /// The masks to apply; `None` in a pass that only notes facts.
+    /// The masks to apply, or `None` in a pass that only records facts.
     pub(crate) masks: Option<&'a ColumnMasks>,
-    /// What the analysis found the text to read; `None` in a pass that only notes facts.
+    /// The reads that the first pass found, or `None` in a pass that only records facts.
     pub(crate) known_reads: Option<&'a BTreeSet<RelationUse>>,
     pub(crate) facts: StatementFacts,
     reads: Uses,
     writes: Uses,
     pub(crate) levels: Vec<Level>,
-    /// The names of the CTEs in scope, and what their output surely has.
+    /// The CTEs in scope, each with the output columns that it is known to have.
     pub(crate) ctes: Vec<(String, Vec<String>)>,
-    /// Whether changes are only planned: EXPLAIN without ANALYZE.
+    /// True if writes are only planned, as in EXPLAIN without ANALYZE.
     pub(crate) planning: bool,
     /// The first reason why the rewrite cannot be sound.
     pub(crate) refusal: Option<OpaqueReason>,
-    /// An earlier statement of this text may change what an unqualified name means.
+    /// True if an earlier statement may change how unqualified names resolve.
     pub(crate) names_changed: bool,
-    /// The statement at hand may change what an unqualified name means.
+    /// True if the current statement may change how unqualified names resolve.
     pub(crate) names_changing: bool,
-    /// The statement at hand runs code of users whose names are looked up while it runs.
+    /// True if the current statement runs user-defined code that resolves names at execution time.
     pub(crate) ran_code: bool,
-    /// An earlier statement of this text may change what any name means.
+    /// True if an earlier statement may change how any name resolves.
     pub(crate) definitions_changed: bool,
-    /// An earlier statement of this text may have changed a function, an operator or a cast.
+    /// True if an earlier statement may have changed a function, an operator or a cast.
     pub(crate) code_changed: bool,
-    /// Relations that earlier statements of this text make.
+    /// The relations that earlier statements create.
     pub(crate) made: MadeRelations,
-    /// Functions that earlier statements of this text make.
+    /// The functions that earlier statements create.
     pub(crate) made_functions: BTreeSet<String>,
-    /// Whether an earlier statement of this text drops anything.
+    /// True if an earlier statement drops anything.
     pub(crate) dropped: bool,
-    /// Whether this text makes a schema, which can come first in the search path.
+    /// True if the query string creates a schema, which can come first in the search path.
     pub(crate) schema_made: bool,
-    /// Relations that were read through views alone, by oid.
+    /// The oids of the relations that are read only through views.
     through_views: BTreeSet<u32>,
-    /// What becomes of what the query at hand reads.
+    /// The use that the current query makes of the data that it reads.
     pub(crate) keeping: Keeping,
-    /// What definitions of the text read that is masked, where somebody may allow that.
+    /// The reads of masked columns by definitions that can be approved.
     pub(crate) defined_over: BTreeSet<OpaqueReason>,
-    /// The only value that the column `name` can have here.
+    /// The only value that `pg_settings.name` can have in the current query.
     pub(crate) pinned_setting: Option<String>,
-    /// What takes the place of the column reference at hand.
+    /// The expression that replaces the current column reference.
     pub(crate) replacement: Option<NodeEnum>,
-    /// Whether the walk is in a RETURNING list.
+    /// True inside a RETURNING list.
     pub(crate) returning: bool,
-    /// Whether the stack was too small to follow a view.
+    /// True if the stack was too small to follow a view.
     pub(crate) too_deep: bool,
     pub(crate) comparisons: usize,
     pub(crate) view_depth: usize,
     pub(crate) view_expansions: usize,
     pub(crate) views_seen: BTreeSet<u32>,
     writing_view: bool,
-    /// Whether whole rows go: DELETE.
+    /// True if the current write removes whole rows, as DELETE does.
     pub(crate) removing: bool,
     pub(crate) seen: behind::Seen,
     pub(crate) bodies: bodies::Bodies,
-    /// INSERT, UPDATE, DELETE and MERGE seen, wherever they stand.
+    /// The INSERT, UPDATE, DELETE and MERGE statements found, at any depth.
     pub(crate) changes: Changed,
-    /// Whether a statement of the text may have dropped temporary relations, and with one others that belong to it.
+    /// True if a statement may have dropped temporary relations, directly or as dependent objects.
     pub(crate) temporary_gone: bool,
-    /// Values that may be masks which came back.
+    /// The assigned values that may be masks which the client is writing back.
     pub(crate) kept: Vec<WrittenBack>,
-    /// Whether the tree was changed, so that the client's SQL must not be forwarded as it is.
+    /// True if the tree was changed, so that the client's SQL must not be forwarded as it is.
     pub(crate) is_changed: bool,
     /// The masked subqueries that replaced relation names in the client's SQL.
     pub(crate) splices: Vec<Splice>,
-    /// Whether a name counts as a read of everything that it could mean in any enclosing scope. Set for SQL that cannot be
-    /// rewritten (E7).
+    /// True if a name counts as a read of everything that it could mean in any enclosing scope. Set
+    /// for SQL that cannot be rewritten (E7).
     pub(crate) counts_all_meanings: bool,
-    /// Whether the text is a body's.
+    /// True if the SQL is a function body.
     pub(crate) in_body: bool,
-    /// Whether the name of a setting that it reads is given later.
+    /// True if the query string reads a setting whose name is a parameter.
     pub(crate) asks_settings: bool,
-    /// How many rows INSERTs list, where they do.
+    /// The rows that INSERTs propose.
     pub(crate) offered: Offered,
-    /// Functions that policy may open by their names, with what they read.
+    /// The functions that policy may permit by name, with their reads.
     pub(crate) code_reads: Vec<(String, StatementFacts)>,
-    /// The system columns that the query at hand wants of its relations.
+    /// The system columns that the current query needs from its relations.
     pub(crate) places: Vec<&'static str>,
-    /// The schemas that have to be written out.
+    /// The schema qualifiers to insert.
     pub(crate) qualified: qualified::Found,
-    /// Whether the query at hand looks at a few rows alone.
+    /// True if the current query evaluates only a few rows.
     pub(crate) takes_few: bool,
 }
 
@@ -171,7 +174,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// The facts that the walk has noted.
+    /// Returns the recorded facts.
     pub(crate) fn into_facts(self) -> StatementFacts {
         let uses = |uses: Uses| {
             let of_schema = |(schema, relations): (String, BTreeMap<_, _>)| {
@@ -210,7 +213,7 @@ impl<'a> Walk<'a> {
         self.writes.values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    /// Counts what another text reads as read by this one.
+    /// Adds the reads in `facts` to those of this query string.
     pub(crate) fn include_reads(&mut self, facts: &StatementFacts) {
         for read in &facts.reads {
             at_place(&mut self.reads, (&read.schema, &read.name), |(oid, columns)| {
@@ -235,12 +238,13 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Notes what the edge has to ask again afterwards.
+    /// Records an effect on the session state, which the edge has to refresh afterwards.
     pub(crate) fn effect(&mut self, effect: SessionEffect) {
         self.facts.session.insert(effect);
     }
 
-    /// Notes that names mean something else afterwards, in this text too.
+    /// Records that names resolve differently after this statement, including in the rest of this
+    /// query string.
     pub(crate) fn names_change(&mut self) {
         self.effect(SessionEffect::Names);
         self.names_changing = true;
@@ -252,7 +256,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// What a relation name means here and now, noting where that cannot be known.
+    /// Resolves a relation name at this point of the query string. Marks the statement as opaque if
+    /// the result is uncertain.
     pub(crate) fn resolve(&mut self, relation: &pb::RangeVar) -> Resolved<'a> {
         let (schema, name) = (&relation.schemaname, &relation.relname);
         let mut found = self.names.resolve(self.catalog, schema, name);
@@ -274,27 +279,26 @@ impl<'a> Walk<'a> {
         }
         if found == Resolved::Temporary && self.names.temp_active.contains(name) {
             let why = format!(
-                "pg_temp.{name}: a temporary view, or a temporary table that runs code of users (triggers, rules, domains, defaults); \
-                 make it permanent, or do without"
+                "pg_temp.{name} is a temporary view, or a temporary table with user-defined code (triggers, rules, domains, defaults); make it permanent, or avoid it"
             );
             self.opaque(OpaqueReason::Session(why));
         }
         found
     }
 
-    /// Whether a temporary relation of this name hides another one.
+    /// Returns true if a temporary relation of this name shadows another relation.
     fn hides(&self, name: &str) -> bool {
         self.catalog.base().relations_named(name).next().is_some()
     }
 
-    /// Notes that a name is used whose meaning an earlier statement may have changed.
+    /// Records the use of a name whose meaning an earlier statement may have changed.
     pub(crate) fn meaning_changed(&mut self, name: &str) {
-        let why = format!("{name}: an earlier statement of this text may change its meaning");
+        let why = format!("{name}: an earlier statement in this query string may change its meaning");
         self.opaque(OpaqueReason::Session(why));
     }
 
-    /// The one relation of that name in any schema. A definition printed in a session with a search
-    /// path leaves schemas out; where only one relation can be meant, it is that one.
+    /// Returns the only relation of that name in any schema. A definition that was printed with a
+    /// search path omits schemas, but a unique name is still unambiguous.
     fn only_one(&self, name: &str) -> Resolved<'a> {
         let mut named = self.catalog.relations().filter(|r| r.name == name);
         match (named.next(), named.next()) {
@@ -303,7 +307,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Notes a read of `columns` of a relation and of those that share its rows.
+    /// Records a read of `columns` of a relation and of its partitions, parents and children.
     pub(crate) fn read(&mut self, relation: &Relation, columns: &[String], only: bool) {
         if self.catalog.stands_alone(relation) && !self.writing_view {
             self.note_read(relation, columns);
@@ -331,12 +335,12 @@ impl<'a> Walk<'a> {
         note(&mut self.reads, relation, columns);
     }
 
-    /// Notes a write of `columns` of a relation and of those that share its rows.
+    /// Records a write to `columns` of a relation and of its partitions, parents and children.
     pub(crate) fn write(&mut self, relation: &Relation, columns: &[String], only: bool) {
         if relation.is_system() && !self.planning {
             // UPDATE pg_settings is SET.
             self.opaque(OpaqueReason::Session(format!(
-                "{}.{} is the server's own: use SET, ALTER or GRANT",
+                "{}.{} is a system relation and cannot be written directly; use SET, ALTER or GRANT",
                 relation.schema, relation.name
             )));
             self.names_change();
@@ -345,8 +349,8 @@ impl<'a> Walk<'a> {
             if !self.planning {
                 note(&mut self.writes, member, columns);
             }
-            // A partition's triggers fire whoever names its parent, and a parent's are its own; rules
-            // are in plans too. What is known of them is looked at in `behind`.
+            // A write to a parent fires the triggers of its partitions, and partitions inherit the
+            // parent's. Rules affect plans too. `implicit_code` analyses those that are known.
             let hidden = !self.catalog.knows_behind() || (self.planning && self.has_rules(member));
             if member.has_triggers && hidden {
                 let name = format!("triggers of {}.{}", member.schema, member.name);
@@ -370,7 +374,7 @@ impl<'a> Walk<'a> {
         hooks.any(|hook| hook.event == writ_model::behind::HookEvent::Rule)
     }
 
-    /// Notes that all that a view reads may be written.
+    /// Records a possible write to everything that a view reads.
     pub(crate) fn write_all_below(&mut self, view: &Relation) {
         self.writing_view = true;
         self.views_seen.remove(&view.oid);
@@ -378,19 +382,20 @@ impl<'a> Walk<'a> {
         self.writing_view = false;
     }
 
-    /// Notes a write of one relation and nothing around it.
+    /// Records a write to one relation, without its parents, children or base relations.
     pub(crate) fn note_write(&mut self, relation: &Relation, columns: &[String]) {
         note(&mut self.writes, relation, columns);
     }
 
-    /// Notes a change of the definition of a relation and of those that share its rows.
+    /// Records DDL on a relation and on its partitions, parents and children.
     pub(crate) fn note_altered(&mut self, relation: &Relation) {
         for member in family(self.catalog, relation, false) {
             note(&mut self.writes, member, &[]);
         }
     }
 
-    /// Notes a read of a column of an entry; a target's masked columns cannot be read (see `mask`).
+    /// Records a read of one column of an entry, or of all if `column` is `None`. Refuses reads of
+    /// a target's masked columns (see `mask`).
     pub(crate) fn read_entry(&mut self, entry: &Entry, column: Option<&str>) {
         let Source::Relation { schema, name, columns, only } = &entry.source else { return };
         let Some(relation) = self.catalog.relation(schema, name) else {
@@ -412,13 +417,13 @@ impl<'a> Walk<'a> {
         if entry.target && !(is_view && self.may_look_below(relation, &wanted)) {
             let why = match self.keeping.is_definition() {
                 true => "a definition reads masked columns",
-                false => "the target of a change reads masked columns",
+                false => "the statement reads masked columns of the table that it modifies",
             };
             self.refuse_masked(relation, &wanted, why);
         }
     }
 
-    /// Notes that a server's relation outside the snapshot is read, though no column may be.
+    /// Records a read of a system relation outside the snapshot, even if no column is used.
     pub(crate) fn mention_system(&mut self, entry: &Entry) {
         if let Source::Relation { schema, name, .. } = &entry.source {
             at_place(&mut self.reads, (schema, name), |_| {});
@@ -427,7 +432,7 @@ impl<'a> Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Notes what an expression runs beside what its parts do.
+    /// Records the implicit code that an expression node runs, apart from that of its children.
     fn runs(&mut self, node: &NodeEnum) {
         match node {
             NodeEnum::AExpr(expression) => self.operator(&expression.name),
@@ -471,7 +476,8 @@ fn note(uses: &mut Uses, relation: &Relation, columns: &[String]) {
     });
 }
 
-/// Changes the uses of one relation. A name is copied only when it is new: nearly always it is not.
+/// Updates the recorded uses of one relation. The names are copied only for a new relation, which
+/// is rare.
 fn at_place(
     uses: &mut Uses,
     (schema, name): (&str, &str),

@@ -1,5 +1,5 @@
-//! Changes of a column's type that take every value as it is: they can neither fail nor show a value, so that migrations may
-//! make them where the column is masked.
+//! Recognises column type changes that preserve every value. They cannot fail or reveal a value, so
+//! migrations may apply them to masked columns.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::behind::{Hook, HookEvent};
@@ -10,12 +10,14 @@ use crate::parse;
 use crate::scope::family;
 use crate::walk::Walk;
 
-/// Types by the names that the grammar gives them, and as `format_type` prints them, from narrow to wide.
+/// The integer types from narrow to wide, each with its name in the grammar and its name from
+/// `format_type`.
 const INTEGERS: [(&str, &str); 3] = [("int2", "smallint"), ("int4", "integer"), ("int8", "bigint")];
 const VARYING: &str = "character varying";
 
 impl Walk<'_> {
-    /// Whether `definition` gives `column` a type that holds all values of the one it has, each as it is.
+    /// Returns true if `definition` gives `column` a type that holds all of its current values
+    /// unchanged.
     pub(crate) fn only_widens(
         &self,
         relation: &Relation,
@@ -37,7 +39,8 @@ impl Walk<'_> {
                 .is_none_or(|using| is_cast_of(using, &column.name, type_name))
     }
 
-    /// Whether code of users looks at the rows when they are written anew: checks, generated columns, indexes.
+    /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
+    /// generated columns or indexes.
     fn is_checked_by_users(&self, relation: &Relation) -> bool {
         let looks = |hook: &Hook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
         let family = family(self.catalog, relation, false);
@@ -50,7 +53,8 @@ impl Walk<'_> {
         }
         let name = match parse::strings(&to.names).as_slice() {
             [schema, name] if schema == "pg_catalog" => name.clone(),
-            // Where nothing comes before the server's own types: no schema of the path, and nothing that the text made.
+            // Only if nothing can shadow the built-in type: no earlier schema in the path, and no
+            // new object.
             [name]
                 if !self.has_changed()
                     && !self.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
@@ -83,7 +87,7 @@ fn integer_constant(node: &Node) -> Option<usize> {
     }
 }
 
-/// Whether `using` is the column itself, or a cast of it to the very type that it gets.
+/// Returns true if `using` is the column itself, or a cast of it to exactly the new type.
 fn is_cast_of(using: &Node, column: &str, type_name: &pb::TypeName) -> bool {
     match &using.node {
         Some(NodeEnum::ColumnRef(named)) => parse::strings(&named.fields) == [column],

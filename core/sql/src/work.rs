@@ -1,8 +1,10 @@
-//! What the server tells of its own work: WAL, positions, buffers, statistics, counters.
+//! Closes the side channels in PostgreSQL's reports of its own activity: WAL, positions, buffers,
+//! statistics and counters.
 //!
-//! What a change costs tells of the values that it replaced: a page image is shorter by what old and new row share, a row
-//! whose indexed columns stay as they are needs no index entry. So for who has something hidden there is a list of what is
-//! shown, and nothing else is (E3): columns of the server's relations, functions, options of EXPLAIN and VACUUM.
+//! The cost of a write leaks information about the values that it replaced. For example, a page
+//! image is shorter by what the old and new rows share, and a row with unchanged indexed columns
+//! needs no index entry. A masked principal therefore sees only an allowlist of system columns,
+//! functions, and options of EXPLAIN and VACUUM (E3).
 
 use std::collections::BTreeSet;
 
@@ -17,17 +19,17 @@ use crate::functions::{self, Tells};
 use crate::mask;
 use crate::system::SystemColumn;
 
-/// What the server's relations show.
+/// The allowlist of system relations and their columns.
 const RELATIONS: &str = include_str!("known/relations.txt");
-/// The tag of all that tells of the server's work.
+/// The tag of all columns that report server activity.
 pub const WORK_TAG: &str = "system.work";
-/// The column that policy is asked about for all of them.
+/// The column that represents all server activity columns when policy is evaluated.
 pub const WORK_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
-/// The options of EXPLAIN that tell of the plan and of rows, but not of the server's work.
+/// The EXPLAIN options that report the plan and row counts, but no server activity.
 const OPTIONS: [&str; 8] =
     ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
 
-/// Which columns of a relation of the server's are shown; `None`: all.
+/// Returns the allowed columns of a system relation, or `None` if all are allowed.
 fn shown(relation: &str) -> Option<BTreeSet<&'static str>> {
     for line in RELATIONS.lines().filter(|line| !line.starts_with('#')) {
         match line.split_once(':') {
@@ -41,7 +43,8 @@ fn shown(relation: &str) -> Option<BTreeSet<&'static str>> {
     Some(BTreeSet::new())
 }
 
-/// The server's own functions and relations of which nobody has said what they tell: they are closed (E2).
+/// Returns the built-in functions and system relations that are not classified. Access to them is
+/// denied by default (E2).
 #[must_use]
 pub fn unclassified(catalog: &Catalog) -> Vec<String> {
     let unsaid = |name: &str| {
@@ -63,7 +66,7 @@ pub fn unclassified(catalog: &Catalog) -> Vec<String> {
     functions.chain(relations.map(|r| format!("relation {}", r.name))).collect()
 }
 
-/// Hides what tells of the server's work.
+/// Adds masks for all system columns that report server activity.
 pub fn hide_work(catalog: &Catalog, masks: &mut ColumnMasks) {
     masks.hide_work();
     let Ok(tag) = WORK_TAG.parse::<Tag>() else { return };
@@ -77,7 +80,7 @@ pub fn hide_work(catalog: &Catalog, masks: &mut ColumnMasks) {
     }
 }
 
-/// The functions of a text that tell of the server's work.
+/// Returns a reason for each function in `facts` that reports server activity.
 pub(crate) fn functions(
     catalog: &Catalog,
     masks: &ColumnMasks,
@@ -91,8 +94,10 @@ pub(crate) fn functions(
     telling.map(|name| OpaqueReason::UntrustedFunction(name.to_owned())).collect()
 }
 
-/// Whether a text may have to be asked to tell less: EXPLAIN of a change, or of relations with masked columns, and
-/// upkeep, which counts what it finds. By the facts alone: texts with the same facts share what is decided.
+/// Returns true if a statement's options may need to be restricted: EXPLAIN of a prepared statement
+/// or of relations with masked columns, and maintenance commands, which report counts.
+///
+/// The result depends only on the facts, because statements with the same facts share a decision.
 pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
     if !masks.hides_work() {
         return false;
@@ -110,14 +115,15 @@ pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &Statement
         && (!facts.executes.is_empty() || used.any(|used| hidden(used.oid)))
 }
 
-/// Leaves out of a text what makes the server tell of its work. `costs`: and what the planner expects of masked columns.
+/// With `work`, removes the options that make PostgreSQL report its activity. With `costs`, also
+/// turns off the planner's estimates in EXPLAIN.
 pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) {
     for statement in &mut tree.stmts {
         match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
             Some(NodeEnum::ExplainStmt(explain)) => {
                 if work {
                     explain.options.retain(|option| OPTIONS.contains(&name_of(option)));
-                    // From 18 on ANALYZE has it on.
+                    // Since PostgreSQL 18, ANALYZE implies BUFFERS.
                     explain.options.push(off("buffers"));
                 }
                 if costs {

@@ -1,4 +1,5 @@
-//! The statements of a text as they are written, blanks and comments left out: so one is known again that another tool sends.
+//! Splits a query string into statements without white space and comments, so that a statement is
+//! recognised when another tool sends it.
 
 use std::ops::Range;
 
@@ -6,16 +7,17 @@ use pg_query::protobuf::Token;
 
 use crate::parse;
 
-/// One statement of a text.
+/// One statement of a query string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Written {
-    /// Where it stands, in bytes.
+    /// The statement's byte range in the query string.
     pub range: Range<usize>,
-    /// Its words, with a NUL behind each: no text has one.
+    /// The statement's tokens, each followed by a NUL, which cannot occur in SQL.
     pub words: String,
 }
 
-/// The statements of `text`, in their order. An error says why the server would not read it either.
+/// Returns the statements of `text` in order. Fails with the parser's message if `text` does not
+/// parse.
 pub fn written(text: &str) -> Result<Vec<Written>, String> {
     if text.trim().is_empty() {
         // The scanner's bindings do not expect a text without tokens.

@@ -1,4 +1,4 @@
-//! New rows that are made of masks: one is no record of anything, and is refused where the table has real values.
+//! Refuses inserted rows that consist of masks, if the table holds real values.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use crate::parse;
 use crate::walk::Walk;
 
 impl Walk<'_> {
-    /// New rows: one that is made of masks is no record of anything, and is refused where the table has real values.
+    /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
+    /// values.
     pub(crate) fn refuse_new_masks(
         &mut self,
         insert: &mut pb::InsertStmt,
@@ -64,7 +65,7 @@ impl Walk<'_> {
     }
 }
 
-/// What each row is made of where a query takes them from VALUES behind it.
+/// Returns the select list of a query that reads its rows from a VALUES subquery.
 fn cells_behind(select: &pb::SelectStmt) -> Option<Vec<Node>> {
     listed_behind(select)?;
     let cell = |target: &Node| {
@@ -81,7 +82,7 @@ fn cells_behind(select: &pb::SelectStmt) -> Option<Vec<Node>> {
     select.target_list.iter().map(cell).collect()
 }
 
-/// The columns by which ON CONFLICT finds the row that is there; `None`: not known.
+/// Returns the columns of the conflict target of ON CONFLICT, or `None` if they are unknown.
 fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
     let infer = conflict.infer.as_deref()?;
     let name = |element: &Node| match &element.node {
@@ -94,7 +95,8 @@ fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
     names.filter(|names| !names.is_empty() && infer.where_clause.is_none())
 }
 
-/// Where a row may be made of masks: the place of a cell, what stands there instead, and the values in it.
+/// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
+/// the SQL that replaces it, and the values of its placeholders.
 fn new_row(
     relation: &Relation,
     masked: &BTreeMap<String, ColumnMask>,
@@ -133,8 +135,8 @@ fn new_row(
         format!("EXISTS (SELECT FROM {table} WHERE {})", real.join(" OR ")),
     ];
     if !keys.is_empty() {
-        // The row may be there already: then it is changed.
-        // The client's expressions go into a subquery without LATERAL, which cannot see the table beside it (E7).
+        // The row may exist already, in which case it is updated. The client's expressions go into
+        // a subquery without LATERAL, which cannot see the table beside it (E7).
         let (mut given, mut met) = (Vec::new(), Vec::new());
         for key in keys {
             let cell = cells.get(columns.iter().position(|column| column == key)?)?;

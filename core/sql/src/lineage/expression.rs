@@ -1,4 +1,5 @@
-//! Lineage of expressions: which columns one looks at, and whether at one row or at many.
+//! Computes the lineage of expressions: the columns that each one reads, and whether it aggregates
+//! rows.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
@@ -8,7 +9,7 @@ use super::{COLUMNS_MAX, Column, Columns, Item, Pass, Scope, Sum, is_column};
 use crate::parse;
 use crate::scope::SYSTEM_COLUMNS;
 
-/// The server's aggregates by name; sorted.
+/// The names of the built-in aggregates, sorted.
 const AGGREGATES: &[&str] = &[
     "any_value",
     "array_agg",
@@ -113,7 +114,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Adds what an expression looks at.
+    /// Adds the columns that an expression reads to `sum`.
     pub(super) fn expression(&mut self, node: &'a Node, scope: &Scope<'a, '_>, sum: &mut Sum) {
         let Some(inner) = &node.node else { return };
         match inner {
@@ -175,7 +176,7 @@ impl<'a> Pass<'a> {
             Some(columns) => columns.iter().for_each(|c| self.add(sum, &c.value)),
             None => sum.unknown = true,
         }
-        // What decides on the rows of the subquery decides on its value.
+        // The columns that filter the subquery's rows also determine its value.
         let afford = self.afford(self.found.uses.len() - before);
         let decided = self.found.uses.get(before..).filter(|_| afford).unwrap_or_default();
         sum.unknown |= !afford;
@@ -252,7 +253,8 @@ impl<'a> Pass<'a> {
         sum.unknown = true;
     }
 
-    /// Adds the column of an item, where it has or may have one of that name.
+    /// Adds the column `name` of `item` to `sum`. Returns true if the item is known to have that
+    /// column.
     pub(super) fn item_column(&mut self, item: &Item<'a>, name: &str, sum: &mut Sum) -> bool {
         let place = item.renames.iter().position(|r| parse::string(r) == Some(name));
         match &item.columns {
@@ -279,7 +281,7 @@ impl<'a> Pass<'a> {
                 };
                 match found {
                     Some(found) => sum.sources.push(source(relation, found.number)),
-                    // Where a row is tells little of what is in it.
+                    // System columns reveal little about a row's contents.
                     None => return SYSTEM_COLUMNS.contains(&name),
                 }
                 true

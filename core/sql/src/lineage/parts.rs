@@ -1,4 +1,4 @@
-//! Small pieces of the lineage pass.
+//! Helper functions for the lineage pass.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;

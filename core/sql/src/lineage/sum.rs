@@ -1,13 +1,13 @@
-//! What an expression is made of, while it is walked.
+//! Accumulates the lineage of an expression during traversal.
 
 use writ_model::lineage::{Derivation, SourceColumn, Value};
 
-/// An expression while it is walked.
+/// The lineage collected so far for one expression.
 pub(super) struct Sum {
     pub(super) sources: Vec<SourceColumn>,
     pub(super) unknown: bool,
     pub(super) aggregate: bool,
-    /// Whether a value from below is already made of others.
+    /// True if an input value is already a transformation of other columns.
     pub(super) made: bool,
 }
 

@@ -246,7 +246,7 @@ fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
         "INSERT INTO people (id, name) VALUES (1, 'x') ON CONFLICT (id) DO UPDATE SET tier = people.name",
     ] {
         let out = run(&server, text);
-        assert!(out.contains("the target of a change reads masked columns"), "{text}: {out}");
+        assert!(out.contains("reads masked columns of the table that it modifies"), "{text}: {out}");
     }
 }
 
