@@ -1,4 +1,4 @@
-//! Changes that are approved before they run (C4), and what the names in them stand for.
+//! Pre-approved changes (C4), and digests of the definitions that their statements depend on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -7,39 +7,39 @@ use sha2::{Digest, Sha256};
 use writ_model::ahead::Digests;
 use writ_model::{ApprovalId, DatabaseName, PrincipalId, Timestamp};
 
-/// Half of a SHA-256: enough that nobody finds another text with the same.
+/// The first 16 bytes of a SHA-256 digest. This is enough to resist second-preimage attacks.
 pub type Half = [u8; 16];
 
-/// What names stand for: things by what they are called, each with how it is defined.
+/// Digests of the database objects that a statement's names resolve to, and of their definitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Footing {
-    /// Each thing's definition.
+    /// Maps the digest of each object's name to the digest of its definition.
     pub things: BTreeMap<Half, Half>,
-    /// What sort of thing it is, and its plain name, where that is known.
+    /// The aspect and unqualified name of each entry, where known.
     pub sorts: BTreeMap<Half, (Sort, String)>,
 }
 
-/// What of a thing is described.
+/// The aspect of a database object that a digest covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sort {
-    /// How names are looked up: the role, the search path, and temporary relations.
+    /// The context for name resolution: the role, the search path, and temporary relations.
     Lookup,
-    /// Which relation a name means.
+    /// The relation that a name resolves to.
     Identity,
-    /// Its columns and keys.
+    /// The relation's columns and keys.
     Shape,
-    /// What runs behind it: views, triggers, functions, operators.
+    /// Code that runs implicitly: views, triggers, functions and operators.
     Code,
 }
 
-/// Collects the parts of definitions, in no order: the server tells them in any.
+/// Builds a `Footing` from parts of definitions. The server may return the parts in any order.
 #[derive(Debug, Default)]
 pub(crate) struct Parts(BTreeMap<(Sort, String), (String, Vec<String>)>);
 
 impl Parts {
-    /// `name`: how a statement that defines the thing calls it.
+    /// Adds one part of a definition. `name` is the name that DDL uses for the object.
     pub(crate) fn add(&mut self, sort: Sort, thing: &dyn Debug, name: &str, part: &dyn Debug) {
-        // Texts are escaped in what `Debug` writes, so that no two different parts are written alike.
+        // `Debug` escapes strings, so different parts never have the same representation.
         let known = self.0.entry((sort, format!("{thing:?}"))).or_default();
         name.clone_into(&mut known.0);
         known.1.push(format!("{part:?}"));
@@ -73,7 +73,7 @@ fn halves(whole: [u8; 32]) -> [Half; 2] {
 }
 
 impl Footing {
-    /// For the wire and the log.
+    /// Returns the digests in the form used by RPCs and the event log.
     #[must_use]
     pub fn digests(&self) -> Digests {
         let whole = |(thing, definition): (&Half, &Half)| {
@@ -96,26 +96,27 @@ impl From<&Digests> for Footing {
     }
 }
 
-/// A change that somebody approved and that may run now.
+/// A pre-approved change that is ready to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApprovedChange {
-    /// Its request.
+    /// The id of the approval request.
     pub id: ApprovalId,
-    /// Who may run it.
+    /// The principal that may run the change.
     pub principal: PrincipalId,
-    /// In which database.
+    /// The database in which it may run.
     pub database: DatabaseName,
-    /// Its statements in their order: see [`statement`].
+    /// The digest of each statement, in order. See [`statement`].
     pub statements: Vec<[u8; 32]>,
-    /// What their names stood for when it was asked for.
+    /// The definitions that the statements depended on when approval was requested.
     pub footing: Footing,
-    /// The places of statements that have run.
+    /// The indexes of the statements that have already run.
     pub used: BTreeSet<u32>,
-    /// When it may run no more.
+    /// The time at which the approval expires.
     pub usable_until: Timestamp,
 }
 
-/// The digest of a statement: its words, and where it has values the types, formats and values of its Bind message.
+/// Returns the digest of a statement's SQL and, if it has parameters, of the types, formats and
+/// values in its Bind message.
 #[must_use]
 pub fn statement(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
     let mut hash = Sha256::new();
@@ -126,7 +127,8 @@ pub fn statement(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
     hash.finalize().into()
 }
 
-/// What stands in a [`Footing`] where `rule` held a statement when the change was asked for.
+/// Returns the [`Footing`] key which records that `rule` held `statement` when approval was
+/// requested.
 pub(crate) fn held_by(statement: &[u8; 32], rule: &str) -> Half {
     let mut hash = Sha256::new();
     hash.update(b"held by");

@@ -1,6 +1,7 @@
-//! Failed logins: who has to wait, and who is not heard for a while. An attacker locks out nobody but itself and those
-//! who come under the same name from the same network; whoever logged in from a network lately is let through whatever
-//! others do.
+//! Rate limits for failed logins.
+//!
+//! An attacker can lock out a user name only on the attacker's own network. Failures under other
+//! names or from other networks do not affect a client that recently logged in from its network.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -8,46 +9,52 @@ use std::net::IpAddr;
 use ahash::RandomState;
 use writ_model::{DurationMs, Timestamp};
 
-/// How long a failure counts, from the first one of its kind.
+/// The period over which failures are counted, starting at the first failure.
 pub const WINDOW: DurationMs = DurationMs::from_seconds(60);
-/// Failures under one name from one network, of what can be guessed: after so many, that name is not heard from there
-/// until the window ends.
+/// The limit on wrong passwords for one user name from one network. Once it is reached, that name
+/// is refused from that network until the window ends.
 pub const FAILURES_OF_NAME_MAX: u32 = 5;
-/// Failures from one network, whatever the names: the same for those that never logged in from there.
+/// The limit on failures from one network under any name. Once it is reached, names that have not
+/// recently logged in from that network are refused.
 pub const FAILURES_OF_NETWORK_MAX: u32 = 50;
-/// Failures under one name from all networks, of what can be guessed: after so many, those that never logged in so from theirs wait.
+/// The limit on wrong passwords for one user name from all networks. Once it is reached, logins are
+/// delayed, except from networks where the name recently logged in.
 pub const FAILURES_EVERYWHERE_MAX: u32 = 100;
-/// How long they wait for their answer.
+/// The delay applied once [`FAILURES_EVERYWHERE_MAX`] is reached.
 pub const WAIT: DurationMs = DurationMs::from_seconds(1);
-/// How long it is remembered who logged in from where.
+/// How long a successful login from a network is remembered.
 pub const KNOWN_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// Counts that are kept at once; a new one takes the place of the oldest. Of those who logged in, as many again.
+/// The maximum number of failure counters. A new counter evicts the oldest. Successful logins have
+/// a separate limit of the same size.
 pub const COUNTS_MAX: usize = 65_536;
 
-/// The bits of an IPv6 address that one customer of a provider has alike, at least.
+/// The length of the IPv6 prefix that is treated as one network. Providers assign a customer at
+/// least a /64.
 const IPV6_NETWORK_BITS: u32 = 64;
 
-/// What failed.
+/// The kind of credential that was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// A password: another one may be the right one.
+    /// A wrong password. Passwords can be guessed.
     Password,
-    /// A token that nobody signed. To try others leads nowhere, and takes no name away from who has a good one.
+    /// A token without a valid signature. Tokens cannot be guessed, so this counts only against the
+    /// network and not against the user name.
     Token,
 }
 
-/// What becomes of a try.
+/// The rate limiter's decision on a login attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is heard.
+    /// Process the attempt now.
     Go,
-    /// It is heard after so long.
+    /// Process the attempt after this delay.
     Wait(DurationMs),
-    /// It is not heard; the next one is, after so long.
+    /// Refuse the attempt. The client may retry after this delay.
     Refuse(DurationMs),
 }
 
-/// The network that an address counts for: IPv4 addresses alone, IPv6 addresses by their first 64 bits.
+/// Returns the network that `address` is counted under: the whole IPv4 address, or the first 64
+/// bits of an IPv6 address.
 #[must_use]
 pub fn network(address: IpAddr) -> u128 {
     match address.to_canonical() {
@@ -56,18 +63,18 @@ pub fn network(address: IpAddr) -> u128 {
     }
 }
 
-/// One count, and when it began.
+/// A counter and the time at which it started.
 #[derive(Debug, Clone, Copy)]
 struct Count {
     since: Timestamp,
     number: u32,
 }
 
-/// Counts that end after a while, the oldest first.
+/// Counters that expire after a fixed period, oldest first.
 #[derive(Debug)]
 struct Counts {
     lasts: DurationMs,
-    /// By a keyed hash: nobody can choose names that fall together.
+    /// Indexed by a keyed hash, so that an attacker cannot choose names that collide.
     counts: HashMap<u64, Count>,
     /// The keys of `counts`, the oldest first.
     order: VecDeque<u64>,
@@ -78,7 +85,7 @@ impl Counts {
         Self { lasts, counts: HashMap::new(), order: VecDeque::new() }
     }
 
-    /// The number under `key`, and how long it still counts.
+    /// Returns the count for `key` and the time until it expires.
     fn get(&self, key: u64, now: Timestamp) -> Option<(u32, DurationMs)> {
         let Count { since, number } = self.counts.get(&key)?;
         let left = since.plus(self.lasts).since(now);
@@ -104,7 +111,7 @@ impl Counts {
         }
     }
 
-    /// Forgets what has ended: each is looked at once, so this costs no more than counting did.
+    /// Removes expired counters. Each is visited once, so the amortized cost is constant.
     fn forget(&mut self, now: Timestamp) {
         while let Some(oldest) = self.order.front() {
             if self.get(*oldest, now).is_some() {
@@ -121,7 +128,7 @@ impl Counts {
     }
 }
 
-/// Failed logins at one edge.
+/// Tracks the failed logins of one edge.
 #[derive(Debug)]
 pub struct Attempts {
     hasher: RandomState,
@@ -130,7 +137,7 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    /// Nothing yet; the seed must come from a secure source of randomness.
+    /// Creates an empty tracker. `seed` must come from a secure source of randomness.
     #[must_use]
     pub fn new(seed: [u64; 4]) -> Self {
         let [a, b, c, d] = seed;
@@ -149,7 +156,8 @@ impl Attempts {
         [of_name, of_network, everywhere]
     }
 
-    /// What becomes of a try under `name`, which nobody needs to have, from `address`.
+    /// Decides whether to process a login as `name` from `address`. The name does not have to
+    /// exist.
     #[must_use]
     pub fn verdict(&self, name: &str, address: IpAddr, now: Timestamp) -> Verdict {
         let [of_name, of_network, everywhere] = self.keys(name, address);
@@ -171,7 +179,7 @@ impl Attempts {
         }
     }
 
-    /// A try failed.
+    /// Records a failed login.
     pub fn failed(&mut self, what: Failure, name: &str, address: IpAddr, now: Timestamp) {
         let [of_name, of_network, everywhere] = self.keys(name, address);
         self.failures.add(of_network, now);
@@ -181,20 +189,20 @@ impl Attempts {
         }
     }
 
-    /// A try was good.
+    /// Records a successful login.
     pub fn succeeded(&mut self, name: &str, address: IpAddr, now: Timestamp) {
         let [of_name, ..] = self.keys(name, address);
         self.failures.clear(of_name);
         self.known.add(of_name, now);
     }
 
-    /// How many counts are kept.
+    /// Returns the number of counters in memory.
     #[must_use]
     pub fn len(&self) -> usize {
         self.failures.counts.len() + self.known.counts.len()
     }
 
-    /// Whether nobody failed or logged in lately.
+    /// Returns true if no failed or successful login is being tracked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

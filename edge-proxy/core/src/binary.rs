@@ -1,5 +1,7 @@
-//! Values that drivers send in PostgreSQL's binary formats, as people read them: asyncpg, pgx and Npgsql bind everything so,
-//! and an auditor or approver has to see which order it was. Formats: the `…send` functions of each type in the server's source.
+//! Renders parameter values from PostgreSQL's binary formats as text.
+//!
+//! asyncpg, pgx and Npgsql bind every value in binary, and auditors and approvers need to read
+//! those values. The formats are defined by each type's `…send` function in the PostgreSQL source.
 
 use std::fmt::Write;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -8,14 +10,15 @@ use time::{Date, Duration, PrimitiveDateTime, Time};
 
 use crate::frame::take_array;
 
-/// Types from here on are users' own, and those of extensions.
+/// The first OID of user-defined and extension types.
 const FIRST_USER_OID: u32 = 16_384;
 /// The Julian day of 2000-01-01, from which dates count.
 const EPOCH_JULIAN_DAY: i32 = 2_451_545;
-/// Dimensions of an array, at most.
+/// The maximum number of dimensions of an array.
 const DIMENSIONS_MAX: usize = 6;
 
-/// The value as the server would write it; `None` where the type is not known, or the bytes are not one of its values.
+/// Returns the value in PostgreSQL's text format, or `None` if the type is unknown or the bytes are
+/// not a valid value of it.
 pub(crate) fn text(oid: u32, bytes: &[u8]) -> Option<String> {
     let mut out = String::new();
     put(oid, bytes, &mut out)?;
@@ -40,7 +43,7 @@ fn put(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
             let micros = i64::from_be_bytes(take_array(&mut rest)?);
             let days = i32::from_be_bytes(take_array(&mut rest)?);
             let months = i32::from_be_bytes(whole(rest)?);
-            // In ISO 8601's words, which the server reads as well.
+            // ISO 8601 format, which PostgreSQL also accepts.
             let (seconds, part) = (micros / 1_000_000, (micros % 1_000_000).abs());
             write!(out, "P{months}M{days}DT{seconds}.{part:06}S")
         }
@@ -68,7 +71,7 @@ fn put(oid: u32, bytes: &[u8], out: &mut String) -> Option<()> {
         | 1231
         | 2951
         | 3807 => return array(bytes, out),
-        // Enumerations, citext and domains over texts are sent as texts.
+        // Enums, citext and domains over text types are sent as text.
         FIRST_USER_OID.. => {
             let text = std::str::from_utf8(bytes).ok()?;
             return (!text.contains(char::is_control)).then(|| out.push_str(text));
@@ -123,7 +126,8 @@ fn timestamp(micros: i64, zone: &str, out: &mut String) -> Option<()> {
     Some(())
 }
 
-/// Digits of 10,000 each, of which the first counts 10,000 to the power of `weight`.
+/// Renders a `numeric`. Its digits are in base 10,000, and the first is multiplied by 10,000 to the
+/// power of `weight`.
 fn numeric(bytes: &[u8], out: &mut String) -> Option<()> {
     const NEGATIVE: u16 = 0x4000;
     let mut rest = bytes;
@@ -251,7 +255,8 @@ mod tests {
         text(oid, &bytes)
     }
 
-    /// The bytes are what PostgreSQL 17's `int8send`, `numeric_send` and the like answer for the value beside them.
+    /// The bytes are the output of PostgreSQL 17's `int8send`, `numeric_send` and so on for the
+    /// expected value.
     #[test]
     fn values_are_as_the_server_writes_them() {
         for (oid, hex, expected) in [

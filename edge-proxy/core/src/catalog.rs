@@ -1,8 +1,9 @@
-//! How an edge asks a database what it contains, and reads the answers.
+//! The queries that read a database's catalog, and the parsers for their results.
 //!
-//! Every name in these queries, operators included, is qualified with `pg_catalog`: a session's `search_path` cannot
-//! put something else in its place. Run [`CATALOG_QUERY`] where `search_path` is `pg_catalog` alone: PostgreSQL then
-//! qualifies every other name in the view definitions that it prints.
+//! Every name in these queries, including operators, is qualified with `pg_catalog`, so a session's
+//! `search_path` cannot substitute another object. Run [`CATALOG_QUERY`] with `search_path` set to
+//! `pg_catalog` only. PostgreSQL then qualifies every other name in the view definitions that it
+//! prints.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +18,21 @@ pub use unread::{
     parse_definitions,
 };
 
-/// Yields one row with one text column: all that [`parse_catalog`] needs, as JSON.
+/// Returns one row with one text column: the JSON input of [`parse_catalog`].
 ///
-/// Rows are arrays in the order of `RelationRow`, `ColumnRow` and `FunctionRow`. Temporary relations are left out:
-/// they belong to one session, which [`NAMES_QUERY`] asks about its own. System views come without definitions.
-/// All functions are listed, the server's own too: a name that neither has is not taken for the server's (E2). What
-/// runs behind statements is in `behind`: see that module. To print definitions waits for what others have locked:
-/// [`catalog_query_without`] asks for the rest.
+/// Rows are arrays in the field order of `RelationRow`, `ColumnRow` and `FunctionRow`. Temporary
+/// relations are omitted, because each session reads its own with [`NAMES_QUERY`]. System views
+/// have no definitions. All functions are listed, including built-in ones, so that an unknown name
+/// is not assumed to be built in (E2). The `behind` key describes code that statements run
+/// implicitly.
+///
+/// Printing a definition blocks on other sessions' locks. [`catalog_query_without`] omits the
+/// definitions that would block.
 pub const CATALOG_QUERY: &str =
     concat!(include_str!("catalog/relations.sql"), include_str!("catalog/behind.sql"));
 
-/// Has the server print names as [`CATALOG_QUERY`] needs them, on a connection that is a client's and within its
-/// transaction. What the client had set is kept, for [`PRINT_AS_BEFORE`].
+/// Applies the settings that [`CATALOG_QUERY`] needs, inside a client's transaction. Saves the
+/// client's values for [`PRINT_AS_BEFORE`].
 pub const PRINT_PLAINLY: &str = r#"
 SELECT pg_catalog.set_config('writ.search_path', pg_catalog.current_setting('search_path'), true),
   pg_catalog.set_config('writ.client_encoding', pg_catalog.current_setting('client_encoding'), true),
@@ -41,8 +45,8 @@ SELECT pg_catalog.set_config('writ.search_path', pg_catalog.current_setting('sea
   pg_catalog.set_config('standard_conforming_strings', 'on', true)
 "#;
 
-/// Sets again, until the end of the transaction, what [`PRINT_PLAINLY`] kept. A setting that the client made for the
-/// session lasts longer, as it would have.
+/// Restores the values saved by [`PRINT_PLAINLY`] for the rest of the transaction. The client's
+/// session-level settings outlast the transaction as usual.
 pub const PRINT_AS_BEFORE: &str = r#"
 SELECT pg_catalog.set_config('search_path', pg_catalog.current_setting('writ.search_path'), true),
   pg_catalog.set_config('client_encoding', pg_catalog.current_setting('writ.client_encoding'), true),
@@ -51,8 +55,11 @@ SELECT pg_catalog.set_config('search_path', pg_catalog.current_setting('writ.sea
     pg_catalog.current_setting('writ.standard_conforming_strings'), true)
 "#;
 
-/// The same after [`SET_MARK`], where nothing has to be kept; and has the server plan as it would by itself. A client may
-/// have set that every scan runs in parallel or none is sequential: [`CATALOG_QUERY`] takes many seconds then.
+/// Like [`PRINT_PLAINLY`], but for use after [`SET_MARK`], where the client's values need not be
+/// saved.
+///
+/// Also resets planner settings. If a client has forced parallel scans or disabled sequential
+/// scans, [`CATALOG_QUERY`] can take many seconds.
 pub const ASK_PLAINLY: &str = r#"
 SELECT pg_catalog.set_config('search_path', 'pg_catalog', true),
   pg_catalog.set_config('client_encoding', 'UTF8', true),
@@ -70,23 +77,27 @@ SELECT pg_catalog.set_config('search_path', 'pg_catalog', true),
   pg_catalog.set_config('enable_sort', 'on', true)
 "#;
 
-/// Makes a savepoint, so that what a question locks and sets is let go with [`BACK_TO_MARK`] and not at the end of the
-/// client's transaction.
+/// Creates a savepoint, so that [`BACK_TO_MARK`] can release a probe's locks and undo its settings
+/// before the client's transaction ends.
 pub const SET_MARK: &str = "SAVEPOINT writ_probe";
 
-/// Undoes what came after [`SET_MARK`].
+/// Rolls back to the savepoint created by [`SET_MARK`].
 pub const BACK_TO_MARK: &str = "ROLLBACK TO SAVEPOINT writ_probe";
 
-/// Ends what [`SET_MARK`] began: a savepoint of the client's of that name is in force again.
+/// Releases the savepoint created by [`SET_MARK`]. A client savepoint with the same name becomes
+/// visible again.
 pub const DROP_MARK: &str = "RELEASE SAVEPOINT writ_probe";
 
-/// Yields one row with one text column that changes whenever DDL changed what [`CATALOG_QUERY`] would say.
+/// Returns one row with one text column, whose value changes whenever DDL changes the result of
+/// [`CATALOG_QUERY`].
 ///
-/// Each part counts the user-made rows of a system catalog and sums a hash of every row's version. A maximum of `xmin`
-/// would not do: a transaction that began earlier may commit later. ANALYZE leaves no new version; so the order of
-/// magnitude of each row estimate is part of the hash, and whether a table that was never analysed has rows. Its cost is
-/// one pass over `pg_attribute`: about 1 to 3 ms where there are few tables, 30 to 50 ms for a thousand tables of ten
-/// columns on a busy machine.
+/// Each part counts the user-defined rows of a system catalog and sums a hash of every row's
+/// version. The maximum `xmin` is not enough, because a transaction that began earlier may commit
+/// later. ANALYZE creates no new row version, so the hash also covers the order of magnitude of
+/// each row estimate, and whether a table that was never analysed has rows.
+///
+/// The cost is one pass over `pg_attribute`: about 1 to 3 ms with few tables, and 30 to 50 ms for a
+/// thousand tables of ten columns on a busy machine.
 pub const CATALOG_FINGERPRINT_QUERY: &str = r#"
 SELECT pg_catalog.md5(pg_catalog.concat_ws(' ',
   pg_catalog.current_setting('server_version_num'),
@@ -179,70 +190,71 @@ SELECT pg_catalog.md5(pg_catalog.concat_ws(' ',
 ))
 "#;
 
-/// Yields one row of text columns that says what names mean in the session that asks: see [`NamesRow`].
+/// Returns one row of text columns that describes name resolution in the current session. See
+/// [`NamesRow`].
 pub const NAMES_QUERY: &str = include_str!("catalog/names.sql");
 
-/// The server's own default of `search_path`.
+/// PostgreSQL's default `search_path`.
 const DEFAULT_PATH: &str = "\"$user\", public";
 
-/// How many columns [`NAMES_QUERY`] yields.
+/// The number of columns that [`NAMES_QUERY`] returns.
 const NAMES_COLUMNS: usize = 8;
 
-/// What names mean in one session at one moment.
+/// The state that determines name resolution in one session, as returned by [`NAMES_QUERY`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamesRow {
-    /// `current_user`: the role whose rights hold.
+    /// `current_user`: the role whose privileges apply.
     pub role: String,
-    /// `current_schemas(true)`: existing schemas in the order in which unqualified names are looked up, with the
-    /// implicit ones (`pg_temp_N` where the session has made one, `pg_catalog`). Before them `pg_temp` where that is the
-    /// place for what is made without a schema.
+    /// `current_schemas(true)`: the existing schemas in lookup order, including the implicit
+    /// `pg_catalog` and, if the session has created it, `pg_temp_N`. The list starts with `pg_temp`
+    /// if unqualified objects would be created there.
     pub search_path: Vec<String>,
     /// Whether backslashes in plain string literals are ordinary characters.
     pub standard_conforming_strings: bool,
-    /// Names of the session's own temporary relations, which hide others of the same name.
+    /// The session's temporary relations. They shadow other relations with the same name.
     pub temp_relations: Vec<String>,
-    /// Schemas that the setting `search_path` names and that `search_path` leaves out: they are not there, or not for this role.
+    /// Schemas in the `search_path` setting that do not exist or that this role cannot use.
     pub missing: Vec<String>,
-    /// The schemas that the login's own setting of `search_path` names; without one the server's, `"$user", public`.
+    /// The schemas in the login role's own `search_path` setting. Defaults to `"$user", public`.
     pub login_path: Vec<String>,
-    /// Those of the temporary relations that run something of their own: views, and tables with triggers or rules.
+    /// The temporary relations that run code: views, and tables with triggers or rules.
     pub temp_active: Vec<String>,
-    /// The encoding of the client's texts, by the server's name for it.
+    /// PostgreSQL's name for the client encoding.
     pub client_encoding: String,
 }
 
-/// Why an answer about the catalog could not be read.
+/// An error parsing the result of a catalog query.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    /// The text is not the JSON that the query builds.
+    /// The result is not the JSON that the query builds.
     #[error(
         "the database's catalog could not be read ({0}); check that the server is PostgreSQL 14 or later"
     )]
     Json(String),
-    /// A letter of `relkind` or `provolatile` that PostgreSQL did not have when this was written.
+    /// An unknown code, such as a `relkind` or `provolatile` added by a newer PostgreSQL.
     #[error(
-        "the database's catalog has the {what} `{letter}`, which is not known; upgrade the edge"
+        "unknown {what} `{letter}` in the database's catalog; upgrade the edge"
     )]
     Letter {
-        /// What the letter stands for.
+        /// The attribute that the code describes.
         what: &'static str,
-        /// The letter.
+        /// The unknown code.
         letter: String,
     },
-    /// The row has another number of columns.
+    /// The row has an unexpected number of columns.
     #[error(
-        "the session's names came with {found} columns instead of {NAMES_COLUMNS}; upgrade the edge"
+        "the name resolution query returned {found} columns instead of {NAMES_COLUMNS}; upgrade the edge"
     )]
     Columns {
-        /// How many there were.
+        /// The number of columns received.
         found: usize,
     },
-    /// A column is NULL, or no UTF-8 in hexadecimal digits.
+    /// A column is NULL or is not hex-encoded UTF-8.
     #[error(
-        "column {column} of the session's names is NULL or not what was asked for; upgrade the edge"
+        "column {column} of the name resolution query is NULL or malformed; upgrade the edge"
     )]
     Text {
-        /// The column, 1 for the first.
+        /// The column number, starting at 1.
         column: usize,
     },
 }
@@ -281,26 +293,26 @@ struct ColumnRow(i16, String, String, char, bool, bool);
 #[derive(Deserialize)]
 struct FunctionRow(u32, String, String, String, String, bool);
 
-/// A catalog, and what could not be read of it.
+/// A parsed catalog, with the list of definitions that could not be read.
 #[derive(Debug, Clone)]
 pub struct CatalogReading {
-    /// What the database contains.
+    /// The catalog.
     pub catalog: Catalog,
-    /// The definitions that were left out of the answer.
+    /// The definitions that were omitted from the result.
     pub unread: Definitions,
-    /// Relations that were made in the transaction that asked, by oid.
+    /// The OIDs of relations created by the transaction that ran the query.
     pub own: BTreeSet<u32>,
-    /// Whether that transaction sees others' definitions as they were when it began, and not as the server has them.
+    /// True if that transaction has a fixed snapshot, and so misses later DDL by other sessions.
     pub is_fixed: bool,
 }
 
-/// Reads what [`CATALOG_QUERY`] yields.
+/// Parses the result of [`CATALOG_QUERY`].
 pub fn parse_catalog(json: &str) -> Result<Catalog, CatalogError> {
     Ok(parse_catalog_after(json, None)?.catalog)
 }
 
-/// Reads what [`catalog_query_without`] yields. `before`: the catalog until now, whose definitions stay for those that were
-/// left out and have not changed.
+/// Parses the result of [`catalog_query_without`]. Omitted definitions that have not changed are
+/// copied from the previous catalog, `before`.
 pub fn parse_catalog_after(
     json: &str,
     before: Option<&Catalog>,
@@ -368,7 +380,7 @@ fn function(row: FunctionRow) -> Result<Function, CatalogError> {
     Ok(Function { oid, schema, name, language, volatility, security_definer })
 }
 
-/// Reads the row that [`NAMES_QUERY`] yields, in text format.
+/// Parses the text-format row returned by [`NAMES_QUERY`].
 pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NamesRow, CatalogError> {
     let [role, search_path, strings, temp_relations, setting, temp_active, login, encoding] =
         columns
@@ -378,7 +390,7 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NamesRow, CatalogError> 
     let role = hex(1, *role)?;
     let search_path: Vec<String> =
         serde_json::from_str(&hex(2, *search_path)?).map_err(json_error)?;
-    // The schema of the role's own name is not there in most databases.
+    // Most databases have no schema named after the role.
     let implicit = |s: &str| s == "$user" || s.starts_with("pg_temp") || s == "pg_catalog";
     let mut missing =
         writ_sql::schemas_of(&hex(5, *setting)?).ok_or(CatalogError::Text { column: 5 })?;
@@ -400,7 +412,8 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NamesRow, CatalogError> 
     })
 }
 
-/// A text that came as the hexadecimal digits of its UTF-8: such an answer is read alike in every `client_encoding`.
+/// Decodes hex-encoded UTF-8. The query uses hex so that its result is the same in every
+/// `client_encoding`.
 fn hex(column: usize, value: Option<&[u8]>) -> Result<String, CatalogError> {
     let digits = text(column, value)?.as_bytes();
     let digit =

@@ -1,48 +1,50 @@
-//! Whom a client's certificate names. That it is a good one has been checked before.
+//! Maps a client certificate to a principal. The caller has already verified the certificate.
 
 use writ_model::PrincipalId;
 use writ_model::config::EdgeConfig;
 use writ_model::ids::PrincipalKind;
 use writ_model::login::CertificateNames;
 
-/// What comes before a principal's id in a certificate's URI.
+/// The prefix of a certificate URI that contains a principal id.
 pub const URI_PREFIX: &str = "writ://principal/";
 
 /// The names in a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Named {
-    /// The URIs among its alternative names.
+    /// The URIs among the subject alternative names.
     pub uris: Vec<String>,
     /// The common names of its subject.
     pub common_names: Vec<String>,
 }
 
-/// Why a certificate names nobody.
+/// An error mapping a certificate to a principal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// No name that this environment looks at.
+    /// The certificate has no name of a type that this environment accepts.
     #[error("the client certificate names no principal")]
     Nobody,
-    /// Two names would be two identities.
+    /// The certificate has more than one candidate name.
     #[error("the client certificate names more than one principal")]
     Several,
-    /// A name that cannot be one.
-    #[error("the client certificate names {0:?}, which is no principal's id")]
+    /// The URI does not contain a valid principal id.
+    #[error("the client certificate names {0:?}, which is not a valid principal id")]
     NoId(String),
-    /// A name that is not known, or that several have.
-    #[error("the client certificate names {0:?}, which is not exactly one principal")]
+    /// The common name matches no principal, or more than one.
+    #[error("the client certificate names {0:?}, which does not match exactly one principal")]
     NotOne(String),
 }
 
 impl Named {
-    /// Whether a URI names a principal, so that no common name is looked at.
+    /// Returns true if a URI names a principal. Common names are then ignored.
     #[must_use]
     pub fn has_id(&self) -> bool {
         self.uris.iter().any(|uri| uri.starts_with(URI_PREFIX))
     }
 
-    /// The principal. A URI counts first; a common name only where `rule` says so and there is no such URI, as an id
-    /// or as a name that just one principal has.
+    /// Returns the principal that the certificate identifies.
+    ///
+    /// A URI takes precedence. Without one, the common name is used if `rule` allows it. It must be
+    /// a principal id or the name of exactly one principal.
     pub fn principal(
         &self,
         rule: CertificateNames,

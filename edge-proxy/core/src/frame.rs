@@ -1,4 +1,5 @@
-//! PostgreSQL frames as raw bytes: a tag, a length, a body. Nothing here decodes more than it is asked to.
+//! Parses PostgreSQL protocol frames (tag, length, body) from raw bytes. Each function decodes only
+//! what its caller needs.
 
 /// The bytes before a frame's body: the tag and the length.
 pub const HEADER_BYTES: usize = 5;
@@ -8,20 +9,20 @@ pub const FRAME_BYTES_MAX: usize = 1 << 30;
 /// One frame's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// What sort of message it is.
+    /// The message type.
     pub tag: u8,
     /// The whole frame's length, header included.
     pub total: usize,
 }
 
-/// What the start of a buffer holds.
+/// The result of scanning the start of a buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scan {
     /// Fewer than [`HEADER_BYTES`] bytes.
     Incomplete,
-    /// A header; the body may not be there yet.
+    /// A valid header. The body may be incomplete.
     Frame(Header),
-    /// A length that no frame can have (E1: not guessed at).
+    /// An invalid length. The edge does not try to recover from it (E1).
     Malformed(i32),
 }
 
@@ -48,13 +49,13 @@ pub fn body(frame: &[u8]) -> &[u8] {
     frame.get(HEADER_BYTES..).unwrap_or_default()
 }
 
-/// Takes what precedes the next zero byte off the front of `rest`.
+/// Takes a NUL-terminated string off the front of `rest`.
 #[inline]
 pub fn take_cstr<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     take_before(rest.iter().position(|b| *b == 0)?, rest)
 }
 
-/// [`take_cstr`] for a statement's text, which is long enough for a search of many bytes at once to pay.
+/// Like [`take_cstr`], but uses a vectorized search, which is faster for long strings such as SQL.
 fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     take_before(memchr::memchr(0, rest)?, rest)
 }
@@ -79,17 +80,17 @@ const BINARY: u16 = 1;
 /// One column of a RowDescription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DescribedColumn {
-    /// The relation that it is of, by its oid; 0: of none, because it is made of something.
+    /// The OID of the source relation, or 0 for a computed column.
     pub table: u32,
-    /// Its number there.
+    /// The column's number in that relation.
     pub column: i16,
-    /// Its type's oid.
+    /// The OID of the column's type.
     pub kind: u32,
-    /// Whether its values come in binary.
+    /// True if values are sent in binary format.
     pub is_binary: bool,
 }
 
-/// The columns in the body of a RowDescription; `None` where it is malformed.
+/// Parses the body of a RowDescription. Returns `None` if it is malformed.
 #[must_use]
 pub fn row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
     let mut rest = body;
@@ -108,7 +109,8 @@ pub fn row_description(body: &[u8]) -> Option<Vec<DescribedColumn>> {
     Some(columns)
 }
 
-/// The text of a Query message; `None` where it is not one zero-terminated text and nothing more.
+/// Returns the SQL of a Query message, or `None` unless the body is exactly one NUL-terminated
+/// string.
 #[must_use]
 pub fn query_text(body: &[u8]) -> Option<&[u8]> {
     let mut rest = body;
@@ -121,7 +123,7 @@ pub fn query_text(body: &[u8]) -> Option<&[u8]> {
 pub struct Parse<'a> {
     /// The statement's name; empty for the unnamed one.
     pub name: &'a [u8],
-    /// The text.
+    /// The SQL.
     pub text: &'a [u8],
     /// The parameter types as sent: a count and OIDs.
     pub types: &'a [u8],
@@ -138,10 +140,11 @@ pub fn parse(body: &[u8]) -> Option<Parse<'_>> {
     (rest.len() == count * 4).then_some(Parse { name, text, types })
 }
 
-/// The server tells statements and portals apart by so many bytes of their names.
+/// The number of significant bytes in a statement or portal name.
 pub const NAME_BYTES: usize = 63;
 
-/// The name of a statement or portal as the server tells it from others (E1): two that it takes for one are one.
+/// Takes a statement or portal name and truncates it as PostgreSQL does, so that the edge and the
+/// server agree on which names are equal (E1).
 fn take_name<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let name = take_cstr(rest)?;
     Some(name.get(..NAME_BYTES).unwrap_or(name))
@@ -158,7 +161,7 @@ pub struct Bind<'a> {
     pub tail: &'a [u8],
 }
 
-/// Reads a Bind message's body; the values are only walked, not decoded.
+/// Parses a Bind message's body. Values are checked for length but not decoded.
 #[must_use]
 pub fn bind(body: &[u8]) -> Option<Bind<'_>> {
     let mut rest = body;
@@ -172,14 +175,14 @@ pub fn bind(body: &[u8]) -> Option<Bind<'_>> {
 /// The values of a Bind message.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Bound<'a> {
-    /// Formats and values, as they came.
+    /// The format codes and values, as received.
     pub tail: &'a [u8],
-    /// The parameters' types: how many, then the OID of each; fewer or 0 where they are not known.
+    /// The parameter types: a count, then one OID each. An unknown type is missing or 0.
     pub types: &'a [u8],
 }
 
 impl Bound<'_> {
-    /// The type of the value at `index`; 0: not known.
+    /// Returns the type OID of the value at `index`, or 0 if it is unknown.
     #[must_use]
     pub fn type_at(&self, index: u32) -> u32 {
         let at = usize::try_from(index).map_or(usize::MAX, |index| 2 + 4 * index);
@@ -188,7 +191,7 @@ impl Bound<'_> {
     }
 }
 
-/// Whether any value of a Bind message may be in binary format.
+/// Returns true if any value of a Bind message may be in binary format.
 #[must_use]
 pub fn has_binary(tail: &[u8]) -> bool {
     let mut rest = tail;
@@ -197,8 +200,8 @@ pub fn has_binary(tail: &[u8]) -> bool {
     codes.into_iter().any(|code| code != [0, 0])
 }
 
-/// Calls `each` with every value of a Bind message's tail: whether it is binary, and its bytes (`None`: NULL).
-/// Returns how many there are; `None` where the tail is malformed.
+/// Calls `each` for every value in a Bind message's tail, with a flag for binary format and the
+/// bytes (`None` for NULL). Returns the number of values, or `None` if the tail is malformed.
 pub fn walk_values<'a>(tail: &'a [u8], each: impl FnMut(bool, Option<&'a [u8]>)) -> Option<u32> {
     let mut rest = tail;
     let count = take_values(&mut rest, each)?;
@@ -237,9 +240,9 @@ fn take_values<'a>(
 pub struct FunctionCall {
     /// `pg_proc.oid` of the function.
     pub oid: u32,
-    /// How many arguments there are.
+    /// The number of arguments.
     pub arguments: u32,
-    /// Formats and values, written as the tail of a Bind message has them.
+    /// The format codes and values, encoded like the tail of a Bind message.
     pub tail: Vec<u8>,
 }
 
@@ -293,7 +296,7 @@ pub fn error_field(body: &[u8], wanted: u8) -> Option<&[u8]> {
     }
 }
 
-/// The columns of a DataRow; `None` inside for NULL.
+/// Returns the columns of a DataRow, with `None` for NULL.
 #[must_use]
 pub fn data_row(body: &[u8]) -> Option<Vec<Option<&[u8]>>> {
     let mut rest = body;
@@ -312,7 +315,7 @@ pub fn data_row(body: &[u8]) -> Option<Vec<Option<&[u8]>>> {
     rest.is_empty().then_some(columns)
 }
 
-/// The rows that a command tag counts: the last word of `SELECT 5`, `INSERT 0 3`, `DELETE 2`.
+/// Returns the row count of a command tag: the last word of `SELECT 5`, `INSERT 0 3` or `DELETE 2`.
 #[must_use]
 pub fn rows_of_tag(tag: &[u8]) -> u64 {
     let digits = tag.rsplit(|b| *b == b' ').next().unwrap_or_default();

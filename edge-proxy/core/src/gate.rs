@@ -1,4 +1,5 @@
-//! What the session asks before any byte of a statement goes on (E1).
+//! The interface through which a session gets a decision before it forwards any byte of a statement
+//! (E1).
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,12 +22,12 @@ use crate::secrets;
 use crate::stop::Stop;
 use crate::write::Positions;
 
-/// Identifies everything but the text that a ruling depends on: epoch, catalog, names. Equal stamps of one gate
-/// mean equal rulings.
+/// A version number for every input to a decision except the SQL: epoch, catalog and name
+/// resolution. Within one gate, the same SQL and the same stamp give the same decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Stamp(pub u64);
 
-/// One column for the approver to see.
+/// A column that a statement accesses, as shown to an approver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TouchedColumn {
     /// The schema's name.
@@ -35,70 +36,73 @@ pub struct TouchedColumn {
     pub relation: String,
     /// The column's name.
     pub column: String,
-    /// What it holds; empty: harmless.
+    /// The classification tag. Empty if the column is not sensitive.
     pub tag: String,
-    /// Whether it is written.
+    /// True if the statement writes the column.
     pub written: bool,
 }
 
-/// What was decided for one text.
+/// The decision on one SQL string, with everything needed to enforce and record it.
 #[derive(Debug, PartialEq)]
 pub struct Ruling {
-    /// The text that was decided, exactly.
+    /// The exact SQL that was decided.
     pub text: Box<[u8]>,
-    /// What the statement does.
+    /// The statement facts from SQL analysis.
     pub facts: Arc<StatementFacts>,
     /// The decision.
     pub decision: Arc<Decision>,
     /// The SQLSTATE of a refusal.
     pub sqlstate: SqlState,
-    /// The text to send instead, with masks written in; `None`: nothing in it is masked.
+    /// The SQL to send instead, rewritten to apply masks. `None` if nothing is masked.
     pub rewritten: Option<Box<[u8]>>,
-    /// What that rewrite means for the result.
+    /// The effect of that rewrite on the result.
     pub masking: Masking,
-    /// The text to send instead where only the schemas of its names are written in.
+    /// The SQL to send instead if the only rewrite is to schema-qualify names.
     pub qualified: Option<Box<Qualified>>,
-    /// The record's constant part.
+    /// The part of the audit record that is the same for every execution.
     pub profile: EncodedStatement,
-    /// What policy was asked; `None`: it was not.
+    /// The inputs to policy evaluation, or `None` if policy was not evaluated.
     pub inputs: Option<Arc<EncodedInputs>>,
-    /// Columns, for an approval's request.
+    /// The columns to list in an approval request.
     pub touched: Arc<[TouchedColumn]>,
-    /// Whether bind values and constants stay out of the record, because sensitive columns are or may be involved.
+    /// True if bind values and literals are omitted from the record, because sensitive columns may
+    /// be involved.
     pub redact_binds: bool,
-    /// What its results are screened for; `None`: they pass as they are.
+    /// The screening to apply to results. `None` forwards them unchanged.
     pub screen: Option<Arc<Screen>>,
-    /// How many masked values of a row it could tell a bit of, if what it changes were undone.
+    /// The number of masked values per row of which the statement could leak one bit if its changes
+    /// were rolled back.
     pub guesses: u32,
-    /// How many values it tries at once: where it fails, each may have been answered about.
+    /// The number of values that the statement tests at once. A failure may leak information about
+    /// each of them.
     pub tries: u32,
-    /// Whether rows that it changes stay counted as guesses when they are committed.
+    /// True if changed rows still count as guesses after they are committed.
     pub frees_keys: bool,
-    /// Whether the planner was asked before it was decided.
+    /// True if the planner's row estimate was requested before the decision.
     pub estimated: bool,
-    /// The rows that it expected.
+    /// The planner's row estimate.
     pub expected: Option<u64>,
-    /// Values for masked columns that may be masks which came back.
+    /// Values written to masked columns that may be masks which the client read earlier.
     pub written_back: Box<[WrittenBack]>,
-    /// The session that it stops, which the edge does itself.
+    /// The session that the statement cancels or terminates. The edge does this itself.
     pub stops: Option<Stop>,
     /// See [`Ruling::in_ascii`].
     pub ascii: AsciiText,
 }
 
-/// A text written in ASCII, once it was needed.
+/// A lazily computed ASCII-only form of a statement's SQL.
 #[derive(Debug, Default)]
 pub struct AsciiText(OnceLock<Option<Box<[u8]>>>);
 
 impl PartialEq for AsciiText {
-    /// It is derived from the rest of a ruling, so it does not tell two rulings apart.
+    /// Always true: the value is derived from the other fields of the `Ruling`.
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
 impl Ruling {
-    /// `allow`, `mask`, `hold` or `deny`.
+    /// Returns `allow`, `mask`, `hold` or `deny`.
     #[must_use]
     pub fn decided(&self) -> &'static str {
         match self.decision.verdict.as_str() {
@@ -114,13 +118,14 @@ impl Ruling {
         self.rewritten.is_some() && !self.masking.is_precaution && !is_label_only(&self.facts)
     }
 
-    /// This ruling for another text with exactly the same facts. `None` where more than the text would
-    /// differ: a text was rewritten, or the record does not keep it as it is.
+    /// Copies this decision for different SQL with identical facts. Returns `None` if more than the
+    /// SQL would differ: the statement was rewritten, or its record is redacted.
     pub(crate) fn for_text(&self, text: &str) -> Option<Self> {
         if secrets::may_hold_one(text.as_bytes()) { None } else { self.for_checked_text(text) }
     }
 
-    /// The same for a text that surely holds no secret: it was looked at before, or differs in integers alone from one that was.
+    /// Like `for_text`, for SQL that is known to contain no secret. It was either checked before,
+    /// or differs only in integers from SQL that was.
     pub(crate) fn for_checked_text(&self, text: &str) -> Option<Self> {
         if !self.is_sent_as_it_came() || self.redact_binds {
             return None;
@@ -132,7 +137,7 @@ impl Ruling {
     /// nothing else depends on those literals.
     #[inline]
     pub(crate) fn for_other_literals(&self, text: &str, rewritten: Option<String>) -> Option<Self> {
-        // A record that hides values has none of the literals.
+        // A redacted record contains no literals.
         let profile =
             if self.redact_binds { self.profile.clone() } else { self.profile.with_text(text)? };
         Some(Self {
@@ -159,20 +164,21 @@ impl Ruling {
         })
     }
 
-    /// The text that goes to the server.
+    /// Returns the SQL to send to the server.
     #[must_use]
     pub fn sent(&self) -> &[u8] {
         let qualified = self.qualified.as_deref().map(|found| found.text.as_bytes());
         self.rewritten.as_deref().or(qualified).unwrap_or(&self.text)
     }
 
-    /// Whether that is the client's own.
+    /// Returns true if the client's SQL is sent unchanged.
     #[must_use]
     pub fn is_sent_as_it_came(&self) -> bool {
         self.rewritten.is_none() && self.qualified.is_none()
     }
 
-    /// The text that goes to the server in ASCII alone, meaning the same; `None`: none is known.
+    /// Returns an equivalent ASCII-only form of the SQL to send, or `None` if no such form is
+    /// known.
     #[must_use]
     pub fn in_ascii(&self) -> Option<&[u8]> {
         let written = || {
@@ -182,8 +188,8 @@ impl Ruling {
         self.ascii.0.get_or_init(written).as_deref()
     }
 
-    /// What becomes of the positions in an error about the text. Where the server may have got other words than the client sent,
-    /// they would mislead.
+    /// Returns how to translate the positions in an error for this statement. Positions in
+    /// rewritten SQL would mislead the client.
     #[must_use]
     pub fn positions(&self, error: &[u8]) -> Positions {
         if self.ascii.0.get().is_some() {
@@ -222,7 +228,7 @@ fn position_before_rewrite(text: &[u8], sent: &[u8], position: usize) -> Option<
     Some(text.chars().count() - after)
 }
 
-/// Where names stand in a session: what the server says, never what is guessed.
+/// A session's name resolution state. It is always read from the server and never inferred.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SessionNames {
     /// `current_user`.
@@ -231,13 +237,14 @@ pub struct SessionNames {
     pub search_path: Vec<String>,
     /// Relations in the session's temporary schema.
     pub temp_relations: Vec<String>,
-    /// Those of them that run something of their own: views, and tables with triggers, rules or code behind columns.
+    /// The temporary relations that run code: views, and tables with triggers, rules or column
+    /// expressions.
     pub temp_active: Vec<String>,
-    /// How backslashes in plain literals are read.
+    /// True if backslashes in plain string literals are ordinary characters.
     pub standard_conforming_strings: bool,
-    /// Schemas that the search path names and that are not there.
+    /// Schemas in the search path that do not exist.
     pub missing: Vec<String>,
-    /// The search path of the login's sessions whose client asks for none.
+    /// The login role's search path, used when a client does not set one.
     pub login_path: Vec<String>,
 }
 
@@ -255,161 +262,173 @@ impl From<NamesRow> for SessionNames {
     }
 }
 
-/// By whom names are looked up.
+/// The view of the catalog in which names are resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
-    /// By this session, with what its open transaction has defined.
+    /// This session's view, including its uncommitted DDL.
     Here,
-    /// By everybody.
+    /// The shared view of committed definitions.
     Everywhere,
-    /// By everybody, but for relations that this session has replaced: whatever became of them, it uses its own.
+    /// The shared view, except for relations that this session has replaced. The session uses its
+    /// own version of those, whatever happened to the shared one.
     Elsewhere,
 }
 
-/// What is left of budgets; `None`: there is none.
+/// The remaining row and byte budgets. `None` means that there is no budget.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Left {
-    /// Rows.
+    /// The remaining rows.
     pub rows: Option<Rest>,
-    /// Bytes.
+    /// The remaining bytes.
     pub bytes: Option<Rest>,
 }
 
-/// What is left of the budget that has least.
+/// The balance of the budget that is closest to exhaustion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rest {
-    /// How much.
+    /// The remaining amount.
     pub left: u64,
-    /// Over how long the budget runs.
+    /// The period that the budget covers.
     pub span: Span,
 }
 
-/// What is left of the bits of masked values that undone changes may tell in an hour.
+/// The remaining hourly budget for bits of masked values that rolled-back changes may leak.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BitsLeft {
-    /// Who of the chain has least.
+    /// The principal in the delegation chain with the smallest balance.
     pub principal: PrincipalId,
-    /// The most in an hour.
+    /// The hourly limit.
     pub max: u64,
-    /// What is left of it.
+    /// The remaining bits.
     pub left: u64,
 }
 
-/// One column that a session has values of, and how its principal saw it when they were taken.
+/// A column whose values a session has retained, with the masking that applied when they were read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TakenColumn {
     /// The relation's oid.
     pub relation: u32,
     /// The column's number.
     pub column: i16,
-    /// How it was masked; `None`: it was not.
+    /// The mask that applied, or `None` if the column was not masked.
     pub mask: Option<ColumnMask>,
-    /// Whether it was known to hold something sensitive.
+    /// True if the column was classified as sensitive.
     pub sensitive: bool,
 }
 
-/// What a session sees of a database in whose definitions it has changed something.
+/// The catalog as read by a session that has uncommitted DDL.
 #[derive(Debug, Clone, Copy)]
 pub struct OwnReading<'a> {
-    /// The answer to [`crate::catalog::CATALOG_QUERY`].
+    /// The result of [`crate::catalog::CATALOG_QUERY`].
     pub json: &'a [u8],
-    /// When its transaction began, or before: some see the database as it was then, to their end.
+    /// A time no later than the start of the transaction. Some isolation levels keep the snapshot
+    /// from then until the transaction ends.
     pub begun: Timestamp,
 }
 
-/// Whether the definitions that statements are decided on are those that the database has.
+/// The freshness of the cached catalog that statements are decided against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Definitions {
-    /// As far as anybody here knows.
+    /// The catalog is current, as far as this edge knows.
     Known,
-    /// Another session is about to change some: the end of its transaction is on its way.
+    /// Another session is committing DDL.
     Changing,
-    /// Another session has changed some, and they were not read since.
+    /// Another session has committed DDL, and the catalog has not been reloaded yet.
     Changed,
-    /// They are known, and are newer than those that this gate decides on.
+    /// The catalog has been reloaded, but this gate still uses an older one.
     Replaced,
 }
 
-/// What a gate knows of what others change while statements are on their way.
+/// Reports DDL by other sessions that may race with statements in flight.
 pub trait Watch {
-    /// How definitions are at this moment. `own`: an open transaction of this session changes some, which does not count.
+    /// Returns the current freshness of the catalog. `own` means that this session has uncommitted
+    /// DDL, which is ignored.
     fn definitions(&self, _own: bool) -> Definitions {
         Definitions::Known
     }
-    /// Whether others had changed some, and nobody had read them yet, when the newest configuration was taken.
+    /// Returns true if the catalog was missing other sessions' DDL at the last refresh.
     fn is_outdated(&self) -> bool {
         false
     }
-    /// How long a look at the database takes.
+    /// Returns the time that a catalog check takes.
     fn look_takes(&self) -> DurationMs {
         DurationMs(0)
     }
-    /// Whether anything of users is masked in this session.
+    /// Returns true if any user data is masked in this session.
     fn hides_values(&self) -> bool {
         false
     }
-    /// Whether a RowDescription (its body) names a column that is masked, or one that is not known.
+    /// Returns true if the body of a RowDescription refers to a masked or unknown column.
     fn hides_described(&self, _description: &[u8]) -> bool {
         false
     }
 }
 
-/// Decides texts for one session.
+/// Decides statements for one session.
 pub trait Gate: Watch {
-    /// Takes the newest configuration and catalog. An error ends the session: the principal or the database is gone.
+    /// Switches to the latest configuration and catalog. An error means that the principal or the
+    /// database is gone, and ends the session.
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
-    /// What rulings depend on at this moment.
+    /// Returns the current version of the inputs to decisions.
     fn stamp(&self) -> Stamp;
     /// Decides `text`.
     fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<Ruling>;
-    /// Decides a text that executes SQL-level prepared statements: `prepared` are their rulings under the
-    /// current stamp, or `None` for one that is not known to this session.
+    /// Decides SQL that runs prepared statements with EXECUTE. `prepared` has their decisions under
+    /// the current stamp, with `None` for a statement that this session does not know.
     fn rule_execute(
         &mut self,
         outer: &Ruling,
         prepared: &[Option<Arc<Ruling>>],
         now: Timestamp,
     ) -> Arc<Ruling>;
-    /// What the decision on a held text depends on (C4); `executes`: the texts that it runs by name. While it stays the same
-    /// the decision stands (E5). Without anything that tells more, that is the epoch.
+    /// Returns the basis of the decision on a held statement (C4). `executes` is the SQL of the
+    /// prepared statements that it runs.
+    ///
+    /// The decision stays valid while the basis is unchanged (E5). The default implementation uses
+    /// the epoch.
     fn basis(&self, ruling: &Ruling, _executes: &[&[u8]]) -> BasisDigest {
         let mut digest = [0; 32];
         let epoch = ruling.decision.epoch.0.to_be_bytes();
         digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
         BasisDigest(digest)
     }
-    /// The changes that were approved for this principal in this database, and may run now.
+    /// Returns the pre-approved changes that this principal may run in this database now.
     fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
         Vec::new()
     }
-    /// What the words of these texts stand for.
+    /// Returns digests of the definitions that these statements depend on.
     fn footing(&self, _rulings: &[&Ruling], _seen: Seen) -> Footing {
         Footing::default()
     }
-    /// Whether a text with these facts reads columns that are masked for this principal.
+    /// Returns true if a statement with these facts reads columns that are masked for this
+    /// principal.
     fn reads_masked(&self, _facts: &StatementFacts) -> bool {
         false
     }
-    /// What stands in the record of a text that asks for an approval of others: it is held, and no refusal.
+    /// Returns the decision to record for a statement that requests pre-approval of other
+    /// statements. It is recorded as held, not as denied.
     fn asking(&mut self, ruling: &Arc<Ruling>, _decision: Decision) -> Arc<Ruling> {
         Arc::clone(ruling)
     }
-    /// What would be decided if the names were there that a refused text does not find.
+    /// Returns the decision that a refused statement would get if its unresolved names existed.
     fn once_defined(&self, ruling: &Ruling) -> Decision {
         Decision::clone(&ruling.decision)
     }
-    /// Texts that have the server lock what an approved text names once it is asked to prepare them, and that run nothing.
-    /// `None`: names stand for nothing that could change.
+    /// Returns statements that, when prepared, make the server lock the objects that an approved
+    /// statement references. They execute nothing. Returns `None` if the statement references
+    /// nothing that could change.
     fn locks(&self, _ruling: &Ruling) -> Option<Vec<String>> {
         None
     }
-    /// The text that does what a FunctionCall of `oid` with so many arguments does; `None`: not known.
+    /// Returns SQL that is equivalent to a FunctionCall of `oid` with this many arguments, or
+    /// `None` if the function is unknown.
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String>;
-    /// A refusal of something that never was a readable text, such as a message over the limit.
+    /// Builds a refusal for input that is not readable SQL, such as an oversized message.
     fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<Ruling>;
-    /// Whether an error may not quote a row of this relation, because something in it is masked.
+    /// Returns true if errors must not quote rows of this relation, because it has masked columns.
     fn hides_rows(&self, schema: &str, relation: &str) -> bool;
-    /// The ruling on the text of `before` with what names meant in this session at another moment.
+    /// Decides the SQL of `before` again, using name resolution state that the session had at
+    /// another time.
     fn rule_as(
         &mut self,
         before: &Ruling,
@@ -418,73 +437,79 @@ pub trait Gate: Watch {
     ) -> Arc<Ruling> {
         self.rule(&before.text, now)
     }
-    /// Whether the functions of users that a statement calls, planned with these facts, may run with the names and definitions
-    /// of now.
+    /// Returns true if the user-defined functions called by a statement that was planned with these
+    /// facts may still run, given the current names and definitions.
     fn code_may_run(&self, _facts: &StatementFacts) -> bool {
         true
     }
-    /// The names in force.
+    /// Returns the current name resolution state.
     fn names(&self) -> &Arc<SessionNames>;
-    /// Sets them.
+    /// Sets the name resolution state.
     fn set_names(&mut self, names: SessionNames);
-    /// Uses a catalog of this session's own, which sees its uncommitted definitions; `None`: the shared one.
+    /// Switches to a session-local catalog that includes the session's uncommitted DDL. `None`
+    /// switches back to the shared catalog.
     fn set_own_catalog(&mut self, read: Option<OwnReading<'_>>) -> Result<(), String>;
-    /// Whether that catalog has tables of others which nobody has looked at yet.
+    /// Returns true if the session-local catalog has other sessions' tables that have not been
+    /// classified yet.
     fn own_catalog_has_more(&self) -> bool {
         false
     }
-    /// A type among those of these oids whose values run code of users when they come in, by its name.
+    /// Returns the name of one of these types whose input runs user-defined code, if any does.
     fn type_with_code(&self, types: &mut dyn Iterator<Item = u32>) -> Option<String>;
-    /// Whether others have changed the database since that was asked for.
+    /// Returns true if other sessions have run DDL since the session-local catalog was read.
     fn own_catalog_is_outdated(&self) -> bool;
-    /// Whether a rule looks at, or limits, what principals take in some time: rows are counted then.
+    /// Returns true if any rule reads or limits usage over time, so that rows must be counted.
     fn counts_usage(&self) -> bool {
         false
     }
-    /// The client took so many rows and bytes, of what these budgets are for.
+    /// Charges the rows and bytes that the client received to these budgets.
     fn charge(&self, _now: Timestamp, _taken: (u64, u64), _budgets: &[Budget]) {}
-    /// Changes that were undone could have told so many bits of masked values.
+    /// Charges the bits of masked values that rolled-back changes could have leaked.
     fn charge_bits(&self, _now: Timestamp, _bits: u64) {}
-    /// What is left of the bits that undone changes may tell in an hour; `None`: nothing limits them.
+    /// Returns the remaining hourly budget for leaked bits, or `None` if there is no limit.
     fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<BitsLeft> {
         None
     }
-    /// Whether a rule looks at the rows that the planner expects of this text, and they are not known yet.
+    /// Returns true if a rule needs the planner's row estimate for this statement and it is not
+    /// known yet.
     fn wants_estimate(&self, _ruling: &Ruling) -> bool {
         false
     }
-    /// Decides again, now that the planner was asked; `None`: it does not know.
+    /// Decides `text` again with the planner's row estimate. `None` means that the planner gave no
+    /// estimate.
     fn rule_expecting(&mut self, text: &[u8], _rows: Option<u64>, now: Timestamp) -> Arc<Ruling> {
         self.rule(text, now)
     }
-    /// A text changed so many rows, which was more than its limit lets pass, and is undone. Returns whether it would wait
-    /// for an approval if it came again.
+    /// Records that a statement exceeded its limit on changed rows and was rolled back. Returns
+    /// true if a retry would be held for approval.
     fn note_undone(&mut self, _text: &[u8], _rows: u64, _now: Timestamp) -> bool {
         false
     }
-    /// What finds sensitive values in screened results.
+    /// Returns the detector that finds sensitive values in screened results.
     fn detect(&self) -> Option<&dyn Detect> {
         None
     }
-    /// What may not be read in messages that the database's own code sends; `None`: all of them pass as they are.
+    /// Returns the values to redact from messages sent by code in the database. `None` forwards the
+    /// messages unchanged.
     fn hidden_in_messages(&self) -> Option<Arc<messages::Hidden>> {
         None
     }
-    /// The columns that a statement with these facts takes values of, as they are seen now.
+    /// Returns the columns that a statement with these facts reads, with their current masking.
     fn columns_taken(&self, _facts: &StatementFacts) -> Vec<TakenColumn> {
         Vec::new()
     }
-    /// Whether more is hidden of the column now than when it was taken.
+    /// Returns true if the column is masked more strictly now than when it was read.
     fn is_narrower(&self, _taken: &TakenColumn) -> bool {
         false
     }
-    /// What is left of these budgets.
+    /// Returns the balance of these budgets.
     fn left(&self, _budgets: &[Budget], _now: Timestamp) -> Left {
         Left::default()
     }
 }
 
-/// The right to forward one statement's bytes. Only the session's admission makes one, and using it consumes it.
+/// Permission to forward one statement. Only the session's admission step creates a permit, and
+/// forwarding consumes it.
 #[derive(Debug)]
 pub struct Permit {
     _private: (),

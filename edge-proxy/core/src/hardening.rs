@@ -38,7 +38,8 @@ impl<'t> Request<'t> {
         (is_known && is_role_name(role)).then_some(Self { function, role })
     }
 
-    /// Returns what policy is asked about. The answer has names only, which every session can read in the catalog.
+    /// Returns the facts for policy evaluation. The result contains only names, which every session
+    /// can read in the catalog.
     pub(crate) fn facts(self) -> StatementFacts {
         StatementFacts {
             kinds: BTreeSet::from([StatementKind::Select]),
@@ -73,13 +74,13 @@ impl<'t> Request<'t> {
     }
 }
 
-/// Returns whether `name` can stand in a string literal as it is.
+/// Returns true if `name` can appear in a string literal without escaping.
 fn is_role_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte);
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-/// What a role may read if every column in `masks` is hidden from it.
+/// The privileges of a role that cannot read any column in `masks`.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan<'a> {
     /// The database.

@@ -1,21 +1,24 @@
-//! What principals took in some time, over all their sessions.
+//! Tracks each principal's usage over time, across all of its sessions.
 //!
-//! A window of whole steps slides over each count: what was taken falls out of it when its step does. All that a principal took in the
-//! last hour is one process's, and begins anew with it. What undone changes told, and what rules have budgets for, is counted over all
-//! edges and restarts: the shell brings what others counted.
+//! Each counter is a sliding window made of fixed steps, and usage expires one step at a time.
+//! Total usage in the last hour is local to the process and resets on restart. Rule budgets and
+//! bits leaked by rolled-back changes are counted across edges and restarts: the caller supplies
+//! the other edges' counts.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use writ_model::{Budget, Counted, PrincipalId, Timestamp, Usage};
 
-/// The most principals with an account of their own; further ones share one, which only makes their limits stricter.
+/// The maximum number of principals with their own account. Further principals share one account,
+/// which only makes their limits stricter.
 pub const ACCOUNTS_MAX: usize = 65_536;
 
-/// The bits of masked values that the undone changes of one principal may tell in an hour, where policy does not say.
+/// The default hourly limit on bits of masked values that one principal's rolled-back changes may
+/// leak. Policy can override it.
 pub const BITS_PER_HOUR_MAX: u64 = 1_000;
 
-/// What was taken, by the minute in which its step began.
+/// Usage per window step, keyed by the minute in which the step began.
 pub type Steps = BTreeMap<i64, Usage>;
 
 /// All accounts of one edge.
@@ -34,7 +37,7 @@ impl Ledger {
             return Arc::clone(account);
         }
         if accounts.len() >= ACCOUNTS_MAX {
-            // An account that a session still holds must stay the one that is counted in.
+            // Keep accounts that a session still references, so that its usage is not split.
             accounts.retain(|_, one| Arc::strong_count(one) > 1 || !one.is_empty(now));
         }
         if accounts.len() >= ACCOUNTS_MAX {
@@ -43,7 +46,7 @@ impl Ledger {
         Arc::clone(accounts.entry(principal.clone()).or_default())
     }
 
-    /// What was counted here of all that counts over all edges.
+    /// Returns this edge's contribution to the counters that are shared across edges.
     #[must_use]
     pub fn counted(&self, now: Timestamp) -> Vec<(PrincipalId, Counted, Steps)> {
         let accounts = lock(&self.accounts);
@@ -61,7 +64,7 @@ impl Ledger {
         all
     }
 
-    /// Takes what was counted elsewhere in place of what was known of it.
+    /// Replaces the usage reported by other edges.
     pub fn set_elsewhere(
         &self,
         mut told: BTreeMap<PrincipalId, BTreeMap<Counted, Steps>>,
@@ -76,12 +79,12 @@ impl Ledger {
     }
 }
 
-/// One principal's counts.
+/// The usage counters of one principal.
 #[derive(Debug)]
 pub struct Account {
-    /// All that it took in the last hour.
+    /// Total usage on this edge in the last hour.
     taken: Mutex<Window>,
-    /// What counts over all edges.
+    /// The counters that are shared across edges.
     counts: Mutex<BTreeMap<Counted, Window>>,
 }
 
@@ -92,17 +95,17 @@ impl Default for Account {
 }
 
 impl Account {
-    /// Adds what was just taken.
+    /// Adds rows and bytes to the principal's total usage.
     pub fn charge(&self, now: Timestamp, rows: u64, bytes: u64) {
         lock(&self.taken).add(now, Usage { rows, bytes, bits: 0 });
     }
 
-    /// Adds it to what the budget's rule permitted.
+    /// Charges rows and bytes to a rule's budget.
     pub fn charge_budget(&self, budget: &Budget, now: Timestamp, rows: u64, bytes: u64) {
         self.count(of(budget), now, Usage { rows, bytes, bits: 0 });
     }
 
-    /// Adds what undone changes could tell of masked values.
+    /// Charges the bits of masked values that rolled-back changes could have leaked.
     pub fn charge_bits(&self, now: Timestamp, bits: u64) {
         self.count(Counted::Bits, now, Usage { bits, ..Usage::default() });
     }
@@ -110,25 +113,25 @@ impl Account {
     fn count(&self, of: Counted, now: Timestamp, more: Usage) {
         let mut counts = lock(&self.counts);
         if !counts.contains_key(&of) {
-            // Rules come and go.
+            // Drop empty counters, whose rules may no longer exist.
             counts.retain(|_, window| !window.is_empty(now));
         }
         counts.entry(of).or_insert_with_key(Window::of).add(now, more);
     }
 
-    /// What was taken in the last hour, here.
+    /// Returns the usage on this edge in the last hour.
     #[must_use]
     pub fn last_hour(&self, now: Timestamp) -> Usage {
         lock(&self.taken).sum(now)
     }
 
-    /// What undone changes told in the last hour, anywhere.
+    /// Returns the bits leaked by rolled-back changes in the last hour, on all edges.
     #[must_use]
     pub fn bits(&self, now: Timestamp) -> u64 {
         self.counted(&Counted::Bits, now).bits
     }
 
-    /// What was taken of a budget, anywhere.
+    /// Returns the usage charged to a budget on all edges.
     #[must_use]
     pub fn of_budget(&self, budget: &Budget, now: Timestamp) -> Usage {
         self.counted(&of(budget), now)
@@ -162,12 +165,12 @@ fn of(budget: &Budget) -> Counted {
 struct Window {
     /// The length of a step.
     minutes: i64,
-    /// How many are looked back over, the current one not counted.
+    /// The number of steps in the window, excluding the current one.
     count: i64,
-    /// Oldest first: the step's number and what was taken in it. At most `count` + 1.
+    /// The number and usage of each step, oldest first. Has at most `count` + 1 entries.
     steps: VecDeque<(i64, Usage)>,
     here: Usage,
-    /// What was taken at other edges, or before a restart.
+    /// Usage on other edges, or before a restart.
     elsewhere: Steps,
 }
 
@@ -186,7 +189,7 @@ impl Window {
         let current = self.slide(now);
         self.here = plus(self.here, more);
         match self.steps.back_mut() {
-            // Clocks may step back: the newest step takes it.
+            // If the clock went backwards, charge the newest step.
             Some((number, usage)) if *number >= current => *usage = plus(*usage, more),
             _ => self.steps.push_back((current, more)),
         }
@@ -201,7 +204,7 @@ impl Window {
         self.sum(now) == Usage::default()
     }
 
-    /// Forgets what is older than the window; returns the number of the current step.
+    /// Drops steps that are older than the window. Returns the number of the current step.
     fn slide(&mut self, now: Timestamp) -> i64 {
         let current = now.seconds().div_euclid(60 * self.minutes);
         while let Some((number, usage)) = self.steps.front().copied() {
@@ -225,7 +228,7 @@ fn plus(a: Usage, b: Usage) -> Usage {
     }
 }
 
-/// A panic while an account was locked leaves counts: they are used on.
+/// Locks `mutex` and ignores poisoning. The counters remain usable after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -309,7 +312,7 @@ mod tests {
     }
 
     proptest! {
-        /// Never less than what was taken in the last 60 minutes, never more than in the last 61.
+        /// The count is at least the usage of the last 60 minutes and at most that of the last 61.
         #[test]
         fn the_window_is_between_an_hour_and_a_minute_more(
             steps in prop::collection::vec((0_i64..600, 0_u64..100), 1..200)

@@ -1,6 +1,7 @@
-//! One PostgreSQL session as the edge sees it: pure, bytes in and bytes out. The session core asks its gate before
-//! any byte of a statement goes on (E1), lets the server itself raise refusals (E4), and writes the record of every
-//! statement (E6).
+//! The sans-IO core of a PostgreSQL session on the edge: bytes in, bytes out.
+//!
+//! A session asks its gate before it forwards any byte of a statement (E1), has the server itself
+//! raise refusals (E4), and writes an audit record for every statement (E6).
 
 pub mod ahead;
 pub mod attempts;

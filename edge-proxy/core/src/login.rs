@@ -1,5 +1,7 @@
-//! How a client proves who it is, decided: what it is asked for, and the messages of it. What is asked for depends on
-//! how the name is written and on the connection alone: nothing in it tells who exists, or who has a password.
+//! Chooses a client's authentication method and builds the messages for it.
+//!
+//! The choice depends only on the form of the user name and on the connection. It does not reveal
+//! which principals exist or have a password.
 
 use bytes::{BufMut, BytesMut};
 use writ_model::PrincipalKind;
@@ -18,21 +20,21 @@ const SASL: i32 = 10;
 const SASL_CONTINUE: i32 = 11;
 /// AuthenticationSASLFinal.
 const SASL_FINAL: i32 = 12;
-/// The length of a response that is not there.
+/// The length that marks an absent response.
 const NO_RESPONSE: i32 = -1;
 
-/// How a client proved who it is; in the records by this name.
+/// The method by which a client authenticated, as named in audit records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
-    /// By a token in place of a password.
+    /// A token sent as the password.
     Token,
-    /// By a password, without having sent it.
+    /// SCRAM-SHA-256.
     Scram,
-    /// The same, bound to the connection.
+    /// SCRAM-SHA-256 with channel binding.
     ScramPlus,
-    /// By a bearer token.
+    /// An OAuth bearer token.
     OauthBearer,
-    /// By a certificate, in the handshake.
+    /// A client certificate in the TLS handshake.
     Certificate,
 }
 
@@ -50,18 +52,20 @@ impl Method {
     }
 }
 
-/// What a client is asked for.
+/// The authentication request to send to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// A token, as the password.
+    /// Requests a token as a cleartext password.
     Token,
-    /// An exchange by one of these mechanisms, the best one first.
+    /// Offers these SASL mechanisms, in order of preference.
     Sasl(Vec<&'static str>),
 }
 
 impl Ask {
-    /// What a client is asked for that calls itself `user`. A name alone is asked for a token; a name with its kind is
-    /// asked by SASL: a service for its password, and everyone for a bearer token where the environment has an issuer
+    /// Chooses the request for a client that logs in as `user`.
+    ///
+    /// A bare name is asked for a token. A name with a kind prefix is offered SASL if a mechanism
+    /// applies: SCRAM for a service, and OAUTHBEARER for any kind if the environment has an issuer
     /// (`oauth`).
     #[must_use]
     pub fn of(user: &str, link: &Link, oauth: bool) -> Self {
@@ -76,7 +80,7 @@ impl Ask {
         if mechanisms.is_empty() { Self::Token } else { Self::Sasl(mechanisms) }
     }
 
-    /// The request.
+    /// Encodes the request.
     #[must_use]
     pub fn message(&self) -> BytesMut {
         match self {
@@ -98,24 +102,24 @@ fn authentication(code: i32, data: &[u8]) -> BytesMut {
     out
 }
 
-/// Another message of the server in an exchange.
+/// Encodes an AuthenticationSASLContinue message.
 #[must_use]
 pub fn sasl_continue(text: &str) -> BytesMut {
     authentication(SASL_CONTINUE, text.as_bytes())
 }
 
-/// Its last one.
+/// Encodes an AuthenticationSASLFinal message.
 #[must_use]
 pub fn sasl_final(text: &str) -> BytesMut {
     authentication(SASL_FINAL, text.as_bytes())
 }
 
-/// A client's first message in an exchange.
+/// A SASLInitialResponse message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SaslInitial<'a> {
-    /// The mechanism that it chose.
+    /// The mechanism that the client chose.
     pub mechanism: &'a str,
-    /// What it says by it.
+    /// The mechanism-specific initial response.
     pub response: &'a [u8],
 }
 
@@ -126,7 +130,7 @@ impl<'a> SaslInitial<'a> {
             Message::fatal(
                 sqlstate::PROTOCOL_VIOLATION,
                 "malformed SASLInitialResponse",
-                "this is the driver's doing: try another version of it, or another one",
+                "the driver violated the protocol; try another version or another driver",
             )
         })
     }
@@ -142,7 +146,8 @@ impl<'a> SaslInitial<'a> {
     }
 }
 
-/// The method that a client chose by the name of its mechanism; `None`: none that was offered.
+/// Returns the method for the mechanism that a client chose, or `None` if that mechanism was not
+/// offered.
 #[must_use]
 pub fn chosen(offered: &[&str], mechanism: &str) -> Option<Method> {
     match mechanism {

@@ -1,5 +1,7 @@
-//! OAUTHBEARER (RFC 7628) as PostgreSQL 18 speaks it, the server's side: a token in the client's first message; where it
-//! does not hold, where to get another, the client's word that it read so, and the end.
+//! The server side of OAUTHBEARER (RFC 7628), as implemented by PostgreSQL 18.
+//!
+//! The client sends a token in its first message. If the token is missing or invalid, the server
+//! replies with the issuer's address, the client acknowledges it, and the exchange fails.
 
 use serde_json::json;
 use writ_model::Secret;
@@ -10,21 +12,23 @@ use crate::write::Message;
 
 /// The mechanism's name.
 pub const OAUTHBEARER: &str = "OAUTHBEARER";
-/// What a client says when it has read where to get a token.
+/// The client's acknowledgement of a failure response.
 const UNDERSTOOD: &[u8] = b"\x01";
-/// Stands between a message's parts, and at its end.
+/// Separates the fields of a message and terminates it.
 const SEPARATOR: char = '\x01';
-/// How bearer tokens are introduced, in any case.
+/// The authentication scheme, matched case-insensitively.
 const BEARER: &str = "bearer";
-/// Where an issuer's configuration is, below its own address (OpenID Connect Discovery, section 4).
+/// The path of the discovery document, relative to the issuer's URL (OpenID Connect Discovery,
+/// section 4).
 const WELL_KNOWN: &str = "/.well-known/openid-configuration";
 
-/// Reads a client's first message: the token in it. `None`: it has none yet, and asks where to get one.
+/// Parses the client's first message and returns its token. `None` means that the client has no
+/// token and asks for the issuer.
 pub fn first(message: &[u8]) -> Result<Option<Secret<String>>, Message> {
-    let text = std::str::from_utf8(message).map_err(|_| malformed("The message is no text."))?;
+    let text = std::str::from_utf8(message).map_err(|_| malformed("The message is not valid UTF-8."))?;
     let mut parts = text.split(SEPARATOR);
     header(parts.next().unwrap_or_default())?;
-    // Two separators are at the end: what is behind each of them is nothing.
+    // The message ends with two separators, so the last two parts are empty.
     let rest: Vec<&str> = parts.collect();
     let [pairs @ .., "", ""] = rest.as_slice() else {
         return Err(malformed("Message did not contain a final terminator."));
@@ -73,7 +77,7 @@ fn bearer(value: &str) -> Result<Secret<String>, Message> {
     Ok(Secret::new(token.to_owned()))
 }
 
-/// Where the token does not hold: what the client is told, as JSON (RFC 7628, section 3.2.2).
+/// Returns the JSON failure response for a missing or invalid token (RFC 7628, section 3.2.2).
 #[must_use]
 pub fn failure(issuer: &OauthIssuer) -> String {
     let OauthIssuer { url, scope } = issuer;
@@ -85,7 +89,8 @@ pub fn failure(issuer: &OauthIssuer) -> String {
     .to_string()
 }
 
-/// Reads what a client says to that, and makes the error that ends the connection.
+/// Checks the client's acknowledgement of the failure response, and returns the error that ends the
+/// connection.
 #[must_use]
 pub fn last(user: &str, message: &[u8]) -> Message {
     if message != UNDERSTOOD {
@@ -102,7 +107,7 @@ fn malformed(detail: &'static str) -> Message {
     let message = Message::fatal(
         sqlstate::PROTOCOL_VIOLATION,
         "malformed OAUTHBEARER message",
-        "this is the driver's doing: try another version of it, or another one",
+        "the driver violated the protocol; try another version or another driver",
     );
     Message { detail: detail.to_owned(), ..message }
 }

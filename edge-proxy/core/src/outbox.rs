@@ -1,4 +1,5 @@
-//! What a session wants done: bytes for both sides, and effects as data for the shell to carry out.
+//! The output of a session: bytes for the client and the server, and effects for the I/O shell to
+//! perform.
 
 use bytes::BytesMut;
 use writ_audit::{IntentRef, OutcomeRef};
@@ -10,47 +11,52 @@ use crate::gate::{Permit, TouchedColumn};
 use crate::shown::Shown;
 use crate::stop::Stop;
 
-/// The spool has no room; the record was not written.
+/// The audit spool is full, so the record was not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct JournalFull;
 
-/// Where records go, in order. Writing one survives a kill of the process; [`Effect::Sync`] asks for more.
+/// An ordered sink for audit records. A written record survives a process crash. [`Effect::Sync`]
+/// also makes it durable on disk.
 pub trait Journal {
-    /// Writes an intent and returns its number. The facts that it names are written before it, where they are not yet.
+    /// Writes an intent and returns its sequence number. First writes the facts that it references,
+    /// unless they are already written.
     fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull>;
-    /// Writes an outcome. There is room for it, because every intent reserves it.
+    /// Writes an outcome. This cannot fail, because every intent reserves space for its outcome.
     fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>);
 }
 
-/// What an approval is asked for.
+/// The purpose of an approval request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
-    /// The statement waits for it.
+    /// The statement is held until the request is decided.
     Waits,
-    /// The statement is in a change that was approved before.
+    /// The statement is part of a pre-approved change.
     Approved {
-        /// The change's request.
+        /// The id of the change's approval request.
         change: ApprovalId,
-        /// Which of its statements this is.
+        /// The index of the statement in the change.
         place: u32,
-        /// How many of the statements after that one are in the same query string. All of them are used up at once.
+        /// The number of following statements in the same query string. All of them are consumed
+        /// together.
         places_after: u32,
     },
-    /// Nobody waits: these statements run once it is there.
+    /// Requests pre-approval. No session waits, and the statements can be run once the request is
+    /// approved.
     Ahead(Box<Ahead>),
 }
 
-/// What an approver is asked.
+/// A request for approval of a statement or a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApprovalAsk {
-    /// The statement's number, which news of the request name: what is said of an older one concerns no other.
+    /// The statement's number in the session. Updates carry it, so that an update for an older
+    /// request is not applied to a newer one.
     pub number: u64,
-    /// Makes asking twice one request.
+    /// The idempotency key of the request.
     pub statement_id: String,
     /// Everything that the grant is bound to (C4).
     pub binding: Binding,
-    /// The SQL that would be forwarded, with its masks. A row estimate is made of this, never of the client's SQL (E3). Empty for
-    /// a change that runs later.
+    /// The SQL that would be forwarded, with masks applied. Row estimates use this and never the
+    /// client's SQL (E3). Empty for a change that runs later.
     pub sent: Vec<u8>,
     /// The binding's digest.
     pub digest: BindingDigest,
@@ -62,22 +68,23 @@ pub struct ApprovalAsk {
     pub kinds: Vec<&'static str>,
     /// The columns that it touches.
     pub touched: Vec<TouchedColumn>,
-    /// What approvers read: all of it.
+    /// The full content shown to approvers.
     pub shown: Shown,
-    /// Under which epoch it is asked.
+    /// The epoch under which the request is made.
     pub epoch: Epoch,
-    /// What for.
+    /// The purpose of the request.
     pub purpose: Purpose,
 }
 
-/// What the shell has to do.
+/// An action that the I/O shell must perform for the session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Find a connection for the session; give it with [`crate::session::Session::attach`].
+    /// Acquire an upstream connection and pass it to [`crate::session::Session::attach`].
     Acquire,
-    /// The session does not wait for a connection any more.
+    /// Stop waiting for an upstream connection.
     StopAcquiring,
-    /// Make the journal durable up to this number, then tell [`crate::session::Session::on_durable`].
+    /// Sync the journal up to this sequence number, then call
+    /// [`crate::session::Session::on_durable`].
     Sync(u64),
     /// Ask for an approval; answer with [`crate::session::Session::on_approval`].
     RequestApproval(Box<ApprovalAsk>),
@@ -85,71 +92,75 @@ pub enum Effect {
     UseGrant {
         /// The statement's number.
         number: u64,
-        /// The request.
+        /// The id of the approval request.
         id: ApprovalId,
-        /// What is about to run.
+        /// The binding digest of the statement that is about to run.
         digest: BindingDigest,
-        /// Under which epoch it was asked for.
+        /// The epoch under which the request was made.
         epoch: Epoch,
     },
-    /// Nobody waits for this approval any more.
+    /// Cancel an approval request that is no longer needed.
     CancelApproval {
-        /// The request; `None`: whatever was asked for this session and not answered yet.
+        /// The request to cancel. `None` means the session's request that has no id yet.
         id: Option<ApprovalId>,
-        /// Why, for the record.
+        /// The reason to record.
         reason: &'static str,
     },
     /// Ask the planner how many rows it expects; answer with [`crate::session::Session::on_estimate`].
     Estimate {
-        /// The session's schemas in the order of look-up.
+        /// The session's schemas in lookup order.
         search_path: Vec<String>,
-        /// The statement: exactly one.
+        /// Exactly one SQL statement.
         text: String,
-        /// How many parameters it has; their values are not known.
+        /// The number of parameters. Their values are unknown.
         parameters: u32,
     },
-    /// Ask the server to cancel what it runs; tell [`crate::session::Session::on_cancel_sent`] when that is over, whether
-    /// it worked or not.
+    /// Send a cancel request to the server, then call [`crate::session::Session::on_cancel_sent`]
+    /// whether or not it succeeded.
     CancelUpstream,
-    /// Stop another session of the same principal; where there is none, tell [`crate::session::Session::on_nobody_stopped`].
+    /// Cancel or terminate another session of the same principal. If there is no such session, call
+    /// [`crate::session::Session::on_nobody_stopped`].
     Stop(Stop),
-    /// Read the database's catalog and classify again; answer with [`crate::session::Session::on_database_fresh`], or with
-    /// [`crate::session::Session::on_database_unread`] where that failed.
+    /// Reload and reclassify the database's catalog. Call
+    /// [`crate::session::Session::on_database_fresh`] on success, or
+    /// [`crate::session::Session::on_database_unread`] on failure.
     RefreshDatabase,
-    /// The session is about to change what statements of others were decided on: until [`Effect::Redefined`], or to its end,
-    /// their gates say so.
+    /// The session is about to commit DDL that may invalidate other sessions' decisions. Their
+    /// gates report this until [`Effect::Redefined`] or the end of the session.
     Redefining,
-    /// It has, or has not after all.
+    /// The DDL announced by `Redefining` has committed or rolled back.
     Redefined,
-    /// The session's next statement waits for its turn: tell [`crate::session::Session::on_wake`] at this time.
+    /// The next statement is rate limited. Call [`crate::session::Session::on_wake`] at this time.
     Wake {
-        /// When.
+        /// The time to wake the session.
         at: Timestamp,
-        /// Whether it will be refused then.
+        /// True if the statement will then be refused.
         refused: bool,
     },
-    /// Send what is buffered, then end both connections.
+    /// Flush buffered output, then close both connections.
     End(EndReason),
 }
 
-/// Why a session ended.
+/// The reason that a session ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndReason {
-    /// The client said goodbye.
+    /// The client sent Terminate.
     Terminated,
-    /// The client's connection ended without goodbye.
+    /// The client disconnected without sending Terminate.
     ClientGone,
     /// The database's connection ended.
     UpstreamGone,
-    /// Someone broke the protocol.
+    /// The client or the server violated the protocol.
     Protocol,
-    /// The principal was disabled, the database removed, or the approval of what ran taken back.
+    /// The principal was disabled, the database was removed, or the running statement's approval
+    /// was revoked.
     Revoked,
-    /// An operator ended it.
+    /// An operator terminated the session.
     Killed,
-    /// The edge is drained or shuts down.
+    /// The edge is draining or shutting down.
     Drained,
-    /// The session's names could not be read, or its record not written.
+    /// The session's name resolution state could not be read, or its audit record could not be
+    /// written.
     Unavailable,
 }
 
@@ -170,35 +181,35 @@ impl EndReason {
     }
 }
 
-/// How an approval went on.
+/// A change in the state of an approval request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApprovalNews {
-    /// It waits for votes, from now on under this id.
+    /// The request was created and is waiting for votes.
     Pending {
-        /// The request.
+        /// The id of the request.
         id: ApprovalId,
-        /// How long from now.
+        /// The time until the request expires.
         expires: DurationMs,
     },
-    /// Nobody decided at once: who keeps others waiting waits no longer.
+    /// The request was not decided immediately. A session that blocks other sessions stops waiting.
     NotAtOnce,
     /// There are enough votes: the grant may be used.
     Granted,
-    /// The grant was used for exactly this statement: it goes on.
+    /// The grant was consumed for exactly this statement, which may now be forwarded.
     Used,
-    /// It ended without a grant, or the grant does not cover the statement.
+    /// The request ended without a grant, or the grant does not cover the statement.
     Ended(String),
 }
 
-/// What a step of the session produced. Statement bytes enter only with a [`Permit`].
+/// The output of one step of the session. Adding statement bytes requires a [`Permit`].
 #[derive(Debug, Default)]
 pub struct Outbox {
     /// Bytes for the client.
     pub to_client: BytesMut,
     to_upstream: BytesMut,
-    /// Values in which something was hidden as they passed.
+    /// The number of values that result screening has redacted.
     pub values_screened: u64,
-    /// Things to do, in order, before `to_upstream` is written.
+    /// The effects to perform, in order, before `to_upstream` is written.
     pub effects: Vec<Effect>,
 }
 
@@ -208,13 +219,15 @@ impl Outbox {
         &mut self.to_upstream
     }
 
-    /// E1: the only way for a statement's bytes to the server.
+    /// Returns the upstream buffer for one statement. This is the only path from a statement to the
+    /// server (E1).
     #[allow(clippy::needless_pass_by_value)] // the permit is consumed
     pub(crate) fn statement(&mut self, _permit: Permit) -> &mut BytesMut {
         &mut self.to_upstream
     }
 
-    /// For what is no statement: Sync, Flush, Close, Describe, our own probes and refusals.
+    /// Returns the upstream buffer for other messages: Sync, Flush, Close, Describe, and the edge's
+    /// own probes and refusals.
     pub(crate) fn control(&mut self) -> &mut BytesMut {
         &mut self.to_upstream
     }

@@ -1,27 +1,28 @@
-//! How many statements a second: a token bucket in one number, which all sessions of a principal share without a lock.
+//! A lock-free token bucket that limits statements per second. All sessions of a principal share
+//! one bucket.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use writ_model::Timestamp;
 
-/// The longest that a statement waits for its turn, in microseconds. One whose turn would come later waits so long as well,
-/// and is refused: who sends faster than that gets nothing for it.
+/// The maximum delay of a rate-limited statement, in microseconds. A statement that would need
+/// longer waits this long and is then refused, so sending faster gains nothing.
 pub const DELAY_MAX_US: i64 = 5_000_000;
-/// What may be saved up, in seconds' worth of statements: so many at once after a pause.
+/// The burst size, in seconds' worth of statements.
 pub const BURST_SECONDS: i64 = 1;
 /// The highest rate, in statements a second.
 pub const PER_SECOND_MAX: u32 = 1_000_000;
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// When a statement may go on.
+/// The time at which a statement may be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// At once. It was counted.
+    /// Immediately. A token was taken.
     Now,
-    /// Then. It was counted, and holds its place.
+    /// At this time. A token was reserved.
     At(Timestamp),
-    /// Not within [`DELAY_MAX_US`]. It was not counted.
+    /// Not within [`DELAY_MAX_US`]. No token was taken.
     TooLate,
 }
 
@@ -29,12 +30,12 @@ pub enum Turn {
 #[derive(Debug)]
 pub struct Rate {
     per_second: u32,
-    /// Nanoseconds of the clock.
+    /// The timestamp in nanoseconds.
     full_at: AtomicI64,
 }
 
 impl Rate {
-    /// So many a second, from 1 to [`PER_SECOND_MAX`]; what is outside counts as the nearest of them.
+    /// Creates a full bucket. `per_second` is clamped to between 1 and [`PER_SECOND_MAX`].
     #[must_use]
     pub fn new(per_second: u32) -> Self {
         Self { per_second: per_second.clamp(1, PER_SECOND_MAX), full_at: AtomicI64::new(i64::MIN) }
@@ -46,11 +47,11 @@ impl Rate {
         self.per_second
     }
 
-    /// Takes one out of the bucket.
+    /// Takes or reserves one token.
     pub fn take(&self, now: Timestamp) -> Turn {
         let now = now.0.saturating_mul(1_000);
         let each = NANOS_PER_SECOND / i64::from(self.per_second);
-        // Of the bucket's room, one is the statement's own.
+        // The statement's own token counts towards the burst.
         let room = (BURST_SECONDS * NANOS_PER_SECOND - each).max(0);
         let mut full_at = self.full_at.load(Ordering::Relaxed);
         loop {
@@ -63,7 +64,7 @@ impl Rate {
             let order = Ordering::Relaxed;
             match self.full_at.compare_exchange_weak(full_at, next, order, order) {
                 Ok(_) if wait <= 0 => return Turn::Now,
-                // Rounded up: at that time the turn has come.
+                // Round up, so that the token is available at that time.
                 Ok(_) => return Turn::At(Timestamp((now + wait + 999) / 1_000)),
                 Err(other) => full_at = other,
             }
@@ -72,13 +73,13 @@ impl Rate {
 }
 
 impl Rate {
-    /// Takes one out of the bucket where there is one; waits for none.
+    /// Takes a token if one is available now. Never waits.
     pub fn take_now(&self, now: Timestamp) -> bool {
-        // Two that ask at once may both get the last one.
+        // Two concurrent callers may both see the last token.
         self.has_room(now) && self.take(now) == Turn::Now
     }
 
-    /// Whether there is one in the bucket.
+    /// Returns true if a token is available.
     #[must_use]
     pub fn has_room(&self, now: Timestamp) -> bool {
         let each = NANOS_PER_SECOND / i64::from(self.per_second);
@@ -87,7 +88,7 @@ impl Rate {
         full_at.saturating_sub(room) <= now.0.saturating_mul(1_000)
     }
 
-    /// Whether nothing was taken out of it lately.
+    /// Returns true if the bucket is full.
     #[must_use]
     pub fn is_full(&self, now: Timestamp) -> bool {
         self.full_at.load(Ordering::Relaxed) <= now.0.saturating_mul(1_000)

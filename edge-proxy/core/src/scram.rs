@@ -1,5 +1,7 @@
-//! SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, 7677, 5929), the server's side: messages in, messages out. Errors
-//! are the server's own. Who it is that logs in says the start-up packet, and not the name in the exchange.
+//! The server side of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, 7677, 5929), without I/O.
+//!
+//! Errors match PostgreSQL's. The user name comes from the startup packet, and the name in the
+//! exchange is ignored.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,15 +19,15 @@ mod tests;
 
 /// The mechanism without channel binding.
 pub const SCRAM: &str = "SCRAM-SHA-256";
-/// The mechanism with it.
+/// The mechanism with channel binding.
 pub const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
-/// The largest message of a client, in bytes: the server's own limit.
+/// The maximum size of a client message, in bytes. PostgreSQL has the same limit.
 pub const MESSAGE_BYTES_MAX: usize = 1_024;
-/// How many random bytes the edge adds to the nonce.
+/// The number of random bytes that the edge adds to the nonce.
 pub const NONCE_BYTES: usize = 18;
-/// The one type of channel binding that PostgreSQL has.
+/// The only channel binding type that PostgreSQL supports.
 const END_POINT: &str = "tls-server-end-point";
-/// What a made-up salt is derived for: nothing else may be derived for the same.
+/// The domain separator for deriving mock salts. It must not be used for anything else.
 const MOCK_SALT: &[u8] = b"writ scram mock salt\0";
 
 type Key = [u8; KEY_BYTES];
@@ -37,11 +39,11 @@ struct Keys {
     server_key: Key,
 }
 
-/// What proves that somebody knows a password, without being it.
+/// The salt and keys that verify a principal's passwords without containing them.
 #[derive(Clone)]
 pub struct Verifier {
     salt: [u8; SALT_BYTES],
-    /// `None`: nobody's, and no proof is right.
+    /// `None` is an empty slot, which no proof matches.
     keys: [Option<Keys>; PASSWORDS_MAX],
 }
 
@@ -52,7 +54,7 @@ impl std::fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    /// One for somebody's passwords: any of them is right.
+    /// Creates a verifier that accepts any of the principal's passwords.
     #[must_use]
     pub fn of(passwords: &Passwords) -> Self {
         let mut keys = [None; PASSWORDS_MAX];
@@ -63,7 +65,8 @@ impl Verifier {
         Self { salt: passwords.salt, keys }
     }
 
-    /// One for a `user` that does not exist, or has none: always the same from the `secret`, and always wrong.
+    /// Creates a verifier for a `user` that does not exist or has no password. Its salt is derived
+    /// deterministically from `secret`, and it rejects every proof.
     #[must_use]
     pub fn mock(secret: &Secret<Key>, user: &str) -> Self {
         let derived = hmac(secret.expose(), &[MOCK_SALT, user.as_bytes()]);
@@ -72,8 +75,8 @@ impl Verifier {
         Self { salt, keys: [None; PASSWORDS_MAX] }
     }
 
-    /// The server's key of the password that somebody proved to know. The same is done for each password that there is
-    /// and that there could be: how long it takes tells nothing.
+    /// Returns the server key of the password that `proof` matches. Every slot is checked,
+    /// including empty ones, so that timing reveals nothing.
     fn server_key(&self, proof: &Key, said: &[&[u8]]) -> Option<Key> {
         let mut proven = None;
         for keys in &self.keys {
@@ -89,17 +92,18 @@ impl Verifier {
     }
 }
 
-/// What the connection can be bound to.
+/// The channel binding data of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Link {
-    /// No TLS, or a certificate whose signature names no single hash: nothing.
+    /// No binding is possible: there is no TLS, or the certificate's signature has no single hash
+    /// algorithm.
     Unbound,
-    /// The hash of the edge's certificate, as `tls-server-end-point` makes it.
+    /// The hash of the edge's certificate, as defined by `tls-server-end-point`.
     EndPoint(Vec<u8>),
 }
 
 impl Link {
-    /// The mechanisms to offer, the better one first.
+    /// Returns the mechanisms to offer, in order of preference.
     #[must_use]
     pub fn mechanisms(&self) -> &'static [&'static str] {
         match self {
@@ -109,7 +113,7 @@ impl Link {
     }
 }
 
-/// An exchange whose first message is awaited.
+/// An exchange that is waiting for the client-first-message.
 #[derive(Debug)]
 pub struct AwaitsFirst {
     salt: [u8; SALT_BYTES],
@@ -117,23 +121,25 @@ pub struct AwaitsFirst {
     nonce: String,
 }
 
-/// An exchange whose last message is awaited. It keeps no passwords: the client may take its time, and what counts are those
-/// that there are when it has answered (C6).
+/// An exchange that is waiting for the client-final-message.
+///
+/// It holds no keys. The client may be slow, and its proof must be checked against the passwords
+/// that exist when it answers (C6).
 #[derive(Debug)]
 pub struct AwaitsFinal {
-    /// What `c=` must be.
+    /// The expected value of the `c=` attribute.
     binding: String,
     nonce: String,
-    /// The client's first message without its header, and ours.
+    /// The client-first-message without its header, followed by the server-first-message.
     so_far: String,
 }
 
-/// What goes back with AuthenticationSASLFinal; whoever has it may say who logged in.
+/// Proof that a client authenticated. Contains the data for AuthenticationSASLFinal.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Proven(String);
 
 impl Proven {
-    /// The server's last message.
+    /// Returns the server-final-message.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.0
@@ -141,13 +147,14 @@ impl Proven {
 }
 
 impl AwaitsFirst {
-    /// Begins, with the salt of `verifier`. `nonce` must come from a secure source of randomness.
+    /// Starts an exchange with the salt of `verifier`. `nonce` must come from a secure source of
+    /// randomness.
     #[must_use]
     pub fn new(verifier: &Verifier, link: Link, nonce: &[u8; NONCE_BYTES]) -> Self {
         Self { salt: verifier.salt, link, nonce: STANDARD.encode(nonce) }
     }
 
-    /// Reads the client's first message, and makes the answer.
+    /// Parses the client-first-message. Returns the next state and the server-first-message.
     pub fn first(self, mechanism: &str, message: &[u8]) -> Result<(AwaitsFinal, String), Message> {
         let Self { salt, link, nonce } = self;
         let end_point = match (mechanism, &link) {
@@ -180,7 +187,7 @@ impl AwaitsFirst {
         let clients = clients.filter(|nonce| is_printable(nonce));
         let clients = clients.ok_or_else(|| malformed("The nonce is missing or not printable."))?;
         if !attributes.all(is_extension) {
-            return Err(malformed("What follows the nonce is no attribute."));
+            return Err(malformed("Malformed attribute after the nonce."));
         }
         let nonce = format!("{clients}{nonce}");
         let salt = STANDARD.encode(salt);
@@ -193,12 +200,13 @@ impl AwaitsFirst {
 }
 
 impl AwaitsFinal {
-    /// Reads the client's last message. Only who knows a password that `verifier` has gets an answer; `user` is for the error.
+    /// Parses the client-final-message and checks its proof against `verifier`. `user` is used only
+    /// in the error message.
     pub fn last(self, verifier: &Verifier, user: &str, message: &[u8]) -> Result<Proven, Message> {
         let text = text(message)?;
         let (unproven, proof) = text
             .rsplit_once(",p=")
-            .ok_or_else(|| malformed("The proof is missing, or more comes behind it."))?;
+            .ok_or_else(|| malformed("The proof is missing or is not the last attribute."))?;
         let proof: Key =
             decode(proof).ok_or_else(|| malformed("Malformed proof in client-final-message."))?;
         let mut attributes = unproven.split(',');
@@ -207,13 +215,13 @@ impl AwaitsFinal {
         let nonce = attributes.next().and_then(|second| second.strip_prefix("r="));
         let nonce = nonce.ok_or_else(|| malformed("The nonce is missing."))?;
         if !attributes.all(is_extension) {
-            return Err(malformed("What follows the nonce is no attribute."));
+            return Err(malformed("Malformed attribute after the nonce."));
         }
         if !is_equal(binding.as_bytes(), self.binding.as_bytes()) {
             return Err(refusal(
                 sqlstate::AUTHENTICATION,
                 "SCRAM channel binding check failed",
-                "This connection is not the one that the client binds to.",
+                "The client's channel binding data does not match this connection.",
             ));
         }
         if !is_equal(nonce.as_bytes(), self.nonce.as_bytes()) {
@@ -232,7 +240,7 @@ impl AwaitsFinal {
     }
 }
 
-/// The header (`n,,`, `y,,` or `p=…,,`) and what follows it.
+/// Splits a message into its GS2 header (`n,,`, `y,,` or `p=…,,`) and the rest.
 fn split_header(text: &str) -> Result<(&str, &str), Message> {
     let flag = text.find(',').ok_or_else(|| malformed("Comma expected."))?;
     let (_, rest) = text.split_at_checked(flag + 1).unwrap_or((text, ""));
@@ -249,7 +257,8 @@ fn split_header(text: &str) -> Result<(&str, &str), Message> {
     text.split_at_checked(flag + 2).ok_or_else(|| malformed("Comma expected."))
 }
 
-/// Checks the first flag against the mechanism: whoever takes the offer of binding away in between is found here.
+/// Checks the channel binding flag against the mechanism. This detects a downgrade attack that
+/// strips the offer of channel binding.
 fn check_flag(header: &str, plus: bool, link: &Link) -> Result<(), Message> {
     let flag = header.trim_end_matches(',');
     match (flag.split_once('='), flag) {
@@ -283,15 +292,15 @@ fn text(message: &[u8]) -> Result<&str, Message> {
         return Err(malformed("The message is too long."));
     }
     let text = std::str::from_utf8(message).ok().filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| malformed("The message is no text."))
+    text.ok_or_else(|| malformed("The message is not valid UTF-8 or contains a zero byte."))
 }
 
-/// As RFC 5802 has it: everything that prints, but no comma.
+/// Returns true if the nonce consists of printable characters other than a comma (RFC 5802).
 fn is_printable(nonce: &str) -> bool {
     !nonce.is_empty() && nonce.bytes().all(|byte| (0x21..=0x7e).contains(&byte) && byte != b',')
 }
 
-/// An attribute that means nothing here: a letter, and a value.
+/// Returns true for a well-formed extension attribute, which is ignored: a letter, `=` and a value.
 fn is_extension(attribute: &str) -> bool {
     matches!(attribute.as_bytes(), [letter, b'=', _, ..] if letter.is_ascii_alphabetic())
 }
@@ -301,13 +310,13 @@ fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 fn hmac(key: &[u8], parts: &[&[u8]]) -> Key {
-    // A key of any length is one: there is no other error.
+    // HMAC accepts keys of any length, so this cannot fail.
     let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return [0; KEY_BYTES] };
     parts.iter().for_each(|part| mac.update(part));
     mac.finalize().into_bytes().into()
 }
 
-/// Compares in constant time, by hashes: so the lengths do not matter either.
+/// Compares hashes in constant time, so that the lengths do not leak either.
 fn is_equal(left: &[u8], right: &[u8]) -> bool {
     let hashed = |bytes| CtOutput::<Sha256>::new(Sha256::digest(bytes));
     hashed(left) == hashed(right)

@@ -1,8 +1,9 @@
-//! The second layer of masking: values that give themselves away are hidden in results of columns that nothing is masked
-//! in, because they are free text or nobody knows what they hold.
+//! The second layer of masking. Hides recognizable sensitive values in result columns that are not
+//! masked, because they are free text or unclassified.
 //!
-//! A value keeps its length: letters become `*`, digits too, and rows stay framed as the server framed them. It is a net
-//! below masking at the source, not a proof: what no detector knows passes (see docs/masking.md).
+//! Letters and digits are replaced in place with `*`, so values keep their length and rows keep
+//! their framing. Screening is best effort and backs up masking by query rewriting. A value that no
+//! detector recognizes is not hidden (see docs/masking.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,49 +12,51 @@ use writ_model::Tag;
 
 use crate::frame::{self, DescribedColumn, HEADER_BYTES};
 
-/// The largest row of a screened result, in bytes: it is looked at as a whole.
+/// The maximum size of a row in a screened result, in bytes. Each row is buffered whole.
 pub const SCREENED_ROW_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Values shorter than this hold nothing that a detector knows, in bytes.
+/// The length in bytes of the shortest value that a detector can recognize.
 const VALUE_BYTES_MIN: usize = 6;
-/// The first oid that the server gives to what users make.
+/// The first OID of user-defined objects.
 const FIRST_USER_OID: u32 = 16_384;
-/// `jsonb` in binary begins with a byte that is no text; the detectors step over it.
+/// `json` and `jsonb`. Binary `jsonb` starts with a version byte, which the detectors skip.
 const JSON_TYPES: [u32; 2] = [114, 3802];
-/// Numbers, dates, times, booleans, oids, UUIDs and bytes: another value in their place would be none of the type.
+/// Numbers, dates, times, booleans, OIDs, UUIDs and bytes. A redacted value would not be valid for
+/// these types.
 const UNSCREENED_TYPES: [u32; 19] = [
     16, 17, 20, 21, 23, 26, 600, 700, 701, 790, 1082, 1083, 1114, 1184, 1186, 1266, 1560, 1700,
     2950,
 ];
-/// Types that are made of others, whose lengths stand between them in binary: `record`, and arrays of texts and JSON.
+/// Container types whose binary format has length prefixes: `record`, and arrays of text and JSON.
 const RECORD_TYPE: u32 = 2249;
 const ARRAY_TYPES: [u32; 9] = [143, 199, 1002, 1003, 1009, 1014, 1015, 1041, 3807];
-/// What a binary COPY begins with: signature, flags and the length of what may follow them.
+/// The signature of binary COPY. The header continues with flags and the length of an extension
+/// area.
 const COPY_SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
 const COPY_HEADER_BYTES: usize = 19;
 
-/// Finds sensitive values inside of bytes.
+/// Finds sensitive values in a byte string.
 pub trait Detect: Send + Sync {
     /// The tags that it can find.
     fn tags(&self) -> &[Tag];
-    /// Calls `each` with everything that `text` contains, from its start to its end: its tag, as its place among
-    /// [`Detect::tags`], and its bytes. Finds do not overlap.
+    /// Calls `each` for every match in `text`, in order, with the tag's index in [`Detect::tags`]
+    /// and the byte range. Matches do not overlap.
     fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>));
-    /// Calls `each` with the place of every name of a person that is known as one, from the start to the end.
+    /// Calls `each` with the range of every recognized personal name, in order.
     fn people(&self, _text: &str, _each: &mut dyn FnMut(Range<usize>)) {}
 }
 
-/// What is screened in one statement's results.
+/// The columns and tags to screen in one statement's results.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Screen {
-    /// The tables that are known: the columns of each that are screened, by number. What comes from elsewhere, or from an
-    /// expression, is screened too.
+    /// The column numbers to screen in each known table. Columns from other tables and from
+    /// expressions are always screened.
     pub tables: BTreeMap<u32, BTreeSet<i16>>,
-    /// The tags that the principal may not see, as places among [`Detect::tags`].
+    /// The tags that the principal may not see, as indexes into [`Detect::tags`].
     pub hidden: BTreeSet<usize>,
 }
 
 impl Screen {
-    /// Adds what another statement's results are screened for.
+    /// Merges in the screening of another statement.
     pub fn and(&mut self, other: &Self) {
         for (table, columns) in &other.tables {
             self.tables.entry(*table).or_default().extend(columns);
@@ -62,16 +65,16 @@ impl Screen {
     }
 
     fn covers(&self, table: u32, column: i16) -> bool {
-        // The server's own relations are masked by name.
+        // System catalogs are masked by name.
         if (1..FIRST_USER_OID).contains(&table) {
             return false;
         }
-        // A whole row has no number.
+        // A whole-row reference has number 0.
         self.tables.get(&table).is_none_or(|columns| column == 0 || columns.contains(&column))
     }
 }
 
-/// How a column of a result is looked at.
+/// The way in which a result column is screened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Look {
     Not,
@@ -83,14 +86,15 @@ enum Look {
     Fields,
 }
 
-/// The columns of one result.
+/// The way in which each column of one result is screened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     columns: Box<[Look]>,
 }
 
 impl Plan {
-    /// Reads a RowDescription. What cannot be read is screened in all columns.
+    /// Builds a plan from a RowDescription. If the description is malformed, every column is
+    /// screened.
     pub fn of(screen: &Screen, description: &[u8]) -> Self {
         Self { columns: columns(screen, description).unwrap_or_default().into() }
     }
@@ -110,7 +114,8 @@ fn columns(screen: &Screen, description: &[u8]) -> Option<Vec<Look>> {
             kind if JSON_TYPES.contains(&kind) => Look::Json,
             kind if is_binary && ARRAY_TYPES.contains(&kind) => Look::Elements,
             RECORD_TYPE if is_binary => Look::Fields,
-            // Of a type that people made nobody knows how it looks in binary: a row's own type looks like a record.
+            // The binary format of a user-defined type is unknown. Assume a composite type, which
+            // is encoded like a record.
             kind if is_binary && kind >= FIRST_USER_OID => Look::Fields,
             _ => Look::Text,
         }
@@ -118,7 +123,7 @@ fn columns(screen: &Screen, description: &[u8]) -> Option<Vec<Look>> {
     Some(columns.into_iter().map(look).collect())
 }
 
-/// Hides what may not be seen in a whole DataRow. Returns how many values had something.
+/// Hides sensitive values in a complete DataRow. Returns the number of values changed.
 pub fn row(row: &mut [u8], plan: &Plan, screen: &Screen, detect: &dyn Detect) -> u64 {
     let mut changed = 0;
     let mut at = HEADER_BYTES + 2;
@@ -142,7 +147,7 @@ pub fn row(row: &mut [u8], plan: &Plan, screen: &Screen, detect: &dyn Detect) ->
     changed
 }
 
-/// Hides what may not be seen in a whole CopyData message: columns are not told apart.
+/// Hides sensitive values in a complete CopyData message. Every column is screened.
 pub fn copied(message: &mut [u8], binary: bool, screen: &Screen, detect: &dyn Detect) -> u64 {
     let body = message.get_mut(HEADER_BYTES..).unwrap_or_default();
     if !binary {
@@ -153,7 +158,8 @@ pub fn copied(message: &mut [u8], binary: bool, screen: &Screen, detect: &dyn De
     parts(body, header + 2, 0, screen, detect)
 }
 
-/// Hides what may not be seen in parts that each have their length, and `before` bytes in front of it.
+/// Hides sensitive values in a sequence of length-prefixed parts. Each length is preceded by
+/// `before` bytes.
 fn parts(
     value: &mut [u8],
     from: usize,
@@ -179,7 +185,8 @@ fn parts(
     }
 }
 
-/// Where the elements of a binary array begin: behind dimensions, flags, type, and two numbers for each dimension.
+/// Returns the offset of the first element of a binary array. It follows the dimension count,
+/// flags, type, and two numbers per dimension.
 fn elements_at(value: &[u8]) -> usize {
     let dimensions = value.first_chunk::<4>().map_or(0, |bytes| u32::from_be_bytes(*bytes));
     usize::try_from(dimensions).unwrap_or(usize::MAX).saturating_mul(8).saturating_add(12)
@@ -192,7 +199,7 @@ fn hide(value: &mut [u8], look: Look, screen: &Screen, detect: &dyn Detect) -> b
             let from = elements_at(value);
             return parts(value, from, 0, screen, detect) > 0;
         }
-        // The number of fields, and before each its type.
+        // A record starts with its field count, and each field starts with its type.
         Look::Fields => return parts(value, 4, 4, screen, detect) > 0,
         Look::Text | Look::Json => {}
     }
@@ -223,13 +230,14 @@ fn hidden(byte: u8, digit: u8) -> u8 {
     }
 }
 
-/// In JSON a number has to stay one, an escape an escape, and what follows the string itself.
+/// Hides a match but keeps the JSON valid. Digits stay digits, escapes are kept, and redaction
+/// stops at the end of the string.
 fn hide_json(found: &mut [u8]) {
     let mut kept = 0;
     let mut escapes = false;
     for byte in found {
         match *byte {
-            // The rest of `\uXXXX` are digits of any sort: those it keeps.
+            // Keep the four hex digits of `\uXXXX`.
             b'u' if escapes => kept = 4,
             _ if escapes => {}
             b'"' => return,

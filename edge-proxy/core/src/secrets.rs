@@ -1,10 +1,10 @@
-//! Texts with secrets in them, as bytes show it: the record keeps no value of these.
+//! Detects SQL that may contain a secret. The audit record omits the values of such a statement.
 
 use std::sync::LazyLock;
 
 use aho_corasick::AhoCorasick;
 
-/// Words beside which secrets stand, in connection strings, headers and options.
+/// Words that appear next to secrets in connection strings, headers and options.
 const WORDS: [&str; 12] = [
     "password",
     "passwd=",
@@ -23,19 +23,20 @@ const WORDS: [&str; 12] = [
 static FINDS: LazyLock<Option<AhoCorasick>> =
     LazyLock::new(|| AhoCorasick::builder().ascii_case_insensitive(true).build(WORDS).ok());
 
-/// Whether the values of a text stay out of the record whatever it does: `password=…` in a connection string, or
-/// `scheme://user:…@host`. Asked of every text, also where all else is known from another one.
+/// Returns true if the SQL may contain a secret, such as `password=…` in a connection string or
+/// `scheme://user:…@host`. This is checked for every statement, even if its decision comes from the
+/// cache.
 pub(crate) fn may_hold_one(text: &[u8]) -> bool {
     names_one(text) || has_userinfo(text)
 }
 
-/// Whether it has a word for one.
+/// Returns true if the SQL contains one of the words that indicate a secret.
 pub(crate) fn names_one(text: &[u8]) -> bool {
-    // Without the words every text counts: closed.
+    // Fail closed if the matcher could not be built.
     FINDS.as_ref().is_none_or(|finds| finds.is_match(text))
 }
 
-/// Whether a text has a URL with a password.
+/// Returns true if the SQL contains a URL with a password.
 fn has_userinfo(text: &[u8]) -> bool {
     let ends = |byte: &u8| matches!(byte, b'/' | b'\'' | b'"' | b' ' | b'?');
     let mut rest = text;

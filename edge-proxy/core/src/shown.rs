@@ -1,4 +1,5 @@
-//! What approvers are shown of a held statement: all that runs, or it is not held (C4).
+//! Builds the view of a held statement for approvers. They see everything that would run, or the
+//! statement is refused (C4).
 
 use std::fmt::Write;
 
@@ -9,10 +10,10 @@ use crate::binary;
 use crate::frame::{self, Bound};
 use crate::write::Message;
 
-/// What stands between a text and those that it executes by name.
+/// The separator between a statement and the prepared statements that it executes.
 pub(crate) const PREPARED_BEFORE: &str = "\n\n-- prepared before, and run by it:\n";
 
-/// What approvers read.
+/// The SQL and bind values that approvers see.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shown {
     /// The statement, and below it the prepared ones that it executes.
@@ -22,7 +23,8 @@ pub struct Shown {
 }
 
 impl Shown {
-    /// `executes`: the texts that the statement runs by name. `bind`: the formats and values of its Bind message.
+    /// Builds the view. `executes` is the SQL of the prepared statements that `text` runs, and
+    /// `bind` has the values of its Bind message.
     #[must_use]
     pub fn new(text: &[u8], executes: &[&[u8]], bind: Bound<'_>, redacts: bool) -> Self {
         let mut statement = String::from_utf8_lossy(text).into_owned();
@@ -33,7 +35,8 @@ impl Shown {
         Self { statement, values: values(bind, redacts) }
     }
 
-    /// A refusal where it is longer than what approvers are shown. It is never cut: what matters may stand at its end.
+    /// Returns a refusal if the view is too long to show. It is never truncated, because the
+    /// important part may be at the end.
     #[must_use]
     pub fn refusal(&self) -> Option<Message> {
         let (what, bytes) = match (self.statement.len(), self.values.len()) {
@@ -44,15 +47,14 @@ impl Shown {
         Some(Message::error(
             sqlstate::TOO_LARGE,
             format!(
-                "the statement needs an approval, and its {what} has {bytes} bytes: approvers are shown {SHOWN_TEXT_BYTES_MAX} at most, \
-                 and approve nothing that they cannot read whole"
+                "the statement needs an approval, but its {what} has {bytes} bytes: approvers must see all of it, and the limit is {SHOWN_TEXT_BYTES_MAX}"
             ),
             "split it into several statements, leave out comments, or load the data into a table of its own first and refer to that",
         ))
     }
 }
 
-/// Bind values for people, each as it is.
+/// Renders bind values in full for people to read.
 fn values(bind: Bound<'_>, redacts: bool) -> String {
     if bind.tail.is_empty() {
         return String::new();
@@ -79,7 +81,7 @@ fn values(bind: Bound<'_>, redacts: bool) -> String {
     shown.join(", ")
 }
 
-/// A value whose type is not known here: its bytes, and the number that they are where it is an integer.
+/// Renders a binary value of unknown type as hex, and also as an integer if it has the size of one.
 fn in_binary(bytes: &[u8]) -> String {
     let mut hex = String::with_capacity(2 * bytes.len());
     for byte in bytes {
@@ -102,7 +104,7 @@ fn in_binary(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// One format for all, then each value with its length.
+    /// Encodes a Bind tail with one format code for all values.
     fn bind(binary: bool, values: &[&[u8]]) -> Vec<u8> {
         let mut bytes = vec![0, 1, 0, u8::from(binary)];
         bytes.extend(u16::try_from(values.len()).expect("few").to_be_bytes());

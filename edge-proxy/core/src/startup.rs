@@ -1,5 +1,5 @@
-//! How a connection starts, decided: what each packet before the session is, and what it is answered. As PostgreSQL
-//! 18's own server does it (`ProcessStartupPacket`), stricter only where that is said.
+//! Parses the packets that precede a session and decides how to answer them. Follows PostgreSQL
+//! 18's `ProcessStartupPacket`, and is stricter only where noted.
 
 use std::ops::RangeInclusive;
 
@@ -13,29 +13,32 @@ use crate::write::{Message, framed};
 #[cfg(test)]
 mod tests;
 
-/// The largest start-up packet, in bytes, without the length in front: the server's own limit.
+/// The maximum size of a startup packet in bytes, excluding its length field. PostgreSQL has the
+/// same limit.
 pub const STARTUP_BYTES_MAX: usize = 10_000;
-/// How long a key for cancelling may be, in bytes.
+/// The valid lengths of a cancel key, in bytes.
 pub const CANCEL_KEY_BYTES: RangeInclusive<usize> = 4..=256;
-/// The length of the keys given to clients that speak 3.0 or 3.1, in bytes: all that those have room for.
+/// The length of cancel keys for protocol 3.0 and 3.1, in bytes. Those versions allow no more.
 const CANCEL_KEY_BYTES_SHORT: usize = 4;
-/// The length of the keys given to clients that speak 3.2, in bytes: as long as the server's, and not to be guessed.
+/// The length of cancel keys for protocol 3.2, in bytes. It matches PostgreSQL's and is too long to
+/// guess.
 const CANCEL_KEY_BYTES_LONG: usize = 32;
 
 /// The protocol's name in ALPN.
 pub const ALPN: &[u8] = b"postgresql";
-/// The answer to a request for TLS: shake hands now.
+/// The response that accepts an SSLRequest. The TLS handshake follows.
 pub const TLS_ACCEPTED: &[u8] = b"S";
-/// The answer to a request for an encryption that is not had: go on without, or ask for another.
+/// The response that declines an encryption request. The client may continue without it or request
+/// another kind.
 pub const ENCRYPTION_DECLINED: &[u8] = b"N";
 
 /// The first byte of a TLS handshake. As a packet's length it would be hundreds of megabytes.
 const TLS_RECORD: u8 = 0x16;
-/// The length in front of every packet, in bytes; it counts itself.
+/// The size of a packet's length field, in bytes. The length includes the field itself.
 const LENGTH_BYTES: usize = 4;
 /// A packet's version or request code, in bytes.
 const CODE_BYTES: usize = 4;
-/// What the names of the protocol's own options begin with.
+/// The prefix of protocol extension options.
 const OPTION_PREFIX: &str = "_pq_.";
 
 const CANCEL_REQUEST: u32 = 80_877_102;
@@ -45,16 +48,16 @@ const GSSENC_REQUEST: u32 = 80_877_104;
 /// A version of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
-    /// Another one is another protocol.
+    /// The major version. Different major versions are incompatible.
     pub major: u16,
-    /// A greater one adds to the smaller ones.
+    /// The minor version. Later minor versions extend earlier ones.
     pub minor: u16,
 }
 
 impl Version {
-    /// The oldest that is spoken.
+    /// The oldest supported version.
     pub const OLDEST: Self = Self { major: 3, minor: 0 };
-    /// The newest that is spoken. Between them, 3.1 was never given a meaning of its own.
+    /// The newest supported version. Version 3.1 was never defined.
     pub const NEWEST: Self = Self { major: 3, minor: 2 };
 
     fn of(code: u32) -> Self {
@@ -67,44 +70,45 @@ impl Version {
     }
 }
 
-/// Whether a connection whose first byte is this one starts TLS without asking for it.
+/// Returns true if a connection with this first byte starts TLS directly, without an SSLRequest.
 #[must_use]
 pub fn is_direct_tls(first: u8) -> bool {
     first == TLS_RECORD
 }
 
-/// Whether TLS that was not asked for is meant for us. Without the name, the peer may believe that it talks to another
-/// service of the same certificate, and what one protocol takes for data the other would run.
+/// Returns true if ALPN selected PostgreSQL, which direct TLS requires. This prevents
+/// cross-protocol attacks, in which a peer believes that it talks to another service with the same
+/// certificate.
 #[must_use]
 pub fn is_alpn_ours(negotiated: Option<&[u8]>) -> bool {
     negotiated == Some(ALPN)
 }
 
-/// What a StartupMessage says.
+/// A parsed StartupMessage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Startup {
     /// Name and value, in the client's order.
     pub parameters: Vec<(String, String)>,
-    /// The version that the client asked for; its major number is ours.
+    /// The version that the client requested. Its major version is supported.
     pub asked: Version,
-    /// The names of options of the protocol that are not known here; none are known.
+    /// The names of the protocol extension options that the client sent. The edge supports none.
     pub unknown_options: Vec<String>,
 }
 
 impl Startup {
-    /// The value of a parameter; of several the last, as the server has it.
+    /// Returns a parameter's value. As in PostgreSQL, the last occurrence wins.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.parameters.iter().rfind(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
 
-    /// The version that is spoken.
+    /// Returns the negotiated protocol version.
     #[must_use]
     pub fn version(&self) -> Version {
         self.asked.min(Version::NEWEST)
     }
 
-    /// How long the client's key for cancelling is, in bytes.
+    /// Returns the length of the client's cancel key, in bytes.
     #[must_use]
     pub fn cancel_key_bytes(&self) -> usize {
         if self.version() >= Version::NEWEST {
@@ -114,8 +118,8 @@ impl Startup {
         }
     }
 
-    /// The NegotiateProtocolVersion that goes before any request for a password, where the client asked for more than
-    /// there is. A client that asked for 3.1 gets what it asked for, which is 3.0.
+    /// Returns the NegotiateProtocolVersion to send before authentication, if the client requested
+    /// an unsupported version or option. A request for 3.1 is accepted and behaves like 3.0.
     #[must_use]
     pub fn negotiation(&self) -> Option<BytesMut> {
         if self.asked <= Version::NEWEST && self.unknown_options.is_empty() {
@@ -134,36 +138,37 @@ impl Startup {
     }
 }
 
-/// A CancelRequest: whoever has the key may cancel.
+/// A CancelRequest. The key alone authorizes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CancelRequest {
-    /// The session's number, as BackendKeyData told it.
+    /// The session's process id from BackendKeyData.
     pub process_id: i32,
-    /// Its key; the length is among [`CANCEL_KEY_BYTES`].
+    /// The session's cancel key. Its length is within [`CANCEL_KEY_BYTES`].
     pub key: Secret<Vec<u8>>,
 }
 
-/// What is to be done next.
+/// The next action for a connection that is starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Read so many bytes more, and not one beyond them: what a client sends before TLS is never taken for what came
-    /// over it (CVE-2021-23222).
+    /// Read this many more bytes and none beyond them, so that plaintext sent before TLS is never
+    /// treated as encrypted (CVE-2021-23222).
     Read(usize),
-    /// Say [`TLS_ACCEPTED`] and shake hands; the next packet comes over TLS.
+    /// Send [`TLS_ACCEPTED`] and perform the handshake. The next packet arrives over TLS.
     StartTls,
-    /// Say [`ENCRYPTION_DECLINED`]; the next packet comes as this one did.
+    /// Send [`ENCRYPTION_DECLINED`]. The next packet arrives on the same transport.
     Decline,
-    /// A session is wanted.
+    /// Start a session.
     Session(Startup),
-    /// Another session's statement is to be cancelled; nothing is answered.
+    /// Cancel another session's statement, and send no response.
     Cancel(CancelRequest),
-    /// Say so, and close.
+    /// Send this error and close the connection.
     Refuse(Message),
-    /// Close without a word: nothing shows that a PostgreSQL client would read one.
+    /// Close the connection without a response, because the peer may not be a PostgreSQL client.
     Close(String),
 }
 
-/// What a connection has asked for before its session. Each kind of encryption is asked for once at most.
+/// The encryption negotiation that precedes a session. Each kind of encryption may be requested
+/// once.
 #[derive(Debug)]
 pub struct Preamble {
     tls: bool,
@@ -172,19 +177,20 @@ pub struct Preamble {
 }
 
 impl Preamble {
-    /// A connection's beginning; `direct_tls` where TLS was started without asking.
+    /// Creates the initial state. `direct_tls` is true if TLS was started without an SSLRequest.
     #[must_use]
     pub fn new(direct_tls: bool) -> Self {
         Self { tls: direct_tls, tls_settled: false, gssenc_settled: false }
     }
 
-    /// Looks at what has come of a packet: nothing at first, then what was read since the last one was dealt with.
+    /// Returns the next action. `received` has the bytes of the current packet read so far, and is
+    /// empty at first.
     pub fn next(&mut self, received: &[u8]) -> Next {
         let mut rest = received;
         let Some(length) = take_array(&mut rest) else {
             return Next::Read(LENGTH_BYTES.saturating_sub(received.len()));
         };
-        // Where a usize is shorter, the length is too large all the same.
+        // A length that does not fit in a usize is too large anyway.
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         let head = LENGTH_BYTES + CODE_BYTES;
         if length < head {
@@ -199,7 +205,7 @@ impl Preamble {
         }
         match received.len() {
             less if less < length => Next::Read(length - less),
-            more if more > length => Next::Close("bytes behind a start-up packet".to_owned()),
+            more if more > length => Next::Close("extra bytes after a start-up packet".to_owned()),
             _ => self.packet(code, rest),
         }
     }
@@ -207,9 +213,9 @@ impl Preamble {
     fn packet(&mut self, code: u32, body: &[u8]) -> Next {
         match code {
             CANCEL_REQUEST => cancel(body),
-            // Stricter than the server: what would follow the code has no meaning, and is not passed over.
+            // Stricter than PostgreSQL: reject trailing bytes instead of ignoring them.
             SSL_REQUEST | GSSENC_REQUEST if !body.is_empty() => {
-                Next::Close("a request for encryption with more in it".to_owned())
+                Next::Close("an encryption request with trailing bytes".to_owned())
             }
             SSL_REQUEST if !self.tls_settled => {
                 self.tls_settled = true;
@@ -224,7 +230,7 @@ impl Preamble {
                 self.gssenc_settled = true;
                 Next::Decline
             }
-            // A request that comes again is not a version that there is.
+            // A repeated encryption request is rejected as an unsupported version.
             _ => startup(Version::of(code), body),
         }
     }
@@ -236,8 +242,8 @@ fn too_long(length: usize, code: u32) -> Next {
     }
     Next::Refuse(Message::fatal(
         sqlstate::PROTOCOL_VIOLATION,
-        format!("a start-up packet of {length} bytes, of which {STARTUP_BYTES_MAX} may be"),
-        "pass fewer or shorter connection parameters; a token goes into the password",
+        format!("a start-up packet of {length} bytes exceeds the limit of {STARTUP_BYTES_MAX}"),
+        "pass fewer or shorter connection parameters; send a token as the password",
     ))
 }
 
@@ -248,7 +254,7 @@ fn cancel(body: &[u8]) -> Next {
             process_id: i32::from_be_bytes(process_id),
             key: Secret::new(key.to_vec()),
         }),
-        _ => Next::Close("a cancel request without a key that can be".to_owned()),
+        _ => Next::Close("a cancel request with an invalid key length".to_owned()),
     }
 }
 
@@ -268,7 +274,7 @@ fn startup(asked: Version, body: &[u8]) -> Next {
         Err(reason) => Next::Refuse(Message::fatal(
             sqlstate::PROTOCOL_VIOLATION,
             reason,
-            "this is the driver's doing: try another version of it, or another one",
+            "the driver violated the protocol; try another version or another driver",
         )),
     }
 }
@@ -296,7 +302,7 @@ fn parameters(asked: Version, body: &[u8]) -> Result<Startup, &'static str> {
         }
         let value = take_cstr(&mut rest).ok_or(LAYOUT)?;
         let text = |bytes| std::str::from_utf8(bytes).map(str::to_owned);
-        // Stricter than the server, whose databases may have other encodings: ours are named in UTF-8.
+        // Stricter than PostgreSQL, which allows other encodings: Writ's names are UTF-8.
         let not_utf8 = |_| "a start-up parameter is not UTF-8";
         let name = text(name).map_err(not_utf8)?;
         if name.starts_with(OPTION_PREFIX) {

@@ -8,23 +8,24 @@ use std::collections::BTreeSet;
 use writ_model::facts::Extent;
 use writ_model::{StatementFacts, StatementKind};
 
-/// The longest text that may ask for it, in bytes.
+/// The maximum length of such a call, in bytes.
 const TEXT_BYTES_MAX: usize = 128;
 
 /// The smallest process id that the edge hands out. Linux gives no process an id this large.
 pub const FIRST_PROCESS_ID: i32 = 1 << 22;
 
-/// Which session is meant, and what becomes of it.
+/// A request to cancel or terminate a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stop {
-    /// The number that its client was given.
+    /// The process id that the session's client was given.
     pub process_id: i32,
-    /// Whether it ends, and not only what it runs.
+    /// True to terminate the session, and false to cancel only its statement.
     pub ends: bool,
 }
 
 impl Stop {
-    /// `SELECT pg_cancel_backend(N)` or `pg_terminate_backend(N)`, and nothing besides.
+    /// Parses SQL that is exactly `SELECT pg_cancel_backend(N)` or `SELECT
+    /// pg_terminate_backend(N)`.
     pub(crate) fn read(text: &str) -> Option<Self> {
         let call = text.trim_end_matches([';', ' ', '\n']).strip_suffix(')')?;
         if call.len() > TEXT_BYTES_MAX {
@@ -46,12 +47,13 @@ impl Stop {
         if self.ends { "pg_terminate_backend" } else { "pg_cancel_backend" }
     }
 
-    /// Returns what the server is asked instead. `stops` is whether the principal has such a session.
+    /// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
+    /// session.
     pub(crate) fn sent(self, stops: bool) -> String {
         format!("SELECT {stops} AS {}", self.function())
     }
 
-    /// What policy is asked about, and what the record names.
+    /// Returns the facts for policy evaluation and the audit record.
     pub(crate) fn facts(self) -> StatementFacts {
         StatementFacts {
             kinds: BTreeSet::from([StatementKind::Select]),

@@ -1,21 +1,22 @@
-//! The trace that a client says its statement belongs to: a W3C `traceparent` in a comment at the statement's end, as
-//! sqlcommenter writes it. Nothing is decided by it, and the text goes on as it is.
+//! Extracts a W3C `traceparent` from a trailing SQL comment in sqlcommenter format. It affects no
+//! decision, and the SQL is forwarded unchanged.
 
-/// How far from a statement's end its comment may begin, in bytes: no more of the text is looked at.
+/// The maximum distance in bytes from the end of a statement to the start of its comment.
 pub const COMMENT_BYTES_MAX: usize = 1_024;
 
-/// The span of the client's that a statement's span is a child of.
+/// The client's span, which is the parent of a statement's span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceContext {
-    /// The trace; not all zeros.
+    /// The trace id. It is never all zeros.
     pub trace: [u8; 16],
-    /// The client's span; not all zeros.
+    /// The client's span id. It is never all zeros.
     pub span: [u8; 8],
-    /// Whether the client keeps the trace.
+    /// True if the client samples the trace.
     pub sampled: bool,
 }
 
-/// The context in a comment at the end of `text`. `None`: there is none, or it is not exactly what the specification says.
+/// Returns the trace context in a comment at the end of `text`, or `None` if it is absent or
+/// malformed.
 #[must_use]
 pub fn of_statement(text: &[u8]) -> Option<TraceContext> {
     let text = text.trim_ascii_end();
@@ -41,7 +42,7 @@ pub fn of_statement(text: &[u8]) -> Option<TraceContext> {
     found
 }
 
-/// `00-TRACE-SPAN-FLAGS` in lower-case hexadecimal digits. Other versions than 00 have a meaning that is not known here.
+/// Parses `00-TRACE-SPAN-FLAGS` in lower-case hex. Only version 00 is supported.
 fn traceparent(value: &str) -> Option<TraceContext> {
     let mut parts = value.split('-');
     let version: [u8; 1] = hex(parts.next()?)?;
@@ -51,7 +52,7 @@ fn traceparent(value: &str) -> Option<TraceContext> {
     known.then_some(TraceContext { trace, span, sampled: flags & 1 == 1 })
 }
 
-/// Exactly `N` bytes.
+/// Decodes exactly `N` bytes of lower-case hex.
 fn hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),

@@ -1,27 +1,28 @@
-//! Writing frames: what the edge itself says to a client or a server.
+//! Encodes the messages that the edge itself sends to clients and servers.
 
 use bytes::{BufMut, BytesMut};
 use writ_model::sqlstate::SqlState;
 use writ_sql::Charset;
 
-/// The text that the server refuses in a statement's place (E4): a syntax error in every state of a session,
-/// so that the error, the transaction's state and the skip until Sync are the server's own.
+/// The SQL sent in place of a refused statement (E4). It is a syntax error in every session state,
+/// so the server itself raises the error, fails the transaction and skips to Sync.
 pub const REFUSED_TEXT: &[u8] = b"writ_refused";
 
-/// What an ErrorResponse or NoticeResponse says.
+/// The fields of an ErrorResponse or NoticeResponse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// `ERROR`, `FATAL` or `NOTICE`.
     pub severity: &'static str,
     /// The SQLSTATE.
     pub code: SqlState,
-    /// What is the matter.
+    /// The primary message.
     pub message: String,
-    /// `rule=… request=… epoch=…`; empty: none.
+    /// The DETAIL field, `rule=… request=… epoch=…`. Omitted if empty.
     pub detail: String,
-    /// The next step; empty: none.
+    /// The HINT field, which suggests the next step. Omitted if empty.
     pub hint: String,
-    /// The function of the server that would have said so, where clients go by it; empty: none.
+    /// The name of the PostgreSQL routine that would have raised the error, for clients that check
+    /// it. Omitted if empty.
     pub routine: &'static str,
 }
 
@@ -50,7 +51,7 @@ impl Message {
         self.put_in(Charset::UTF8, tag, out);
     }
 
-    /// The same for a client that reads another encoding.
+    /// Like `put`, but in the client's encoding.
     pub fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
         let field = |code: u8, text: &str, out: &mut BytesMut| {
             out.put_u8(code);
@@ -99,8 +100,8 @@ pub fn query(text: &[u8], out: &mut BytesMut) {
     framed(b'Q', out, |out| cstr(text, out));
 }
 
-/// Appends a FunctionCall of no function, which the server refuses in another one's place (E4). Unlike a Query it leaves the
-/// unnamed statement alone, as the client's own call would.
+/// Appends a FunctionCall with OID 0, which the server rejects in place of a refused call (E4).
+/// Unlike a Query, it keeps the unnamed statement, as the client's call would.
 pub fn refused_call(out: &mut BytesMut) {
     const OID_FORMATS_ARGUMENTS_FORMAT: [u8; 10] = [0; 10];
     framed(b'F', out, |out| out.extend_from_slice(&OID_FORMATS_ARGUMENTS_FORMAT));
@@ -153,30 +154,30 @@ pub fn bare(tag: u8, out: &mut BytesMut) {
     framed(tag, out, |_| {});
 }
 
-/// What becomes of the positions in an error.
+/// The treatment of the position fields of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Positions {
-    /// They are the client's.
+    /// Keep the positions, which refer to the client's SQL.
     Kept,
-    /// They would point into a text that the client does not know.
+    /// Omit the positions, which refer to SQL that the client has not seen.
     LeftOut,
-    /// The one in the statement's text is this, in characters from 1.
+    /// Replace the statement position with this one, counted in characters from 1.
     At(usize),
 }
 
-/// What of an ErrorResponse the client does not see (E3).
+/// The parts of an ErrorResponse to hide from the client (E3).
 #[derive(Debug, Clone, Copy)]
 pub struct LeftOut {
-    /// What points into the statement's text: positions in a rewritten text would tell of the rewrite.
+    /// The treatment of positions. Positions in rewritten SQL would reveal the rewrite.
     pub positions: Positions,
-    /// The DETAIL, which quotes a row with masked columns.
+    /// True to replace the DETAIL, because it quotes a row with masked columns.
     pub row: bool,
 }
 
-/// The DETAIL in place of one that quotes such a row.
+/// The replacement for a DETAIL that quotes such a row.
 const ROW_NOT_SHOWN: &[u8] = b"The row is not shown: some of its columns are masked for you.";
 
-/// Appends an ErrorResponse's body as a frame, without what is left out.
+/// Appends an ErrorResponse with this body, minus the parts in `left_out`.
 pub fn error_without(body: &[u8], left_out: LeftOut, out: &mut BytesMut) {
     framed(b'E', out, |out| {
         let mut rest = body;

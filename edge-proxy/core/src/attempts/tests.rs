@@ -1,4 +1,4 @@
-//! Who is locked out by failures, and above all who is not.
+//! Tests which clients are locked out by failed logins and, above all, which are not.
 
 use proptest::prelude::*;
 
@@ -66,7 +66,7 @@ fn who_logged_in_from_a_network_is_not_locked_out_by_others() {
     }
     assert_eq!(world.verdict("service:batch", HERE), Verdict::Go);
     assert_eq!(world.verdict("service:batch", THERE), Verdict::Go);
-    // Controls: whoever never did is.
+    // Controls: clients without an earlier login are limited.
     assert_eq!(world.verdict("service:another", HERE), Verdict::Refuse(WINDOW));
     assert_eq!(world.verdict("service:batch", "192.0.2.200"), Verdict::Wait(WAIT));
     assert_eq!(world.verdict("service:another", THERE), Verdict::Go);
@@ -130,7 +130,8 @@ fn what_is_kept_is_bounded() {
 }
 
 proptest! {
-    /// Against a list of all that happened: nobody is refused for less than is said, and nobody is heard after more.
+    /// Checks against the full history that no client is refused without a recent failure, and that
+    /// no client exceeds the limit.
     #[test]
     fn nobody_is_heard_more_often_than_is_said(
         tries in prop::collection::vec((0..3_u8, 0..3_u8, 0..20_000_u64), 1..200)
@@ -147,7 +148,8 @@ proptest! {
             match world.verdict(&who, &from) {
                 Verdict::Refuse(_) => prop_assert!(lately > 0, "refused for nothing"),
                 _ => {
-                    // A window begins with its first failure: two of them meet in any other span.
+                    // A window starts at its first failure, so any period of that length can
+                    // overlap two windows.
                     prop_assert!(lately < 2 * FAILURES_OF_NAME_MAX as usize);
                     world.fail(1, &who, &from);
                     heard.push((name, address, world.now));

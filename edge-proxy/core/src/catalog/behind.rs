@@ -1,7 +1,8 @@
-//! What is behind statements, as the catalog query tells it: bodies, operators, casts, domains, hooks and keys.
+//! Parses the part of the catalog that describes implicitly executed code: function bodies,
+//! operators, casts, domains, hooks and keys.
 //!
-//! Which functions an expression calls, casts and operators included, is not parsed: the server keeps it in
-//! `pg_depend`, and leaves only its own functions out there.
+//! Expressions are not parsed to find the functions, casts and operators that they call. PostgreSQL
+//! records those in `pg_depend`, which omits only built-in functions.
 
 use serde::Deserialize;
 use writ_model::behind::{
@@ -34,7 +35,7 @@ struct VersionsJson {
     definitions: Vec<(DefinitionSort, u32, String)>,
 }
 
-/// What a printed definition is of.
+/// The kind of object that a printed definition belongs to.
 #[derive(Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 enum DefinitionSort {
@@ -62,24 +63,25 @@ struct HookRow(u32, String, i16, u32, Option<String>);
 #[derive(Deserialize)]
 struct KeyRow(u32, String, String, Vec<i16>, u32, Vec<i16>, bool, Option<Spread>);
 
-/// How the rows that reference others are spread over those: what `pg_class`, `pg_stats` and the counters of rows tell.
+/// The distribution of a foreign key's values, from `pg_class`, `pg_stats` and the row counters.
 #[derive(Deserialize)]
 struct Spread {
-    /// Rows that reference.
+    /// The number of rows in the referencing table.
     rows: f64,
-    /// Rows that can be referenced.
+    /// The number of rows in the referenced table.
     referenced: f64,
-    /// The share of rows that have the most frequent value.
+    /// The fraction of rows that have the most frequent value.
     frequency: Option<f64>,
-    /// How many values there are; negative: divided by the rows.
+    /// The number of distinct values. A negative number is a fraction of the row count.
     distinct: Option<f64>,
 }
 
-/// Where nothing is known of the spread, one row has so many times what it has on the average.
+/// Without statistics, a row is assumed to have this many times the average number of referencing
+/// rows.
 const UNKNOWN_SPREAD_TIMES: f64 = 10.0;
 
 impl Spread {
-    /// How many rows one that is referenced has at most.
+    /// Estimates the maximum number of rows that reference a single row.
     fn rows_each(&self) -> u32 {
         let rows = self.rows.max(0.0);
         let on_average = match self.distinct {
@@ -93,7 +95,7 @@ impl Spread {
                 one.or(other).unwrap_or(UNKNOWN_SPREAD_TIMES / self.referenced.max(1.0))
             }
         };
-        // Converting cuts off what does not fit.
+        // The cast saturates.
         (rows * share.min(1.0)).ceil() as u32
     }
 }
@@ -184,7 +186,7 @@ fn hook(row: HookRow) -> Result<Hook, CatalogError> {
     Ok(Hook { relation, event, column, function, arguments })
 }
 
-/// `pg_trigger.tgargs` in hexadecimal: texts that each end with a zero byte.
+/// Decodes hex-encoded `pg_trigger.tgargs`, a sequence of NUL-terminated strings.
 fn trigger_arguments(hex: &str) -> Vec<String> {
     let digit = |b: u8| char::from(b).to_digit(16).and_then(|d| u8::try_from(d).ok());
     let bytes: Vec<u8> = hex

@@ -1,9 +1,11 @@
-//! Definitions that could not be read because somebody has locked what they name.
+//! Handles definitions that cannot be read because another session has locked an object that they
+//! reference.
 //!
-//! To print a view, a parsed body or a default, the server locks what is named in it, and would wait for as long as another
-//! session keeps that to itself. So they are left out then: everything else in the answer is of now. What is left out
-//! keeps the definition of the catalog before it while it would be printed the same; otherwise it has a text that is no
-//! SQL, and stays closed (E2).
+//! To print a view, a parsed function body or a default, PostgreSQL locks the referenced objects,
+//! and blocks while another session holds an exclusive lock on one. The query omits those
+//! definitions, and the rest of its result is current. An omitted definition is copied from the
+//! previous catalog if its version is unchanged. Otherwise it is replaced with invalid SQL, so that
+//! analysis fails closed (E2).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -16,34 +18,36 @@ use writ_model::catalog::Catalog;
 
 use super::{CATALOG_QUERY, CatalogError, json_error};
 
-/// Yields one row with one text column, for [`parse_definitions`]: the definitions that are not to be had now.
+/// Returns one row with one text column that lists the definitions blocked by locks. See
+/// [`parse_definitions`].
 pub const LOCKED_QUERY: &str = include_str!("locked.sql");
 
-/// What stands in the answer for a definition that was left out. No definition is printed so.
+/// The placeholder for an omitted definition. PostgreSQL never prints a definition like this.
 pub const LEFT_OUT: &str = "(";
-/// Which views' definitions [`CATALOG_QUERY`] prints: all but those in an empty list.
+/// The condition in [`CATALOG_QUERY`] that selects the views to print. Its exclusion list is empty
+/// by default.
 const VIEWS_PRINTED: &str = "c.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
-/// The same for what it prints of functions.
+/// The corresponding condition for functions.
 const FUNCTIONS_PRINTED: &str = "f.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
 
-/// Printed definitions, by the oids of what they are of.
+/// A set of view and function definitions, identified by OID.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Definitions {
-    /// Views, materialised ones among them.
+    /// Views, including materialized views.
     pub views: BTreeSet<u32>,
     /// Functions with a parsed body or with defaults.
     pub functions: BTreeSet<u32>,
 }
 
 impl Definitions {
-    /// Whether there are none.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.views.is_empty() && self.functions.is_empty()
     }
 
-    /// Whether all of them are among `others`.
+    /// Returns true if `others` contains every definition in this set.
     #[must_use]
     pub fn is_subset(&self, others: &Self) -> bool {
         self.views.is_subset(&others.views) && self.functions.is_subset(&others.functions)
@@ -56,12 +60,12 @@ impl Definitions {
     }
 }
 
-/// Reads what [`LOCKED_QUERY`] yields.
+/// Parses the result of [`LOCKED_QUERY`].
 pub fn parse_definitions(json: &str) -> Result<Definitions, CatalogError> {
     serde_json::from_str(json).map_err(json_error)
 }
 
-/// [`CATALOG_QUERY`] without the definitions in `left_out`; `None`: without any.
+/// Returns [`CATALOG_QUERY`] without the definitions in `left_out`. `None` omits all definitions.
 #[must_use]
 pub fn catalog_query_without(left_out: Option<&Definitions>) -> Cow<'static, str> {
     let Some(left_out) = left_out else {
@@ -79,15 +83,18 @@ pub fn catalog_query_without(left_out: Option<&Definitions>) -> Cow<'static, str
     without.replace(FUNCTIONS_PRINTED, &printed(FUNCTIONS_PRINTED, &left_out.functions)).into()
 }
 
-/// [`CATALOG_QUERY`] for a session that has defined something in its open transaction: only what that changed is printed, which it
-/// has locked itself. All else is as the shared catalog has it, and nobody is waited for.
+/// [`CATALOG_QUERY`] for a session with uncommitted DDL.
+///
+/// It prints only the definitions that the transaction changed. The session already holds those
+/// locks, so the query does not block. Other definitions come from the shared catalog.
 pub static OWN_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
     let query =
         CATALOG_QUERY.replace(VIEWS_PRINTED, &format!("c.oid{}", include_str!("own_views.sql")));
     query.replace(FUNCTIONS_PRINTED, include_str!("own_functions.sql"))
 });
 
-/// Puts a text in the place of each definition that was left out, and says which these are.
+/// Fills in each omitted definition from `before` or with a placeholder. Returns the set of omitted
+/// definitions.
 pub(super) fn fill_in(
     relations: &mut [Relation],
     behind: Option<&mut Behind>,
@@ -105,7 +112,7 @@ pub(super) fn fill_in(
     }
     for function in functions {
         let oid = function.oid;
-        // A body that is not parsed is its author's own text.
+        // An unparsed body is its author's source, which may happen to equal the placeholder.
         let body = function.parsed && function.body.as_deref() == Some(LEFT_OUT);
         let defaults = function.defaults.as_deref() == Some(LEFT_OUT);
         if !(body || defaults) {
@@ -125,7 +132,7 @@ pub(super) fn fill_in(
     unread
 }
 
-/// The catalog before, where it has the same version of a definition.
+/// Returns the previous catalog if it has the same version of the definition.
 fn before_it<'a>(
     before: Option<&'a Catalog>,
     now: &Versions,
@@ -137,7 +144,8 @@ fn before_it<'a>(
     before.filter(same)
 }
 
-/// A text that no parser takes. It is another one for each version: an approval is for one of them (C4).
+/// Returns a placeholder that is not valid SQL. It differs for each version, because an approval
+/// covers only one version (C4).
 fn closed(version: Option<&String>) -> String {
     format!("{LEFT_OUT}{}", version.map_or("", String::as_str))
 }
@@ -167,7 +175,7 @@ mod tests {
         assert!(!none.contains("'{}'::pg_catalog.oid[]") && none.contains("CASE WHEN false"));
     }
 
-    /// A view and a function with the text and the version that are given.
+    /// Returns a catalog with one view and one function that have the given definition and version.
     fn json(text: &str, version: &str) -> String {
         let rows = r#"{"server_version_num":150018,"functions":[],
             "relations":[[16410,"public","mails","v","dana",[[1,"id","integer","N",false,false]],"TEXT",[],false,false,0]],
@@ -200,7 +208,8 @@ mod tests {
         assert_eq!(plain.body.as_deref(), Some("("), "a text of its author's own is as it is");
     }
 
-    /// What has no definition that can be read is never taken for a table, or for a function without defaults.
+    /// An object with an unreadable definition is never treated as a table, or as a function
+    /// without defaults.
     #[test]
     fn what_was_left_out_is_closed() {
         let mut catalog = parse_catalog(&json("(", "700:1")).expect("readable");

@@ -1,13 +1,15 @@
-//! What looks like a value that gave itself away is one, too: of a list of numbers, a detector takes only the valid ones for what
-//! they are.
+//! Finds words with the same format as a detected sensitive value.
+//!
+//! In a list of numbers, a detector recognizes only the valid ones. The others are redacted because
+//! they look the same.
 
 use std::collections::HashSet;
 use std::ops::Range;
 
-/// Values with fewer digits than this look like anything.
+/// The minimum number of digits for a value's format to be distinctive.
 const DIGITS_MIN: usize = 4;
 
-/// The words of `part` that have the form of one that was `found` there.
+/// Returns the ranges of the words in `part` that have the same format as a value in `found`.
 pub(super) fn to<'t>(
     text: &'t str,
     part: Range<usize>,
@@ -25,7 +27,8 @@ pub(super) fn to<'t>(
     })
 }
 
-/// A value with all digits alike, and all letters; `None`: it has too few digits to be told apart.
+/// Returns the format of `value`, with every digit replaced by `9` and every letter by `a`. Returns
+/// `None` if it has too few digits.
 fn form(value: &str) -> Option<String> {
     let digits = value.bytes().filter(u8::is_ascii_digit).count();
     let alike = |c: char| match c {

@@ -1,11 +1,13 @@
-//! Texts written in other letters: hexadecimal and base64. A digest decodes to bytes that are no text, and passes.
+//! Finds text that is encoded as hex or base64. Digests do not decode to text, so they are not
+//! reported.
 
 use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 
-/// Shorter words are words, in bytes: few of this length decode to text by chance.
+/// The minimum length of an encoded word, in bytes. Few words of this length decode to text by
+/// chance.
 const WORD_BYTES_MIN: usize = 12;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -15,7 +17,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The places in `text` of words that decode to text.
+/// Returns the ranges of the words in `text` that decode to text.
 pub(super) fn texts(text: &str) -> impl Iterator<Item = Range<usize>> {
     let is_code = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '\\');
     let mut words = Vec::new();
@@ -39,7 +41,7 @@ fn is_encoded(word: &str) -> bool {
     let digits = word.trim_start_matches("\\x");
     let of_hex = digits.len().is_multiple_of(2).then(|| from_hex(digits)).flatten();
     if let Some(bytes) = of_hex {
-        // Numbers are made of such digits too: only those count that would spell another number.
+        // A decimal number is also valid hex. It counts only if it decodes to digits.
         let number = digits.bytes().all(|b| b.is_ascii_digit());
         return if number { bytes.iter().all(u8::is_ascii_digit) } else { is_text(&bytes) };
     }

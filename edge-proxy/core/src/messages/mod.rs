@@ -1,9 +1,11 @@
-//! What the database's own code says beside results: payloads of notifications, and texts that functions and triggers
-//! raise. No statement of the client's reads these values, so masking at the source never meets them (E3).
+//! Redacts sensitive values from notification payloads and from messages raised by functions and
+//! triggers. The client's statements do not read these values, so query rewriting cannot mask them
+//! (E3).
 //!
-//! A text is taken apart as far as its form tells: JSON, hstore, XML, `key=value`, and rows and arrays as the server
-//! prints them. Values under the names of masked columns are replaced, and so is what gives itself away anywhere. Ids,
-//! short words and plain prose pass. Like the screening of results ([`crate::screen`]) it is a net, not a proof.
+//! The redactor parses JSON, hstore, XML, `key=value` pairs, and PostgreSQL's output format for
+//! rows and arrays. It replaces values under the name of a masked column, and any value that a
+//! detector recognizes. Ids, short words and plain prose are kept. Like result screening
+//! ([`crate::screen`]), this is best effort and not a guarantee.
 
 mod alike;
 mod encoded;
@@ -19,36 +21,40 @@ use writ_model::ColumnMasks;
 use crate::screen::Detect;
 use structure::Node;
 
-/// What stands in place of a value that may not be read.
+/// The replacement for a redacted value.
 pub const MARKER: &str = "***";
-/// The longest text that is looked through, in bytes: a longer one is replaced as a whole.
+/// The maximum length of a message to scan, in bytes. A longer message is redacted entirely.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
-/// How many brackets of one text may turn out to open nothing; with more the text is replaced as a whole.
+/// The maximum number of opening brackets in a message that fail to parse. A message with more is
+/// redacted entirely.
 const MISREAD_MAX: usize = 64;
-/// How deep texts inside of texts are looked into.
+/// The maximum depth to which strings nested in strings are scanned.
 const NESTED_MAX: usize = 4;
 /// The tag of people's names.
 const NAMES_OF_PEOPLE: &str = "pii.name";
-/// A name that people and things have: a single lower-case word under it is taken for a thing's.
+/// A key used for both people and things. A single lower-case word under it is assumed not to be a
+/// person's name.
 const ANYTHINGS_NAME: &str = "name";
 
-/// What one principal may not read in such texts.
+/// The values to redact from messages for one principal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hidden {
-    /// Names of masked columns, as [`folded`] writes them.
+    /// The names of masked columns, normalized by [`folded`].
     names: BTreeSet<String>,
-    /// Names of masked columns that nobody could judge: they count beside one of the others.
+    /// The names of columns that are masked because they are unclassified. They are redacted only
+    /// next to a key in `names`.
     doubtful: BTreeSet<String>,
-    /// Places among [`Detect::tags`].
+    /// Indexes into [`Detect::tags`].
     tags: BTreeSet<usize>,
-    /// Whether names of people are masked anywhere.
+    /// True if any column with people's names is masked.
     people: bool,
-    /// Nothing is known of what may be read.
+    /// True if the principal's access is unknown, so that everything is redacted.
     everything: bool,
 }
 
 impl Hidden {
-    /// For who sees these masks, and nothing of the detector's `tags`.
+    /// Creates the rules for a principal who has these masks and may not see values with the
+    /// detector's `tags`.
     #[must_use]
     pub fn new(masks: &ColumnMasks, tags: BTreeSet<usize>) -> Self {
         let mut hidden = Self { tags, ..Self::default() };
@@ -66,19 +72,19 @@ impl Hidden {
         hidden
     }
 
-    /// For who may read nothing of them.
+    /// Returns rules that redact every message entirely.
     #[must_use]
     pub fn everything() -> Self {
         Self { everything: true, ..Self::default() }
     }
 }
 
-/// A name without what ways of writing differ in: `full_name`, `fullName` and `full-name` are one.
+/// Normalizes a name, so that `full_name`, `fullName` and `full-name` are equal.
 fn folded(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '_' | '-' | ' ')).flat_map(char::to_lowercase).collect()
 }
 
-/// `text` with [`MARKER`] in place of what may not be read; `None`: it may be read as it is.
+/// Replaces the sensitive values in `text` with [`MARKER`]. Returns `None` if there are none.
 #[must_use]
 pub fn cleared(text: &str, hidden: &Hidden, detect: &dyn Detect) -> Option<String> {
     if text.is_empty() {
@@ -90,8 +96,10 @@ pub fn cleared(text: &str, hidden: &Hidden, detect: &dyn Detect) -> Option<Strin
     Reader { hidden, detect, nested: 0 }.cleared(text)
 }
 
-/// `text` with [`MARKER`] in place of whatever stands between two of `quote`; `None`: nothing does. So statements lose their
-/// literals (`'`), and errors of the server the value that they are about (`"`).
+/// Replaces everything between pairs of `quote` with [`MARKER`]. Returns `None` if nothing is
+/// quoted.
+///
+/// This removes the literals from SQL (`'`) and the offending value from a server error (`"`).
 #[must_use]
 pub fn without_quoted(text: &str, quote: char) -> Option<String> {
     let mut parts = text.split(quote);
@@ -105,12 +113,12 @@ pub fn without_quoted(text: &str, quote: char) -> Option<String> {
     (out != text).then_some(out)
 }
 
-/// Whether a document could begin here: only those cost more than a look at the next word.
+/// Returns true if a document could start at `at`. Only documents are expensive to try to parse.
 fn may_open(text: &str, at: usize) -> bool {
     matches!(text.as_bytes().get(at), Some(b'{' | b'['))
 }
 
-/// Reads one text, and those inside of it.
+/// Redacts one message and the strings nested in it.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     hidden: &'a Hidden,
@@ -118,7 +126,7 @@ struct Reader<'a> {
     nested: usize,
 }
 
-/// The places of a text that are replaced, each with what stands there instead.
+/// The ranges of a message to replace, each with its replacement.
 type Places = Vec<(Range<usize>, String)>;
 
 impl Reader<'_> {
@@ -131,7 +139,7 @@ impl Reader<'_> {
         let mut out = String::with_capacity(text.len());
         let mut at = 0;
         for (range, instead) in places {
-            // Inside of what is replaced already.
+            // This range overlaps one that was already replaced.
             if range.start < at {
                 continue;
             }
@@ -143,12 +151,12 @@ impl Reader<'_> {
         (out != text).then_some(out)
     }
 
-    /// A text that stands inside of the one at hand.
+    /// Redacts a string that is nested in the current one.
     fn inner(self, text: &str) -> Option<String> {
         Self { nested: self.nested + 1, ..self }.cleared(text)
     }
 
-    /// Notes what is to be replaced. `false`: the text cannot be taken apart.
+    /// Collects the replacements for `text`. Returns false if it cannot be parsed.
     fn look_through(self, text: &str, places: &mut Places) -> bool {
         let (mut at, mut prose, mut misread) = (0, 0, 0);
         while let Some(found) = text.get(at..).and_then(|rest| rest.find(['{', '[', '(', '"', '<']))
@@ -172,7 +180,8 @@ impl Reader<'_> {
         true
     }
 
-    /// Deals with what begins at `start`, where that has a form that is known. Returns its end.
+    /// Redacts the structured value at `start` and returns its end, or returns `None` if no known
+    /// format starts there.
     fn structured(self, text: &str, start: usize, places: &mut Places) -> Option<usize> {
         let first = *text.as_bytes().get(start)?;
         let node = match first {
@@ -194,7 +203,7 @@ impl Reader<'_> {
         Some(row.end)
     }
 
-    /// `<name>value`: the value of an element without others inside.
+    /// Redacts the value of an XML leaf element, `<name>value`.
     fn element(self, text: &str, start: usize, places: &mut Places) -> Option<usize> {
         let rest = text.get(start + 1..)?;
         let (name, after) = rest.split_at_checked(rest.find(['>', '<'])?)?;
@@ -218,7 +227,8 @@ impl Reader<'_> {
         Some(range.end)
     }
 
-    /// Whether a value under this name is masked. `personal`: it stands beside another one that is.
+    /// Returns true if a value under this name must be redacted. `personal` means that it is next
+    /// to another redacted value.
     fn hides(self, name: &str, value: &str, personal: bool) -> bool {
         let name = folded(name);
         let is_word = |c: char| {
@@ -230,7 +240,7 @@ impl Reader<'_> {
         self.hidden.names.contains(&name) || (personal && self.hidden.doubtful.contains(&name))
     }
 
-    /// One value of a document. `all`: everything in it is masked.
+    /// Redacts one node of a document. With `all`, every value in the node is redacted.
     fn node(self, text: &str, node: &Node, all: bool, places: &mut Places) {
         let raw = text.get(node.range.clone()).unwrap_or_default();
         let replaced =
@@ -260,12 +270,14 @@ impl Reader<'_> {
                     let raw = text.get(node.range.clone()).unwrap_or_default();
                     raw.trim_matches('"').to_owned()
                 };
-                // As in classification: beside something personal doubt closes.
+                // As in classification, an unclassified field next to personal data is treated as
+                // sensitive.
                 let personal =
                     fields.iter().any(|(key, node)| self.hides(&name(key), &value(node), false));
                 for (key, node) in fields {
                     let all = all || self.hides(&name(key), &value(node), personal);
-                    // What a value is may show only together with its name, as with `"card": 4111…`.
+                    // A detector may recognize a value only together with its key, as in `"card":
+                    // 4111…`.
                     let pair = key.start..node.range.end;
                     let told = node.is_scalar()
                         && self.finds(text, pair).any(|found| found.end > node.range.start);
@@ -275,7 +287,8 @@ impl Reader<'_> {
         }
     }
 
-    /// What gives itself away in a part of a text, by its place in the text.
+    /// Returns the ranges of the hidden values that the detector finds in `part`, relative to
+    /// `text`.
     fn finds(self, text: &str, part: Range<usize>) -> impl Iterator<Item = Range<usize>> {
         let mut found = Vec::new();
         let bytes = text.as_bytes().get(part.clone()).unwrap_or_default();
@@ -287,7 +300,7 @@ impl Reader<'_> {
         found.into_iter()
     }
 
-    /// Text without a form.
+    /// Redacts unstructured text.
     fn prose(self, text: &str, part: Range<usize>, places: &mut Places) {
         let Some(prose) = text.get(part.clone()).filter(|prose| !prose.trim().is_empty()) else {
             return;

@@ -1,15 +1,15 @@
-//! `name=value` in plain text, as logs and addresses of web pages have it.
+//! Finds `name=value` pairs in plain text, as used in logs and URLs.
 
 use std::ops::Range;
 
-/// What ends a value, beside the next name.
+/// The characters that end a value. The next name also ends it.
 const ENDS: [char; 6] = [',', ';', '&', '\n', '\t', ')'];
 
 fn is_name(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-')
 }
 
-/// Names and values, by their places in `text`.
+/// Returns the range of each name and value in `text`.
 pub(super) fn read(text: &str) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
     text.match_indices('=').filter_map(|(at, _)| {
         let before = text.get(..at)?.trim_end();

@@ -1,20 +1,22 @@
-//! Rows and arrays as the server prints them: `(1,"Ann Lee",t)`, `{a,b}`.
+//! Parses rows and arrays in PostgreSQL's output format: `(1,"Ann Lee",t)`, `{a,b}`.
 
 use std::ops::Range;
 
-/// The longest number that is taken for an id or an amount, in digits: longer ones may be numbers of people.
+/// The maximum number of digits in an id or an amount. A longer number may be a personal
+/// identifier.
 const NUMBER_DIGITS_MAX: usize = 8;
-/// The longest word that is taken for a state or a name of a thing, in bytes.
+/// The maximum length in bytes of a word that is treated as a status or as the name of a thing.
 const WORD_BYTES_MAX: usize = 32;
 
 /// A row or an array.
 pub(super) struct Row {
-    /// The places of its fields, with their quotes.
+    /// The range of each field, including its quotes.
     pub(super) fields: Vec<Range<usize>>,
     pub(super) end: usize,
 }
 
-/// Reads the row or array at `start`; `None`: there is none. One word in round brackets is more often a remark.
+/// Parses the row or array at `start`, if there is one. A single word in parentheses is treated as
+/// prose.
 pub(super) fn read(text: &str, start: usize) -> Option<Row> {
     let bytes = text.as_bytes();
     let (close, least) = match bytes.get(start)? {
@@ -38,7 +40,8 @@ pub(super) fn read(text: &str, start: usize) -> Option<Row> {
     }
 }
 
-/// The end of a field: the server quotes those with spaces, brackets, commas and quotes in them.
+/// Returns the end of a field. PostgreSQL quotes fields that contain spaces, brackets, commas or
+/// quotes.
 fn field_end(bytes: &[u8], mut at: usize) -> Option<usize> {
     let mut quoted = false;
     loop {
@@ -55,7 +58,7 @@ fn field_end(bytes: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// Whether a field says nothing of a person: an id, an amount, a state, nothing.
+/// Returns true if a field looks impersonal: an id, an amount, a status or an empty value.
 pub(super) fn is_plain(field: &str) -> bool {
     let digits = field.bytes().filter(u8::is_ascii_digit).count();
     let number = field.bytes().all(|b| b.is_ascii_digit() || b == b'.')

@@ -1,12 +1,12 @@
-//! Documents with named values: JSON, and hstore's `"name"=>"value"`. Only where things stand is noted: what is not
-//! replaced keeps its bytes.
+//! Parses documents with named values: JSON, and hstore's `"name"=>"value"`. The parser records
+//! only byte ranges, so unredacted parts keep their exact bytes.
 
 use std::ops::Range;
 
-/// Deeper documents are not taken apart.
+/// The maximum nesting depth. Deeper documents are not parsed.
 const DEPTH_MAX: usize = 64;
 
-/// A value, and where it stands in its text.
+/// A value and its byte range in the document.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) range: Range<usize>,
@@ -20,7 +20,7 @@ pub(super) enum Value {
     Plain,
     Text,
     List(Vec<Node>),
-    /// Names with their quotes, and what they stand for.
+    /// The range of each key, including its quotes, and its value.
     Object(Vec<(Range<usize>, Node)>),
 }
 
@@ -30,13 +30,13 @@ impl Node {
     }
 }
 
-/// The JSON object or array at `start`; `None`: there is none.
+/// Parses the JSON object or array at `start`, if there is one.
 pub(super) fn json(text: &str, start: usize) -> Option<Node> {
     let mut cursor = Cursor { bytes: text.as_bytes(), at: start };
     matches!(cursor.peek()?, b'{' | b'[').then(|| cursor.value(0)).flatten()
 }
 
-/// The pairs of an hstore from `start` on, as one object; `None`: there are none.
+/// Parses the hstore pairs at `start` as one object, if there are any.
 pub(super) fn hstore(text: &str, start: usize) -> Option<Node> {
     let mut cursor = Cursor { bytes: text.as_bytes(), at: start };
     let mut pairs = Vec::new();
@@ -74,7 +74,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// A text in quotes; its place has them.
+    /// Parses a quoted string and returns its range, including the quotes.
     fn text(&mut self) -> Option<Range<usize>> {
         let start = self.at;
         if !self.takes(b"\"") {
@@ -138,7 +138,7 @@ impl Cursor<'_> {
         digits.iter().any(u8::is_ascii_digit).then_some(Value::Plain)
     }
 
-    /// What stands between brackets, with commas between.
+    /// Parses a comma-separated list in brackets.
     fn members<M>(
         &mut self,
         close: u8,

@@ -1,11 +1,11 @@
-//! What is left of messages, by their forms.
+//! Tests redaction for each message format.
 
 use writ_model::Tag;
 use writ_model::mask::{ColumnMask, MaskKind};
 
 use super::*;
 
-/// Finds social security numbers of a few, and one person.
+/// A detector that knows a few numbers and one person's name.
 struct Few(Vec<Tag>);
 
 impl Detect for Few {

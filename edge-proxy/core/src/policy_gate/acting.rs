@@ -1,7 +1,8 @@
-//! Databases in which principals act as roles of their own: the session begins as one, and nothing that it runs is another's.
+//! Connection checks and the database role that a session uses.
 //!
-//! The role is a start-up parameter: what RESET, DISCARD and the end of a transaction go back to is the role, and not the
-//! one that the edge logs in with.
+//! In some databases, each principal acts as its own role for the whole session. The role is a
+//! startup parameter, so RESET, DISCARD and the end of a transaction return to it and not to the
+//! edge's login role.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::gate::{Gate, SessionNames};
 use super::state::{DatabaseState, ScopeKey};
 use super::{OwnSessions, PolicyGate};
 
-/// Who acts, and within which limits of the session; or why they may not connect.
+/// Checks that the principal may connect. Returns the actor and the session's limits, or the
+/// denial.
 pub(super) fn may_connect(
     state: &DatabaseState,
     key: &ScopeKey,
@@ -30,16 +32,17 @@ pub(super) fn may_connect(
     Ok((actor, limits))
 }
 
-/// The database was taken out of the configuration.
+/// Returns the denial for a database that was removed from the configuration.
 pub(super) fn database_gone() -> Denial {
     Denial {
-        reason: "the database is not served here any more".into(),
-        next_step: "`writ databases list` shows what is".into(),
+        reason: "this edge no longer serves the database".into(),
+        next_step: "run `writ databases list` to see the available databases".into(),
     }
 }
 
 impl PolicyGate {
-    /// The session begins with these names. `own_path`: its client asked for a search path.
+    /// Sets the session's initial name resolution state. `own_path` is true if the client set its
+    /// own search path.
     pub fn begin(&mut self, names: &SessionNames, own_path: bool) {
         let (schemas, missing) = match own_path {
             true => (names.login_path.clone(), Vec::new()),
@@ -49,7 +52,7 @@ impl PolicyGate {
         self.set_names(SessionNames::clone(names));
     }
 
-    /// The role that the session has to begin with; `None`: the one that the edge logs in with.
+    /// Returns the role that the session must start with, or `None` for the edge's login role.
     #[must_use]
     pub fn role(&self) -> Option<&str> {
         self.acting.as_deref()
@@ -61,8 +64,8 @@ impl PolicyGate {
         self.key.restricted
     }
 
-    /// Returns whether the session only reads, may see no sensitive column, and the database has a restricted role. If policy
-    /// cannot tell what is masked, the answer is yes.
+    /// Returns true if the session is read-only, may see no sensitive column, and the database has
+    /// a restricted role. If the masks cannot be evaluated, every column counts as hidden.
     pub(super) fn needs_restricted_role(&self) -> bool {
         let hides_all = |masks| restricted::hides_everything(masks, self.sensitive().list());
         self.state.database.restricted.is_some()
@@ -75,12 +78,14 @@ impl PolicyGate {
         self.connection.own_sessions = Some(own_sessions);
     }
 
-    /// What `application_name` begins with in this session's connection; it stays there.
+    /// Sets the label that always prefixes `application_name` on this session's upstream
+    /// connection.
     pub fn set_label(&mut self, label: Option<LabelText>) {
         self.connection.label = label;
     }
 
-    /// Whether the text to send has the label of this session in it: it is nobody else's then.
+    /// Returns true if the SQL to send contains this session's label, so that its decision cannot
+    /// be shared.
     pub(super) fn is_labelled(&self, facts: &StatementFacts) -> bool {
         self.connection.label.is_some()
             && facts.settings.contains(writ_model::label::APPLICATION_NAME)

@@ -1,5 +1,8 @@
-//! What a decision was made on, as one digest: the policy set, the principals of the chain with their groups, and what the
-//! text's names stand for, with what is behind it and what its columns hold (E5, C4). Worked out for held statements alone.
+//! Computes the basis of a decision (E5, C4), which is needed only for held statements.
+//!
+//! The basis is one digest over the policy set, the principals in the chain with their groups, and
+//! the objects that the statement's names resolve to, including their implicit code and
+//! classifications.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -15,10 +18,10 @@ use super::{PolicyGate, estimable};
 use crate::ahead::{self, ApprovedChange, Footing, Sort};
 use crate::gate::{Ruling, Seen};
 
-/// How many relations one text of ours locks: a longer list is sent in several.
+/// The maximum number of relations that one locking statement names. A longer list is split.
 const LOCKED_AT_ONCE_MAX: usize = 100;
 
-/// Everything that a decision on a text depends on.
+/// The inputs that a decision on a statement depends on.
 pub(super) struct Basis<'a> {
     pub(super) policies: &'a [PolicyFile],
     pub(super) actor: &'a Actor,
@@ -28,7 +31,7 @@ pub(super) struct Basis<'a> {
 }
 
 impl PolicyGate {
-    /// What holds for the session now.
+    /// Returns the session's current decision inputs.
     pub(super) fn basis_now(&self) -> Basis<'_> {
         Basis {
             policies: &self.state.config.policies,
@@ -50,7 +53,8 @@ impl PolicyGate {
         let texts: Vec<&[u8]> = rulings.iter().map(|ruling| &*ruling.text).collect();
         let basis = self.basis_now();
         let (own, shared) = (basis.catalog, &*self.state.catalog);
-        // No two relations of one schema have one name, so whoever sees another one here has replaced it.
+        // Names are unique within a schema, so a different OID here means that this session
+        // replaced the relation.
         let replaced = |relation: &Relation| {
             let here = own.relation(&relation.schema, &relation.name);
             here.is_some_and(|here| here.oid != relation.oid)
@@ -113,27 +117,30 @@ impl PolicyGate {
     }
 }
 
-/// The digest of who acts: of what policy sees of the chain.
+/// Returns a digest of the attributes of the delegation chain that policy can read.
 pub(super) fn of_chain(actor: &Actor) -> BasisDigest {
     let mut parts = Parts::default();
     parts.add_chain(actor);
     parts.digest()
 }
 
-/// Takes each part of what is reached: what sort it is, of which thing, how that is called, and the part.
+/// A callback for each part of a dependency's definition. Its arguments are the aspect, the object,
+/// the object's name and the part.
 type Tell<'t> = &'t mut dyn FnMut(Sort, &dyn Debug, &str, &dyn Debug);
 
-/// The parts of a basis, in no order: the server tells them in any.
+/// The parts of a basis. They are sorted before hashing, because the server may return them in any
+/// order.
 #[derive(Default)]
 struct Parts(Vec<String>);
 
 impl Parts {
-    /// Texts are escaped in what `Debug` writes, so that no two different parts are written alike.
+    /// Adds a part. `Debug` escapes strings, so different parts never have the same representation.
     fn add(&mut self, part: &dyn Debug) {
         self.0.push(format!("{part:?}"));
     }
 
-    /// What policy sees of principals: not how people call them, nor whether their tokens were ended.
+    /// Adds the attributes of each principal that policy can read. Display names and token
+    /// revocation are excluded.
     fn add_chain(&mut self, actor: &Actor) {
         for principal in std::iter::once(&actor.principal).chain(&actor.chain) {
             let Principal {
@@ -160,7 +167,7 @@ impl Parts {
 }
 
 impl Basis<'_> {
-    /// The digest for `text`, and for what it `executes`: texts that were prepared under names.
+    /// Returns the basis digest for `text` and for the prepared statements that it `executes`.
     pub(super) fn digest(
         &self,
         text: &[u8],
@@ -182,8 +189,11 @@ impl Basis<'_> {
         parts.digest()
     }
 
-    /// What the words of `texts` stand for, thing by thing. What columns hold is left out: masks follow it whatever was approved,
-    /// and of a new table it is found out while a change runs. So are relations that are `without` concern.
+    /// Returns a digest of each object that `texts` depend on, except for relations that match
+    /// `without`.
+    ///
+    /// Classifications are excluded. Masks follow them regardless of any approval, and a new table
+    /// is classified while a change is running.
     pub(super) fn footing(
         &self,
         texts: &[&[u8]],
@@ -199,7 +209,7 @@ impl Basis<'_> {
         let Names { search_path, role, temp_relations, missing, .. } = self.names;
         let path = search_path.iter().filter(|schema| !schema.starts_with("pg_"));
         parts.add(Sort::Lookup, &"path", "", &(role, path.collect::<Vec<_>>(), missing));
-        // A temporary relation comes before all others of its name.
+        // A temporary relation shadows all others with its name.
         let is_named = |name: &&String| texts.iter().any(|text| text.contains(name.as_str()));
         for name in temp_relations.iter().filter(is_named) {
             parts.add(Sort::Lookup, &("temporary", name), "", &"");
@@ -207,7 +217,7 @@ impl Basis<'_> {
         parts.footing()
     }
 
-    /// Tells each part of what is reached.
+    /// Calls `tell` with each part of each dependency.
     fn describe(&self, reached: &Reached<'_>, tell: Tell<'_>) {
         let Reached { relations, functions, operators, casts, domains } = reached;
         let behind = self.catalog.behind();
@@ -225,7 +235,7 @@ impl Basis<'_> {
             self.catalog.hooks(*oid).for_each(|hook| tell(Sort::Code, &thing, name, hook));
             let own = self.catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
             for key in own {
-                // Not how many rows the server's statistics have for it.
+                // Exclude the row count, which comes from statistics.
                 let key = writ_model::behind::Key { along: 0, ..key.clone() };
                 tell(Sort::Shape, &thing, name, &key);
             }
@@ -249,10 +259,12 @@ impl Basis<'_> {
         }
     }
 
-    /// Texts that have the server lock what a statement names, and run nothing, once it is asked to prepare them.
+    /// Returns statements that, when prepared, make the server lock the objects that a statement
+    /// references. They execute nothing.
     pub(super) fn locks(&self, ruling: &Ruling) -> Vec<String> {
         if estimable(&ruling.facts) {
-            // The server locks for a query or a change what it will use, views and what is below them, when it reads it.
+            // Parsing a query or DML statement locks everything that it uses, including views and
+            // their base relations.
             return vec![String::from_utf8_lossy(ruling.sent()).into_owned()];
         }
         let text = String::from_utf8_lossy(&ruling.text);
@@ -261,7 +273,7 @@ impl Basis<'_> {
     }
 }
 
-/// A relation as it is defined: not how many rows the planner expects in it.
+/// Reports a relation's definition, excluding the planner's row estimate.
 fn describe_relation(relation: &Relation, thing: &dyn Debug, tell: Tell<'_>) {
     let Relation {
         oid,

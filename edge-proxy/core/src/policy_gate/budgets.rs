@@ -1,4 +1,4 @@
-//! What budgets leave to everybody in a chain.
+//! Checks and charges the budgets of every principal in a delegation chain.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ fn account<'a>(accounts: &'a Accounts, principal: &PrincipalId) -> Option<&'a Ac
     accounts.iter().find(|(id, _)| id == principal).map(|(_, account)| &**account)
 }
 
-/// What is left of these budgets: of rows and of bytes the least.
+/// Returns the smallest row balance and the smallest byte balance among these budgets.
 pub(super) fn left(accounts: &Accounts, budgets: &[Budget], now: Timestamp) -> Left {
     let mut left = Left::default();
     for budget in budgets {
@@ -29,7 +29,7 @@ pub(super) fn left(accounts: &Accounts, budgets: &[Budget], now: Timestamp) -> L
     left
 }
 
-/// The client took this much of what the rules of these budgets permitted.
+/// Charges the rows and bytes that the client received to every account, and to these budgets.
 pub(super) fn charge(
     accounts: &Accounts,
     budgets: &[Budget],
@@ -46,7 +46,7 @@ pub(super) fn charge(
     }
 }
 
-/// Who has the fewest bits left that undone changes may tell.
+/// Returns the smallest balance in the chain of bits that rolled-back changes may leak.
 pub(super) fn bits_left(accounts: &Accounts, limits: &Limits, now: Timestamp) -> Option<BitsLeft> {
     let of_account = |(id, account): &(PrincipalId, Arc<Account>)| {
         let said = limits.bits.iter().find(|limit| limit.principal == *id);

@@ -1,4 +1,5 @@
-//! What a gate is made with: who connects, and where the newest configuration of the database comes from.
+//! The inputs of a gate: the connecting client, and the source of the database's latest
+//! configuration.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,52 +12,53 @@ use crate::gate::Definitions;
 use crate::ledger::Ledger;
 use crate::screen::Detect;
 
-/// Where the newest state comes from.
+/// A source of the latest state of one database.
 pub trait Current: Send + Sync {
-    /// The newest state of the session's database; `None` where the database is gone.
+    /// Returns the latest state of the session's database, or `None` if the database was removed.
     fn state(&self) -> Option<Arc<DatabaseState>>;
-    /// Whether `state` is the newest. Asked for each statement.
+    /// Returns true if `state` is the latest. Called for every statement.
     fn is_newest(&self, state: &Arc<DatabaseState>) -> bool {
         self.state().is_some_and(|newest| Arc::ptr_eq(&newest, state))
     }
-    /// When the control plane was last heard, by a clock that says `now`.
+    /// Returns the time of the last contact with the control plane, on the same clock as `now`.
     fn last_heard(&self, now: Timestamp) -> Timestamp;
-    /// When the catalog was last found to be what the database has.
+    /// Returns the time at which the cached catalog was last confirmed to be current.
     fn catalog_as_of(&self) -> Timestamp {
         Timestamp(i64::MAX)
     }
-    /// Whether sessions of this edge are changing what the database defines.
+    /// Returns the freshness of the catalog with respect to DDL run through this edge.
     fn definitions(&self, _own: bool) -> Definitions {
         Definitions::Known
     }
-    /// How long it took to ask the database whether it is as it was.
+    /// Returns the time that a catalog check took.
     fn look_takes(&self) -> DurationMs {
         DurationMs(0)
     }
-    /// What principals took in the last hour.
+    /// Returns the usage ledger.
     fn ledger(&self) -> Arc<Ledger> {
         Arc::default()
     }
-    /// The changes that were approved in this edge's environment before they run.
+    /// Returns the pre-approved changes in this edge's environment.
     fn approved_ahead(&self) -> Arc<Vec<Arc<ApprovedChange>>> {
         Arc::default()
     }
-    /// What finds sensitive values in results; `None`: results are not screened.
+    /// Returns the detector for sensitive values in results, or `None` if results are not screened.
     fn detect(&self) -> Option<Arc<dyn Detect>> {
         None
     }
 }
 
-/// Tells whether a process id of this edge belongs to a session that the connected principal may stop.
+/// A predicate that is true if a process id on this edge belongs to a session that the connected
+/// principal may stop.
 pub type OwnSessions = Box<dyn Fn(i32) -> bool + Send + Sync>;
 
-/// Who is connected, and how.
+/// The identity and connection details of a client.
 #[derive(Debug, Clone)]
 pub struct Client {
-    /// The principal that proved itself.
+    /// The authenticated principal.
     pub principal: PrincipalId,
-    /// Its address.
+    /// The client's IP address.
     pub address: Option<IpAddr>,
-    /// What it calls its program.
+    /// The `application_name` that the client reported.
     pub application_name: String,
 }

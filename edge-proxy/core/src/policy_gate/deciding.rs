@@ -1,4 +1,5 @@
-//! The decision behind the caches: [`writ_decision`] with what this session is, and the ruling that comes of it.
+//! The uncached decision path. Calls [`writ_decision`] with this session's context and builds a
+//! `Ruling` from the result.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::stop::Stop;
 use crate::{hardening, secrets};
 
 impl PolicyGate {
-    /// Decides a text. `expected`: what the planner said, where it was asked.
+    /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
     pub(super) fn decide(
         &self,
         text: &[u8],
@@ -29,7 +30,7 @@ impl PolicyGate {
         let context = self.context_of(text, expected, now);
         let question = self.question(&context, masks);
         let Ok(text) = std::str::from_utf8(text) else {
-            let mut facts = unknown(OpaqueReason::Syntax("the text is not UTF-8".into()));
+            let mut facts = unknown(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
             facts.statements = 1;
             return self.ruled(text, facts, None, &question, expected);
         };
@@ -43,7 +44,7 @@ impl PolicyGate {
             answered = from;
             decision
         });
-        // The planner may expect other rows of another text with the same facts.
+        // Different SQL with the same facts may have a different row estimate.
         let shares = expected.is_none() && !self.state.policies.wants_estimates();
         if shares
             && let Some(known) =
@@ -77,8 +78,9 @@ impl PolicyGate {
         Some(ruling)
     }
 
-    /// Returns what `ruling` says about the other statements of its shape. A statement with other literals is decided afresh to
-    /// confirm it, so a cached ruling equals a fresh one (E5).
+    /// Returns a template that applies `ruling` to other statements of the same shape. A statement
+    /// with different literals is decided from scratch to confirm it, so a cached decision equals a
+    /// fresh one (E5).
     pub(super) fn template(&self, ruling: &Ruling, now: Timestamp) -> Option<Template> {
         let text = std::str::from_utf8(&ruling.text).ok()?;
         let rewritten = ruling.rewritten.as_deref().map(std::str::from_utf8).transpose().ok()?;
@@ -96,7 +98,7 @@ impl PolicyGate {
         })
     }
 
-    /// Decides an EXECUTE, which does what `facts` say.
+    /// Decides an EXECUTE. `facts` includes the facts of the prepared statements that it runs.
     pub(super) fn rule_on_facts(
         &self,
         outer: &Ruling,
@@ -124,7 +126,7 @@ impl PolicyGate {
         }
     }
 
-    /// What this session's texts are decided on.
+    /// Builds the decision request for this session.
     pub(super) fn question<'a>(
         &'a self,
         context: &'a RequestContext,
@@ -147,13 +149,13 @@ impl PolicyGate {
         }
     }
 
-    /// Returns policy's answer on these facts, and where it came from.
+    /// Returns policy's decision on these facts, and its source.
     fn answer(&self, question: &Question<'_>, facts: &StatementFacts) -> (Decision, Answered) {
         if let Some(refusal) = self.stale_decision(facts) {
             return (refusal, Answered::default());
         }
         let RequestContext { rows_expected, rows_undone, .. } = question.asker.context;
-        // The same facts with another estimate, or another count, are another question.
+        // A different estimate or rolled-back row count can change the decision for the same facts.
         let of_text = rows_expected.is_some() || rows_undone.is_some();
         match self.scope.of_facts(facts).filter(|_| !of_text) {
             Some(known) => (
@@ -220,7 +222,7 @@ impl PolicyGate {
         ruling
     }
 
-    /// C5: what is masked could not be told, so nothing is read.
+    /// Refuses a statement because the masks could not be evaluated (C5).
     fn without_masks(&self, text: &[u8], denial: Denial) -> Ruling {
         let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
         self.plain_ruling(
@@ -229,18 +231,18 @@ impl PolicyGate {
         )
     }
 
-    /// Builds a ruling on something that uses no relation.
+    /// Builds a `Ruling` for a statement that uses no relation.
     pub(super) fn plain_ruling(&self, text: &[u8], decided: Decided) -> Ruling {
         profile::ruling(text, decided, &[], &ColumnMasks::default(), self.sensitive())
     }
 }
 
-/// Where an answer of policy came from.
+/// The source of a policy decision.
 #[derive(Default)]
 struct Answered {
-    /// What policy was asked.
+    /// The inputs to policy evaluation.
     inputs: Option<Arc<EncodedInputs>>,
-    /// The cached ruling with the same facts, if the answer was taken from one.
+    /// The cached `Ruling` with the same facts, if the decision came from one.
     known: Option<Arc<Ruling>>,
 }
 

@@ -1,4 +1,4 @@
-//! What a text does together with the prepared statements that it executes.
+//! Combines the facts and records of an EXECUTE with those of the prepared statements that it runs.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use writ_model::facts::{Defined, RowsUse};
 use crate::gate::Ruling;
 use crate::shown::PREPARED_BEFORE;
 
-/// Adds what `other` does to `facts`. Each field is named, so that a new one is thought about.
+/// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
+/// overlooked.
 pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
     let StatementFacts {
         kinds,
@@ -25,7 +26,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
         rows: RowsUse { upserts, copies },
         uncounted_changes,
         defined: Defined { schemas, kinds: sorts, replaces, moves },
-        // What the text itself has, and what was done when it was prepared.
+        // These describe the outer SQL, or took effect when the statement was prepared.
         statements: _,
         parameters: _,
         executes: _,
@@ -53,7 +54,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
     facts.defined.moves.extend(moves.iter().cloned());
 }
 
-/// What the execution may tell is what each of the statements may (E3).
+/// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).
 pub(super) fn tell_as(ruling: &mut Ruling, prepared: &[Option<Arc<Ruling>>]) {
     for before in prepared.iter().flatten() {
         ruling.guesses = ruling.guesses.max(before.guesses);
@@ -62,13 +63,14 @@ pub(super) fn tell_as(ruling: &mut Ruling, prepared: &[Option<Arc<Ruling>>]) {
     }
 }
 
-/// The record of an execution has the texts that run, too (E6): what the protocol prepared is in no other.
+/// Appends the SQL of the prepared statements to the EXECUTE's record (E6). SQL prepared with a
+/// Parse message appears in no other record.
 pub(super) fn record_as(ruling: &mut Ruling, prepared: &[Option<Arc<Ruling>>]) {
     let Some(mut text) = ruling.profile.clear_text().map(str::to_owned) else { return };
     for before in prepared.iter().flatten() {
         text.push_str(PREPARED_BEFORE);
         let Some(of_one) = before.profile.clear_text() else {
-            // What one record does not keep, none does.
+            // If any of the statements is redacted, the whole record is.
             ruling.profile =
                 ruling.profile.without_text().unwrap_or_else(|| ruling.profile.clone());
             return;

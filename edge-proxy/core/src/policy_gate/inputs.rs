@@ -1,4 +1,4 @@
-//! What a record says of the question that policy was asked, so that it can be asked again.
+//! Records the inputs to policy evaluation, so that a decision can be replayed.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use writ_policy::{Policies, RequestContext};
 
 use super::profile::{column_ref, unquoted};
 
-/// The facts, and what else rules looked at. What no rule looks at is left out: it would differ each time.
+/// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted,
+/// because they would differ for every execution.
 pub(super) fn encoded(
     facts: &StatementFacts,
     sensitive: &Sensitive,
@@ -21,7 +22,7 @@ pub(super) fn encoded(
     };
     let mut recorded = Facts::new(facts, tags);
     for part in &mut recorded.opaque {
-        // Facts are the same for all values, and have none.
+        // Facts are shared by statements with different values, so they must contain none.
         part.detail = unquoted(&part.detail, facts);
     }
     let usage = policies.counts_usage().then_some(context.usage);

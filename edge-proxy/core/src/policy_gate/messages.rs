@@ -1,4 +1,4 @@
-//! What a principal may not read in messages that no statement of its own answers for.
+//! Determines which values to redact from notices and notifications for a principal.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use super::PolicyGate;
 use crate::messages::Hidden;
 
 impl PolicyGate {
-    /// `None`: the principal sees no data masked, and every message passes.
+    /// Returns the redaction rules, or `None` if no data is masked for the principal.
     pub(super) fn hides_in_messages(&self) -> Option<Arc<Hidden>> {
         let Ok(masks) = &self.scope.masks else {
-            // C5: where the masks cannot be told, nothing may be read.
+            // C5: if the masks cannot be evaluated, redact everything.
             return Some(Arc::new(Hidden::everything()));
         };
         if !masks.hides_data() {
@@ -28,7 +28,8 @@ impl PolicyGate {
                 };
                 self.hidden(&[any], detect, self.now)
             }
-            // Nobody knows which column a value came from: what is masked in one of them is not told.
+            // A value's source column is unknown, so redact every tag that could be masked in any
+            // column.
             Some(detect) => (0..detect.tags().len()).collect(),
         };
         Some(Arc::new(Hidden::new(masks, tags)))

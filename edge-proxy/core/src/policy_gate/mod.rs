@@ -1,4 +1,5 @@
-//! The gate that decides by policy: what `writ-decision` says of a text, remembered, with the record of it.
+//! The gate that decides by policy. It caches the decisions of `writ-decision` together with their
+//! audit records.
 
 mod acting;
 mod basis;
@@ -47,25 +48,26 @@ use undone::Undone;
 pub use current::{Client, Current, OwnSessions};
 pub use writ_decision::{meant, restricted, sensitivity};
 
-/// The longest that a decision is used again where rules look at the time or at what was taken lately, in microseconds.
+/// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
 const DECISION_AGE: i64 = 10_000_000;
 
-/// The period that a decision of this moment is used in. Where no rule looks at the time it has no end.
+/// Returns the cache period that `now` falls in. If no rule depends on time, there is a single
+/// endless period.
 fn period(state: &DatabaseState, now: Timestamp) -> i64 {
     let policies = &state.policies;
-    // What the planner expects changes with the data.
+    // Row estimates change with the data.
     let passes = policies.looks_at_time() || policies.counts_usage() || policies.wants_estimates();
     if passes { now.0.div_euclid(DECISION_AGE) } else { 0 }
 }
 
-/// What the edge tells the gate about the session's connection.
+/// Details of the session's connection, supplied by the edge.
 #[derive(Default)]
 struct Connection {
     label: Option<LabelText>,
     own_sessions: Option<OwnSessions>,
 }
 
-/// Decides one session's texts.
+/// Decides one session's statements by policy.
 pub struct PolicyGate {
     current: Arc<dyn Current>,
     state: Arc<DatabaseState>,
@@ -73,20 +75,20 @@ pub struct PolicyGate {
     names: Arc<SessionNames>,
     sql_names: Names,
     key: ScopeKey,
-    /// When the newest configuration was asked for.
+    /// The time of the last refresh.
     now: Timestamp,
     scope: Arc<Scope>,
     own: Option<OwnCatalog>,
     stale: Stale,
     stamp: u64,
-    /// What the rules that let the principal connect limit.
+    /// The limits set by the rules that allowed the connection.
     session_limits: Box<Limits>,
     ledger: Arc<Ledger>,
     /// The accounts of the principal and of everyone it acts for.
     accounts: Vec<(PrincipalId, Arc<Account>)>,
     undone: Undone,
     detect: Option<Arc<dyn Detect>>,
-    /// Of the text at hand.
+    /// The shape of the statement being decided.
     shape: Shape,
     connection: Connection,
     acting: Option<String>,
@@ -95,7 +97,7 @@ pub struct PolicyGate {
 }
 
 impl PolicyGate {
-    /// A gate for a client that may connect; otherwise why not.
+    /// Creates a gate if the client may connect, or returns the denial.
     pub fn connect(
         current: Arc<dyn Current>,
         client: Client,
@@ -158,13 +160,13 @@ impl PolicyGate {
         Ok(gate)
     }
 
-    /// Who acts.
+    /// Returns the principal and its delegation chain.
     #[must_use]
     pub fn actor(&self) -> &Actor {
         &self.actor
     }
 
-    /// Whether the session may change nothing: the server has to be told at the start.
+    /// Returns true if the session is read-only. The caller must set this on the server at startup.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.key.read_only
@@ -175,7 +177,7 @@ impl PolicyGate {
         self.accounts = all.map(|p| (p.id.clone(), self.ledger.account(&p.id, now))).collect();
     }
 
-    /// What the connected principal took in the last hour.
+    /// Returns the connected principal's usage in the last hour.
     fn usage(&self, now: Timestamp) -> Usage {
         self.accounts.first().map(|(_, account)| account.last_hour(now)).unwrap_or_default()
     }
@@ -197,7 +199,7 @@ impl PolicyGate {
             }
         };
         if self.stale.is_behind() {
-            // E5: nothing decided while stale is shared with fresher times, and nothing of those with it.
+            // E5: decisions made while stale must not share a cache with fresh ones.
             self.scope = Scope::unshared(self.scope.masks.clone());
         }
     }
@@ -211,7 +213,8 @@ impl PolicyGate {
     }
 }
 
-/// Whether the planner can be asked about a text: one known query or change, alone or in what makes it run later.
+/// Returns true if the planner can estimate a statement: a single query or DML statement, possibly
+/// wrapped in a command that runs it later.
 fn estimable(facts: &StatementFacts) -> bool {
     use writ_model::StatementKind as K;
     let plannable = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
@@ -239,13 +242,15 @@ impl Gate for PolicyGate {
             return ruling;
         }
         let ruling = Arc::new(self.decide(text, None, now));
-        // Whether a name is free to be taken depends on what it was a moment ago. So does whether a session exists.
+        // Not cacheable: a rename depends on what the name recently referred to, and stopping a
+        // session depends on whether it exists.
         let is_momentary = !ruling.facts.defined.moves.is_empty() || ruling.stops.is_some();
         if is_momentary || self.is_labelled(&ruling.facts) {
             return ruling;
         }
         self.scope.remember(&ruling);
-        // What is opaque is told in the text's own words, and estimates are of one text.
+        // Opaque reasons quote the SQL, and an estimate applies to one SQL string, so neither is
+        // cached by shape.
         if has_shape && ruling.facts.opaque.is_empty() && !self.state.policies.wants_estimates() {
             self.scope.note_shape(&self.shape, &ruling, || self.template(&ruling, now));
         }
@@ -301,7 +306,7 @@ impl Gate for PolicyGate {
                 }
             }
         }
-        // What is executed was decided with the planner's estimate: the most of it counts.
+        // The prepared statements were decided with row estimates. Use the largest.
         let expected = prepared.iter().flatten().filter_map(|ruling| ruling.expected).max();
         let mut ruling = self.rule_on_facts(outer, facts, expected.map(Some), now);
         ruling.qualified.clone_from(&outer.qualified);
@@ -392,7 +397,7 @@ impl Gate for PolicyGate {
         self.undone.note(text, rows);
         let waits = matches!(self.rule(text, now).decision.verdict, Verdict::Hold(_));
         if waits {
-            // What was prepared of it is ruled on again.
+            // Force prepared statements with this SQL to be decided again.
             self.stamp += 1;
         } else {
             self.undone.forget(text);

@@ -1,4 +1,4 @@
-//! A catalog that only one session sees, because its transaction defined something.
+//! A session-local catalog, used while the session's transaction has uncommitted DDL.
 
 use std::sync::Arc;
 
@@ -10,33 +10,37 @@ use super::state::DatabaseState;
 use crate::catalog::{CatalogReading, LEFT_OUT, parse_catalog_after};
 use crate::gate::OwnReading;
 
-/// What the session's own transaction sees.
+/// The catalog as seen by the session's own transaction.
 pub(super) struct OwnCatalog {
     pub(super) catalog: Arc<Catalog>,
     pub(super) sensitive: Sensitive,
-    /// Whether others have made tables that the shared catalog does not have yet.
+    /// True if other sessions have created tables that the shared catalog does not have yet.
     pub(super) has_more: bool,
-    /// What everybody sees, as it was then.
+    /// The shared catalog and classifications at the time this catalog was read.
     shared: (Arc<Catalog>, Arc<KnownColumns>),
-    /// The transaction sees others' definitions as they were then, however often it asks. The server goes by the newest ones.
+    /// The time of the transaction's snapshot, if it is fixed. Catalog queries then miss later DDL
+    /// by other sessions, although the server executes against the latest definitions.
     fixed_at: Option<Timestamp>,
 }
 
 impl OwnCatalog {
-    /// Reads the answer to [`crate::catalog::CATALOG_QUERY`]. Nobody has looked into what is in it alone.
+    /// Parses the result of [`crate::catalog::CATALOG_QUERY`]. Relations that exist only in this
+    /// catalog have not been classified.
     pub(super) fn read(read: OwnReading<'_>, state: &DatabaseState) -> Result<Self, String> {
         let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
         let shared = &state.catalog;
         let CatalogReading { catalog, own, is_fixed, .. } =
             parse_catalog_after(text, Some(shared)).map_err(|e| e.to_string())?;
-        // What others have just made is as unknown here as to everybody.
+        // Relations that other sessions have just created are treated as unclassified, as in the
+        // shared catalog.
         let is_own = |relation: &Relation| own.contains(&relation.oid);
         let is_new = |relation: &&Relation| {
             holds_rows(relation.kind)
                 && !is_own(relation)
                 && shared.relation_by_oid(relation.oid).is_none()
         };
-        // Whatever this transaction has not defined is printed as the shared catalog has it, which may not know it yet.
+        // Definitions that this transaction did not change are copied from the shared catalog,
+        // which may not have them yet.
         let is_closed = |relation: &Relation| {
             relation.definition.as_deref().is_some_and(|text| text.starts_with(LEFT_OUT))
         };
@@ -55,12 +59,14 @@ impl OwnCatalog {
         })
     }
 
-    /// Whether others have defined something that the server goes by, and that this transaction cannot be told.
+    /// Returns true if other sessions have committed DDL that this transaction's snapshot cannot
+    /// see.
     pub(super) fn cannot_be_told(&self, state: &DatabaseState) -> bool {
         self.fixed_at.is_some_and(|at| state.defined_at > at)
     }
 
-    /// Whether others have defined or classified something since: the transaction sees that too.
+    /// Returns true if the shared catalog or the classifications have changed since this catalog
+    /// was read.
     pub(super) fn is_outdated(&self, state: &DatabaseState) -> bool {
         let (catalog, known) = &self.shared;
         !(Arc::ptr_eq(catalog, &state.catalog) && Arc::ptr_eq(known, &state.known))

@@ -1,4 +1,5 @@
-//! A ruling put together: the record's constant part and what an approver sees.
+//! Builds a `Ruling`, including the constant part of the audit record and the columns shown to
+//! approvers.
 
 use sha2::{Digest, Sha256};
 use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
@@ -12,7 +13,7 @@ use writ_model::{
 use crate::gate::{AsciiText, Ruling, TouchedColumn};
 use crate::secrets;
 
-/// The longest text that is recorded as it was, in bytes; of a longer one its digest is.
+/// The maximum length of SQL to record verbatim, in bytes. Longer SQL is recorded as a digest.
 const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Builds the ruling on `text`. `by_triggers` are the relations that triggers may write when it runs.
@@ -44,7 +45,7 @@ pub(super) fn ruling(
         profile.masked_columns = masked_columns(&profile.reads);
     }
     let touched = touched(&profile);
-    // E2: what it touches may hold anything where that is not known.
+    // E2: columns that analysis cannot identify may be sensitive.
     let redact_binds =
         touched.iter().any(|c| !c.tag.is_empty()) || facts.opaque.iter().any(hides_columns);
     profile.text = recorded_text(text, &facts, redact_binds);
@@ -99,7 +100,8 @@ fn add_writes(writes: &mut Vec<record::RelationUse>, more: Vec<record::RelationU
     }
 }
 
-/// Whether a text that is opaque for this reason may use columns that its facts do not name.
+/// Returns true if a statement that is opaque for this reason may use columns that its facts do not
+/// list.
 fn hides_columns(why: &OpaqueReason) -> bool {
     use OpaqueReason as R;
     match why {
@@ -118,13 +120,13 @@ fn hides_columns(why: &OpaqueReason) -> bool {
     }
 }
 
-/// What is said of a text, without the values of the text that it quotes.
+/// Removes the values that a message quotes from the statement.
 pub(super) fn unquoted(words: &str, facts: &StatementFacts) -> String {
     let of_parser = words.split(" at or near ").next().unwrap_or_default();
     mistaken(facts).fold(of_parser.to_owned(), |words, name| words.replace(name, "…"))
 }
 
-/// Values in double quotes, which SQL takes for names: nothing is called so, and nobody would call anything so.
+/// Returns the unresolved identifiers that look like double-quoted values and not like names.
 fn mistaken(facts: &StatementFacts) -> impl Iterator<Item = &str> {
     let unknown = facts.opaque.iter().filter_map(|why| match why {
         OpaqueReason::UnknownColumn(name) | OpaqueReason::UnknownRelation(name) => Some(&**name),
@@ -137,8 +139,8 @@ fn mistaken(facts: &StatementFacts) -> impl Iterator<Item = &str> {
     unknown.filter(move |name| !name.is_empty() && !is_name(name))
 }
 
-/// The text as the record keeps it. One that sets a password is not kept. `hides_values`: its constants are not, as its
-/// bind values are not.
+/// Returns the SQL to record. A statement that sets a password is redacted entirely. With
+/// `hides_values`, literals are removed, as bind values are.
 fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> TextValue {
     let sets_secret = facts
         .kinds
@@ -157,7 +159,7 @@ fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> Tex
     if !hides_values {
         return TextValue::Clear(String::from_utf8_lossy(text).into_owned());
     }
-    // Where a constant ends may depend on a setting.
+    // Where a literal ends can depend on a session setting.
     let unsure = text.contains(&b'\\')
         && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Session(_)));
     std::str::from_utf8(text)

@@ -1,4 +1,4 @@
-//! The newest configuration and catalog, taken before each statement.
+//! Switches the gate to the latest configuration and catalog before each statement.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ impl PolicyGate {
     /// See [`crate::Gate::refresh`].
     #[inline]
     pub(super) fn take_newest(&mut self, now: Timestamp) -> Result<(), String> {
-        // Several messages come at the same time: what it decides has not changed.
+        // Fast path for messages that arrive together: nothing has changed.
         if now == self.now && self.stale.is_not() && self.current.is_newest(&self.state) {
             return Ok(());
         }
@@ -30,7 +30,7 @@ impl PolicyGate {
             return Ok(());
         }
         let period = period(&state, now);
-        // E5: a state of an older epoch than the one in use never comes back.
+        // E5: never go back to an older epoch.
         if state.config.epoch >= self.state.config.epoch {
             self.state = state;
         }
@@ -39,10 +39,10 @@ impl PolicyGate {
         let (actor, limits) =
             may_connect(&self.state, &self.key, now, usage).map_err(|denial| denial.reason)?;
         if limits.read_only && !self.key.read_only {
-            return Err("this principal's sessions are read-only from now on".into());
+            return Err("this principal's sessions are now read-only".into());
         }
         if role_of(&self.state.database, &actor).map_err(|denial| denial.reason)? != self.acting {
-            return Err("this principal acts as another role of the database from now on".into());
+            return Err("this principal now uses a different database role".into());
         }
         if actor != self.actor {
             self.key.chain = Arc::new(basis::of_chain(&actor));
@@ -53,12 +53,12 @@ impl PolicyGate {
         self.stale = stale;
         self.rescope(now);
         if !self.key.restricted && self.needs_restricted_role() {
-            return Err("this principal's sessions use the restricted role from now on".into());
+            return Err("this principal's sessions now use the restricted role".into());
         }
         Ok(())
     }
 
-    /// Whether a newer state changes nothing of what this session is decided on (E5).
+    /// Returns true if `state` changes none of this session's decision inputs (E5).
     fn goes_on_under(&self, state: &DatabaseState) -> bool {
         state.config.epoch >= self.state.config.epoch
             && state.decides_as(&self.state)

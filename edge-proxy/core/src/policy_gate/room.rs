@@ -1,17 +1,17 @@
-//! Room for what is remembered: so much for each who remembers, and so much for all of them together.
+//! Memory budgets for decision caches: one limit per cache, and one for all caches together.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What all together remember, in bytes.
+/// The limit for all caches together, in bytes.
 pub(super) const BYTES_OF_ALL_MAX: usize = 256 * 1024 * 1024;
-/// So much each may remember however much the others do, in bytes: one who fills the room of all leaves the others this.
+/// The bytes that each cache may use even if other caches have exhausted the shared limit.
 pub(super) const BYTES_ALWAYS: usize = 64 * 1024;
 
-/// What all together remember now, in bytes.
+/// The bytes that all caches currently use.
 pub(super) type OfAll = Arc<AtomicUsize>;
 
-/// What one remembers; what is given up, or dropped, is not counted any more.
+/// The memory budget of one cache. Clearing or dropping it releases its bytes.
 #[derive(Debug)]
 pub(super) struct Room {
     bytes: usize,
@@ -20,25 +20,25 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// Room for `bytes_max` bytes at most, which count with those of all.
+    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `of_all`.
     pub(super) fn new(bytes_max: usize, of_all: OfAll) -> Self {
         Self { bytes: 0, bytes_max, of_all }
     }
 
-    /// Whether so many more bytes have room.
+    /// Returns true if `more` bytes fit in the budget.
     pub(super) fn has(&self, more: usize) -> bool {
         let bytes = self.bytes.saturating_add(more);
         let all = self.of_all.load(Ordering::Relaxed).saturating_add(more);
         bytes <= BYTES_ALWAYS || (bytes <= self.bytes_max && all <= BYTES_OF_ALL_MAX)
     }
 
-    /// Takes so many more bytes.
+    /// Charges `more` bytes to the budget.
     pub(super) fn take(&mut self, more: usize) {
         self.bytes += more;
         self.of_all.fetch_add(more, Ordering::Relaxed);
     }
 
-    /// Nothing is remembered any more.
+    /// Releases all charged bytes.
     pub(super) fn clear(&mut self) {
         self.of_all.fetch_sub(self.bytes, Ordering::Relaxed);
         self.bytes = 0;

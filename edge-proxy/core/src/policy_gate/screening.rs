@@ -1,4 +1,5 @@
-//! Which results are screened: those with columns that hold text, are not masked, and that nobody can vouch for.
+//! Decides which results to screen: those with unmasked text columns that are not known to be
+//! harmless.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use super::sensitivity::is_screened;
 use crate::screen::{Detect, Screen};
 
 impl PolicyGate {
-    /// What the results of a statement with these facts are screened for.
+    /// Returns the screening for the results of a statement with these facts, if any is needed.
     pub(super) fn screen(&self, facts: &StatementFacts, now: Timestamp) -> Option<Screen> {
         let detect = self.detect.as_deref()?;
         let mut tables: BTreeMap<u32, BTreeSet<i16>> = BTreeMap::new();
@@ -20,7 +21,7 @@ impl PolicyGate {
                 continue;
             };
             if relation.definition.is_some() || relation.is_system() {
-                // Its columns are those of the tables below it, which are listed too.
+                // A view's columns come from its base tables, which are also listed.
                 continue;
             }
             let screened = tables.entry(relation.oid).or_default();
@@ -41,7 +42,7 @@ impl PolicyGate {
         (!hidden.is_empty()).then_some(Screen { tables, hidden })
     }
 
-    /// The tags that would be masked in one of these columns.
+    /// Returns the detector's tags that policy would mask in any of these columns.
     pub(super) fn hidden(
         &self,
         columns: &[ColumnRef],
@@ -57,7 +58,7 @@ impl PolicyGate {
                     .map(|column| ColumnSensitivity { column: column.clone(), tag: tag.clone() })
                     .collect();
                 let masks = self.state.policies.masks(&subject, &context, &all);
-                // C5: a rule that cannot be evaluated hides.
+                // C5: if a rule cannot be evaluated, hide the value.
                 masks.map_or(true, |masks| !masks.is_empty())
             };
             let tags = detect.tags().iter().enumerate();

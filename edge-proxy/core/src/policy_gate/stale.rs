@@ -1,5 +1,5 @@
-//! What an edge decides that does not know what is so: it has not heard of its control plane (E5), or has not seen what its
-//! database contains, for too long.
+//! Refuses statements when the edge's information is stale: it has had no contact with the control
+//! plane (E5), or could not read the database's catalog, for too long.
 
 use writ_model::config::WhenStale;
 use writ_model::{Decision, Denial, DurationMs, StatementFacts, StatementKind as Kind, Timestamp};
@@ -7,33 +7,33 @@ use writ_model::{Decision, Denial, DurationMs, StatementFacts, StatementKind as 
 use super::PolicyGate;
 use crate::gate::Definitions;
 
-/// The rule that names an edge without news of its control plane.
+/// The rule id for refusals due to a stale configuration.
 const CONFIGURATION: &str = "stale-configuration";
-/// The rule that names an edge without news of its database.
+/// The rule id for refusals due to a stale catalog.
 const CATALOG: &str = "stale-catalog";
-/// The rule that names a transaction which sees the database as it was.
+/// The rule id for refusals because the transaction's snapshot has outdated definitions.
 const TRANSACTION: &str = "stale-transaction";
-/// How old the catalog may be that texts are decided with. It is compared each second.
+/// The maximum age of the catalog used for decisions. The catalog is checked every second.
 const CATALOG_AGE_MAX: DurationMs = writ_decision::REMEMBERED;
 
-/// What is not known.
+/// The decision inputs that are stale.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Stale {
-    /// What holds where the configuration may be too old.
+    /// The environment's fallback behaviour, if the configuration is stale.
     configuration: Option<WhenStale>,
-    /// Whether the catalog may be.
+    /// True if the catalog is stale.
     catalog: bool,
-    /// Whether sessions of this edge have changed definitions that were not read since.
+    /// True if DDL has run through this edge since the catalog was last read.
     unread: bool,
 }
 
 impl Stale {
-    /// Whether anything is decided otherwise for want of news.
+    /// Returns true if staleness affects decisions.
     pub(super) fn is_behind(self) -> bool {
         self.configuration.is_some() || self.catalog
     }
 
-    /// Whether all is known.
+    /// Returns true if nothing is stale.
     pub(super) fn is_not(self) -> bool {
         self == Self::default()
     }
@@ -42,19 +42,20 @@ impl Stale {
         self.unread
     }
 
-    /// The same, with how definitions are now. Where the catalog is too old, statements are refused, and wait for no reading.
+    /// Updates `unread` from `definitions`. If the catalog is stale, statements are refused and do
+    /// not wait for a reload.
     pub(super) fn with(self, definitions: Definitions) -> Self {
         Self { unread: definitions == Definitions::Changed && !self.catalog, ..self }
     }
 }
 
-/// Whether a decision was made for want of news.
+/// Returns true if the decision is a refusal due to staleness.
 pub(super) fn made(decision: &Decision) -> bool {
     decision.rules.iter().any(|rule| matches!(rule.as_str(), CONFIGURATION | CATALOG | TRANSACTION))
 }
 
 impl PolicyGate {
-    /// How far behind this edge is.
+    /// Returns the inputs that are stale at `now`.
     pub(super) fn staleness(&self, now: Timestamp) -> Stale {
         let configuration = self.state.environment().and_then(|rules| {
             let behind = || now.since(self.current.last_heard(now));
@@ -65,26 +66,26 @@ impl PolicyGate {
         Stale { configuration, catalog, unread: false }
     }
 
-    /// The refusal of what may not be decided on old news.
+    /// Returns a refusal if the statement may not be decided on stale inputs.
     pub(super) fn stale_decision(&self, facts: &StatementFacts) -> Option<Decision> {
         let refuses = |when| when == WhenStale::Refuse || facts.is_strict();
         if self.stale.configuration.is_some_and(refuses) {
             let reason = "this edge has not heard from its control plane for longer than the environment allows";
-            let next = "an operator has to bring the control plane back; then run it again";
+            let next = "ask an operator to restore the control plane, then retry";
             return Some(self.stale_refusal(CONFIGURATION, reason, next));
         }
         let ends = |kind: &Kind| matches!(kind, Kind::Transaction | Kind::Empty);
         if self.stale.catalog && !facts.kinds.iter().all(ends) {
-            let reason = "what the database contains could not be read for half a minute";
-            let next = "run it again in a moment; if it goes on, its owner finds the reason in the edge's log";
+            let reason = "the database's catalog could not be read for 30 seconds";
+            let next = "retry in a moment; if the problem persists, ask the database's owner to check the edge's log";
             return Some(self.stale_refusal(CATALOG, reason, next));
         }
         if self.own.as_ref().is_some_and(|own| own.cannot_be_told(&self.state))
             && self.hides_data()
             && !facts.kinds.iter().all(ends)
         {
-            let reason = "others have changed definitions, and this transaction sees them as they were when it began";
-            let next = "roll back and run it again, or use READ COMMITTED for a transaction that defines something";
+            let reason = "another session changed the schema after this transaction took its snapshot";
+            let next = "roll back and retry, or use READ COMMITTED for transactions that run DDL";
             return Some(self.stale_refusal(TRANSACTION, reason, next));
         }
         None

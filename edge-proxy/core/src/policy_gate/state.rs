@@ -1,4 +1,5 @@
-//! Everything that statements against one database are decided with, under one epoch (E5), and what was decided so far.
+//! The inputs to decisions for one database under one epoch (E5), and the cache of decisions made
+//! with them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -19,15 +20,16 @@ use crate::gate::{Ruling, SessionNames};
 use crate::messages::Hidden;
 use crate::secrets;
 
-/// The texts that one scope remembers, in bytes of text and record; more are decided again.
+/// The size of one scope's decision cache, in bytes of SQL and record.
 pub const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The longest text that is remembered, in bytes.
+/// The maximum length of SQL to cache, in bytes.
 pub const CACHED_TEXT_BYTES_MAX: usize = 64 * 1024;
-/// What one scope notes of texts whose facts are known, in bytes: they are ruled on without another look at them.
+/// The size in bytes of one scope's index of SQL with known facts. Indexed SQL is decided without
+/// being analysed again.
 pub const NOTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// What one noted text takes beside itself, in bytes.
+/// The overhead of one index entry, in bytes.
 const NOTE_BYTES: usize = 96;
-/// Scopes that one state remembers: principals × roles × search paths.
+/// The maximum number of scopes per state: principals × roles × search paths.
 const SCOPES_MAX: usize = 4_096;
 
 /// One database under one epoch and one catalog.
@@ -38,21 +40,21 @@ pub struct DatabaseState {
     pub policies: Arc<Policies>,
     /// The database.
     pub database: Database,
-    /// What it contains.
+    /// The database's catalog.
     pub catalog: Arc<Catalog>,
-    /// What is known of its columns.
+    /// The classifications of its columns.
     pub known: Arc<KnownColumns>,
-    /// What its restricted role may read.
+    /// The privileges of its restricted role.
     grants: Arc<Grants>,
-    /// When its definitions were last found to be others.
+    /// The time at which the catalog last changed.
     pub(super) defined_at: Timestamp,
-    /// Names that meant something else until a moment ago.
+    /// Names that recently referred to a different object.
     former: FormerNames,
     sensitive: Sensitive,
     decided: Arc<Decided>,
 }
 
-/// What was decided so far, for all states that rest on the same.
+/// The decision cache, shared by all states with the same decision inputs.
 #[derive(Default)]
 struct Decided {
     scopes: Mutex<HashMap<ScopeKey, Arc<Scope>>>,
@@ -60,7 +62,7 @@ struct Decided {
 }
 
 impl DatabaseState {
-    /// Puts a state together.
+    /// Creates a state with an empty cache.
     #[must_use]
     pub fn new(
         config: Arc<EdgeConfig>,
@@ -91,8 +93,8 @@ impl DatabaseState {
         Self { grants, ..self }
     }
 
-    /// The same, which came into force at `at` in the place of `before`. What was decided under `before` is used on where it
-    /// rests on nothing that changed (E5).
+    /// Marks this state as replacing `before` at time `at`. Keeps the cached decisions of `before`
+    /// if none of their inputs changed (E5).
     #[must_use]
     pub fn after(mut self, before: &Self, at: Timestamp) -> Self {
         self.former = FormerNames::after(before.contents(), &self.catalog, at);
@@ -107,13 +109,14 @@ impl DatabaseState {
         self
     }
 
-    /// Whether everything but principals is as it was, as far as decisions depend on it: principals are in [`ScopeKey`]. Each
-    /// field is named, so that a new one is thought about.
+    /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
+    /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
     fn rests_on_the_same_as(&self, before: &Self) -> bool {
         let Self { config, policies, database, catalog, known, grants, .. } = before;
         let EdgeConfig {
             environment,
-            // Only a new rename looks at these, and it is not remembered; the rest of a state is made of what is compared.
+            // Only renames read these, and renames are not cached. The rest of a state derives from
+            // the compared fields.
             epoch: _,
             principals: _,
             groups: _,
@@ -137,7 +140,7 @@ impl DatabaseState {
             && self.config.environment == *environment
     }
 
-    /// Whether what is decided under `other` is used here, and the other way round.
+    /// Returns true if this state and `other` share a decision cache.
     pub(super) fn decides_as(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.decided, &other.decided)
     }
@@ -158,7 +161,7 @@ impl DatabaseState {
         &self.sensitive
     }
 
-    /// How many scopes are remembered.
+    /// Returns the number of cached scopes.
     #[must_use]
     pub fn scopes(&self) -> usize {
         lock(&self.decided.scopes).len()
@@ -168,7 +171,7 @@ impl DatabaseState {
         Subject { actor, database: &self.database, epoch: self.config.epoch }
     }
 
-    /// All that is in it, as everybody sees it.
+    /// Returns the shared catalog with its classifications.
     pub(super) fn contents(&self) -> Contents<'_> {
         Contents {
             catalog: &self.catalog,
@@ -178,7 +181,7 @@ impl DatabaseState {
         }
     }
 
-    /// What `actor` sees masked.
+    /// Returns the masks that apply to `actor`.
     pub(super) fn masks(
         &self,
         key: &ScopeKey,
@@ -196,7 +199,7 @@ impl DatabaseState {
         Ok(masks)
     }
 
-    /// The scope for `key`, with its masks, made once.
+    /// Returns the scope for `key`, creating it and its masks on first use.
     pub(super) fn scope(
         &self,
         key: ScopeKey,
@@ -208,7 +211,8 @@ impl DatabaseState {
         if let Some(scope) = scopes.get(&key) {
             return Arc::clone(scope);
         }
-        // A period that is over is never asked for again, and a chain only when it changes back: what they remember goes with them.
+        // Evict scopes of past periods, which are never used again, and of outdated chains, which
+        // rarely are.
         let is_over = |known: &ScopeKey| {
             known.period < key.period
                 || (known.principal == key.principal && known.chain != key.chain)
@@ -225,8 +229,8 @@ impl DatabaseState {
     }
 }
 
-/// Those that another scope has already, where they are equal: a large database has many masked columns, and people of the
-/// same groups see the same of them.
+/// Reuses another scope's masks if they are equal. A large database has many masked columns, and
+/// members of the same groups have the same masks.
 fn kept_once<'a>(
     mut scopes: impl Iterator<Item = &'a Arc<Scope>>,
     masks: ColumnMasks,
@@ -236,11 +240,12 @@ fn kept_once<'a>(
     known.cloned().unwrap_or_else(|| Arc::new(masks))
 }
 
-/// Everything beside the state that a decision depends on, the text excepted.
+/// The inputs to a decision other than the SQL and the database state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct ScopeKey {
     pub(super) principal: PrincipalId,
-    /// What policy sees of it and of everyone it acts for: groups may change while other decisions last.
+    /// A digest of the principal and its delegation chain. Groups can change while the cache stays
+    /// valid for other principals.
     pub(super) chain: Arc<BasisDigest>,
     pub(super) client_address: Option<IpAddr>,
     pub(super) application_name: String,
@@ -250,11 +255,11 @@ pub(super) struct ScopeKey {
     pub(super) temp_relations: Vec<String>,
     pub(super) temp_active: Vec<String>,
     pub(super) standard_conforming_strings: bool,
-    /// Whether the session was made read-only when it began: the server was told so, and it stays so.
+    /// True if the session started read-only. This is set on the server and cannot change.
     pub(super) read_only: bool,
     /// Whether the session is connected as the database's restricted role.
     pub(super) restricted: bool,
-    /// Rules may look at the time: see `DECISION_AGE`.
+    /// The cache period, for rules that depend on time. See `DECISION_AGE`.
     pub(super) period: i64,
 }
 
@@ -280,38 +285,42 @@ impl ScopeKey {
     }
 }
 
-/// What was decided in one scope. The key is the exact text or the exact facts. A shape stands for facts only where the
-/// tree shows that all texts of the shape have them (docs/adr/0004).
+/// The masks and cached decisions for one `ScopeKey`.
+///
+/// Decisions are keyed by exact SQL or exact facts. A shape is used as a key only if the parse tree
+/// shows that all SQL of that shape has the same facts (docs/adr/0004).
 pub(super) struct Scope {
     pub(super) masks: Result<Arc<ColumnMasks>, Denial>,
-    /// What is hidden in screened results, where that is the same for all columns.
+    /// The tags to hide in screened results, if they are the same for all columns.
     pub(super) hidden: OnceLock<BTreeSet<usize>>,
-    /// What may not be read in messages of the database's own code.
+    /// The values to redact from messages sent by code in the database.
     pub(super) hidden_in_messages: OnceLock<Option<Arc<Hidden>>>,
     rulings: Mutex<Rulings>,
 }
 
-/// Texts that one scope knows to have seen lately; a text is remembered when it comes again.
+/// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
 const SEEN_TEXTS: usize = 4_096;
-/// What a ruling takes beside its texts, record and facts, in bytes.
+/// The overhead of a `Ruling` apart from its SQL, record and facts, in bytes.
 const RULING_BYTES: usize = 1_024;
 
 struct Rulings {
-    /// Texts that came once, with the ruling on their facts. One that comes again is made whole, where there is room.
+    /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
+    /// there is room.
     noted: Noted,
     by_text: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
-    /// A decision depends on a text only through its facts: texts that differ in literals share one.
+    /// A decision depends on the SQL only through its facts, so statements that differ in literals
+    /// share one.
     by_facts: HashMap<Arc<StatementFacts>, Arc<Ruling>, ahash::RandomState>,
-    /// The hashes of texts that were seen once, each in the place that it gives.
+    /// A direct-mapped table of the hashes of SQL that was seen once.
     seen: Vec<u64>,
     room: Room,
 }
 
-/// Texts whose facts are known, each with a ruling on another text of exactly the same facts.
+/// An index from SQL to a cached decision on other SQL with identical facts.
 struct Noted {
-    /// Exact texts.
+    /// Entries keyed by exact SQL.
     texts: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
-    /// What is known of all texts of a shape; `None`: that their literals may make a difference.
+    /// Entries keyed by shape. `None` means that literals may affect the decision.
     shapes: HashMap<Box<[u8]>, Option<Arc<Shaped>>, ahash::RandomState>,
     room: Room,
 }
@@ -372,7 +381,8 @@ impl Rulings {
         }
     }
 
-    /// Whether `text` was seen lately; notes it. Of ever new texts none is worth its memory.
+    /// Returns true if `text` was seen recently, and marks it as seen. SQL that never repeats is
+    /// not worth caching.
     fn seen(&mut self, text: &[u8]) -> bool {
         if self.seen.is_empty() {
             self.seen = vec![0; SEEN_TEXTS];
@@ -385,7 +395,7 @@ impl Rulings {
     fn make_room(&mut self, ruling: &Ruling) {
         let size = size_of(ruling);
         if !self.room.has(size) {
-            // What is noted would keep the rulings on its facts alive.
+            // The index would keep the evicted decisions alive.
             self.noted.clear();
             self.by_text.clear();
             self.by_facts.clear();
@@ -400,7 +410,7 @@ impl Rulings {
     }
 }
 
-/// What a ruling takes with its texts, in bytes.
+/// Estimates the memory that a `Ruling` uses, in bytes.
 fn size_of(ruling: &Ruling) -> usize {
     let inputs = ruling.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
     let sent = if ruling.is_sent_as_it_came() { 0 } else { ruling.sent().len() };
@@ -417,7 +427,7 @@ impl Scope {
         Arc::new(Self::new(masks, &OfAll::default()))
     }
 
-    /// What was ruled on exactly this text, or on one with exactly the facts that this text was found to have.
+    /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
     pub(super) fn known(&self, text: &[u8]) -> Option<Arc<Ruling>> {
         let rulings = lock(&self.rulings);
         if let Some(ruling) = rulings.by_text.get(text) {
@@ -427,20 +437,20 @@ impl Scope {
         drop(rulings);
         let ruling = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?)?);
         let mut rulings = lock(&self.rulings);
-        // As much again stays free: those seen more often have it.
+        // Keep half of the cache free for more frequent statements.
         if rulings.room.has(size_of(&ruling) + CACHE_BYTES_MAX / 2) {
             rulings.keep(&ruling);
         }
         Some(ruling)
     }
 
-    /// What was ruled on a text of this shape, where it is known that all of them have its facts.
+    /// Derives a decision from a cached statement of the same shape, if the shape has a template.
     pub(super) fn of_shape(&self, shape: &Shape, text: &[u8]) -> Option<Arc<Ruling>> {
         let mut rulings = lock(&self.rulings);
         let base = rulings.noted.shapes.get(shape.as_bytes())?.clone()?;
         let again = rulings.seen(text);
         drop(rulings);
-        // A secret in a string changes what the record keeps.
+        // A secret in a string literal changes what the record may contain.
         if shape.has_strings() && !base.ruling.redact_binds && secrets::may_hold_one(text) {
             return None;
         }
@@ -453,7 +463,7 @@ impl Scope {
         Some(ruling)
     }
 
-    /// Notes what `ruling` says of all texts of its shape, once a second one came.
+    /// Caches `ruling` for all statements of its shape, the second time that the shape is seen.
     pub(super) fn note_shape(
         &self,
         shape: &Shape,
@@ -470,32 +480,33 @@ impl Scope {
         lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
     }
 
-    /// Notes that `text` has the facts that `base` was ruled on.
+    /// Records that `text` has the same facts as `base`.
     pub(super) fn note(&self, text: &[u8], base: &Arc<Ruling>) {
         if text.len() <= CACHED_TEXT_BYTES_MAX {
             lock(&self.rulings).noted.insert(text, base);
         }
     }
 
-    /// What was ruled on a text with exactly these facts.
+    /// Returns the cached decision for exactly these facts.
     pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<Ruling>> {
         lock(&self.rulings).by_facts.get(facts).cloned()
     }
 
-    /// Remembers a ruling for its exact text alone.
+    /// Caches a decision under its exact SQL only.
     pub(super) fn remember_text(&self, ruling: &Arc<Ruling>) {
         if ruling.text.len() <= CACHED_TEXT_BYTES_MAX {
             lock(&self.rulings).keep(ruling);
         }
     }
 
-    /// Remembers a ruling for its facts at once, and for its text when the text comes again.
+    /// Caches a decision under its facts immediately, and under its SQL the second time that the
+    /// SQL is seen.
     pub(super) fn remember(&self, ruling: &Arc<Ruling>) {
         if ruling.text.len() > CACHED_TEXT_BYTES_MAX {
             return;
         }
         let mut rulings = lock(&self.rulings);
-        // The same facts with another estimate are another question.
+        // A different estimate can change the decision for the same facts.
         if !ruling.estimated && !rulings.by_facts.contains_key(&ruling.facts) {
             rulings.make_room(ruling);
             rulings.by_facts.insert(Arc::clone(&ruling.facts), Arc::clone(ruling));
@@ -506,7 +517,7 @@ impl Scope {
     }
 }
 
-/// A panic while a cache was locked leaves a cache: it is used on.
+/// Locks `mutex` and ignores poisoning. The cache remains usable after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! What is open in a session of columns that its principal may have lost the right to see.
+//! Detects when a session retains values from columns that its principal may no longer see.
 
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnRef, Relation, StatementFacts};
@@ -7,7 +7,7 @@ use super::PolicyGate;
 use crate::gate::TakenColumn;
 
 impl PolicyGate {
-    /// The columns that a statement with these facts takes values of, as its principal sees them now.
+    /// Returns the columns that a statement with these facts reads, with their current masking.
     pub(super) fn columns_of(&self, facts: &StatementFacts) -> Vec<TakenColumn> {
         let mut taken = Vec::new();
         for read in &facts.reads {
@@ -24,7 +24,7 @@ impl PolicyGate {
         taken
     }
 
-    /// Whether more is hidden of the column now than when it was taken.
+    /// Returns true if the column is masked more strictly now than when it was read.
     pub(super) fn hides_more(&self, taken: &TakenColumn) -> bool {
         let relation = self.catalog().relation_by_oid(taken.relation);
         let column = relation.and_then(|r| r.columns.iter().find(|c| c.number == taken.column));
@@ -33,7 +33,7 @@ impl PolicyGate {
                 let mask = self.mask_now(relation, &column.name);
                 mask.is_some() && mask != taken.mask
             }
-            // It is gone, and with it what would be asked about it.
+            // The column was dropped, so its current mask cannot be evaluated.
             None => taken.sensitive && taken.mask.is_none() && self.hides_data(),
         }
     }
@@ -43,7 +43,8 @@ impl PolicyGate {
         writ_sql::masks_of(self.catalog(), masks, relation).remove(column)
     }
 
-    /// Whether any column of users is masked in this session, as far as it is known.
+    /// Returns true if any user column is masked in this session, or if the masks cannot be
+    /// evaluated.
     #[must_use]
     pub fn hides_data(&self) -> bool {
         self.scope.masks.as_ref().map_or(true, |masks| masks.hides_data())

@@ -1,19 +1,20 @@
-//! Texts that changed more rows than a limit lets pass, so that they were undone. What they came to is a reason for policy
-//! to ask somebody when they come again.
+//! Remembers statements that were rolled back for changing more rows than a limit allows. Policy
+//! can use the row count to hold a retry for approval.
 
 use std::collections::VecDeque;
 
 use super::state::CACHED_TEXT_BYTES_MAX;
 
-/// The texts that one session remembers at most: the oldest gives way.
+/// The maximum number of statements to remember per session. The oldest is evicted first.
 const TEXTS_MAX: usize = 8;
 
-/// What one session tried, with the rows that each text changed.
+/// One session's rolled-back statements, with the number of rows that each changed.
 #[derive(Debug, Default)]
 pub(super) struct Undone(VecDeque<(Box<[u8]>, u64)>);
 
 impl Undone {
-    /// Notes what `text` came to. A text longer than what is remembered elsewhere is not noted.
+    /// Records the rows that `text` changed. SQL that is too long for the decision cache is
+    /// ignored.
     pub(super) fn note(&mut self, text: &[u8], rows: u64) {
         self.forget(text);
         if text.len() > CACHED_TEXT_BYTES_MAX {
@@ -29,7 +30,7 @@ impl Undone {
         self.0.retain(|(known, _)| **known != *text);
     }
 
-    /// The rows that exactly this text changed.
+    /// Returns the number of rows that this exact SQL changed.
     #[inline]
     pub(super) fn rows_of(&self, text: &[u8]) -> Option<u64> {
         if self.0.is_empty() {

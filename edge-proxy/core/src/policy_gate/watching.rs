@@ -1,4 +1,4 @@
-//! What others change while a statement is on its way (see the session's `overtaken`).
+//! Implements `Watch`, which sessions use to detect DDL that races with their statements.
 
 use writ_model::DurationMs;
 use writ_model::catalog::FIRST_USER_OID;
@@ -28,21 +28,21 @@ impl Watch for PolicyGate {
     }
 
     fn hides_described(&self, description: &[u8]) -> bool {
-        // What cannot be read may name anything.
+        // A malformed description could refer to any column.
         frame::row_description(description)
             .is_none_or(|columns| columns.iter().any(|column| self.hides_column(column)))
     }
 }
 
 impl PolicyGate {
-    /// Whether a column is masked that a result shows as it is, or not known at all.
+    /// Returns true if a result column comes directly from a masked or unknown column.
     fn hides_column(&self, described: &DescribedColumn) -> bool {
         let DescribedColumn { table, column, .. } = *described;
         if table < FIRST_USER_OID {
             return false;
         }
         let Some(relation) = self.catalog().relation_by_oid(table) else {
-            // The session's own temporary tables are in no catalog.
+            // The session's temporary tables are not in the cached catalog.
             return self.names.temp_relations.is_empty();
         };
         let Ok(masks) = &self.scope.masks else { return true };
@@ -50,7 +50,7 @@ impl PolicyGate {
             Some(known) => {
                 writ_sql::masks_of(self.catalog(), masks, relation).contains_key(&known.name)
             }
-            // A whole row has no number, and the server's own columns have negative ones.
+            // A whole-row reference has number 0, and system columns have negative numbers.
             None => column > 0,
         }
     }

@@ -1,4 +1,4 @@
-//! The exchange against RFC 7677's own example, a real client, and clients that lie.
+//! Tests the exchange against the example in RFC 7677, a real client, and malicious clients.
 
 use postgres_protocol::authentication::sasl::{ChannelBinding, ScramSha256};
 use postgres_protocol::password::scram_sha_256;
@@ -34,7 +34,7 @@ fn end_point() -> Link {
     Link::EndPoint(CERTIFICATE.to_vec())
 }
 
-/// What a real client and the edge make of each other.
+/// Runs a full exchange between a real client and the edge.
 fn log_in(
     verifier: Verifier,
     link: Link,
@@ -144,7 +144,7 @@ fn nobody_learns_who_exists() {
     };
     let unknown = refusal(Verifier::mock(&mock_salts(1), "robot"), PASSWORD);
     assert_eq!(unknown, refusal(verifier(), b"wrong"));
-    // A service whose passwords were all removed is not let in by the keys that stand in for them.
+    // The placeholder keys must not admit a service whose passwords were all removed.
     let none = Verifier { keys: [None; PASSWORDS_MAX], ..verifier() };
     assert_eq!(refusal(none, PASSWORD).code.0, "28P01");
 }
@@ -244,7 +244,7 @@ fn verifiers_are_not_printed() {
 }
 
 proptest! {
-    /// Nothing that a client can say makes it panic, or lets it in.
+    /// No client message causes a panic or a successful login.
     #[test]
     fn no_message_gets_in_without_the_password(
         first in prop_oneof![

@@ -1,4 +1,4 @@
-//! What a session does at one moment, for people who operate the edge. Nothing here changes anything.
+//! A read-only snapshot of a session's activity, for operators.
 
 use writ_model::{ApprovalId, Timestamp};
 
@@ -9,45 +9,45 @@ use super::pending::Pending;
 use super::replies::Transaction;
 use crate::gate::{Gate, Ruling};
 
-/// What a session is doing.
+/// The current state of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Doing {
-    /// Nothing, outside of any transaction.
+    /// Idle, outside a transaction.
     Idle,
-    /// Nothing, in a transaction.
+    /// Idle in a transaction.
     InTransaction,
-    /// Nothing, in a transaction that failed.
+    /// Idle in a failed transaction.
     FailedTransaction,
-    /// A statement runs.
+    /// A statement is running.
     Running {
-        /// Since it was forwarded.
+        /// The time at which the statement was forwarded.
         since: Timestamp,
     },
     /// A statement waits for an approval.
     Held {
-        /// The request; `None`: it is being made.
+        /// The id of the request, or `None` while it is being created.
         request: Option<ApprovalId>,
     },
-    /// A statement waits until its record is on the disk (E6).
+    /// A statement is waiting for its audit record to become durable (E6).
     Recording,
-    /// It waits for a connection that sessions share.
+    /// The session is waiting for a pooled connection.
     WaitingForConnection,
 }
 
-/// A session at one moment.
+/// A snapshot of a session's activity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Activity {
-    /// What it does.
+    /// The session's state.
     pub doing: Doing,
-    /// How many statements were decided in it.
+    /// The number of statements decided in the session.
     pub statements: u64,
-    /// The beginning of the text that runs or waits as the record keeps it, without any bind value; empty where nothing
-    /// does, or where the record does not keep it.
+    /// The start of the running or waiting SQL, as recorded and without bind values. Empty if there
+    /// is no such statement or its SQL is redacted.
     pub text: String,
 }
 
 impl<G: Gate> Session<G> {
-    /// What it does now; of the text, at most `text_bytes_max` bytes.
+    /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.
     #[must_use]
     pub fn activity(&self, text_bytes_max: usize) -> Activity {
         let (doing, ruling) = self.doing();
@@ -85,18 +85,19 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// What the record keeps of a text; of one that is too long for it, the text itself where nothing in it is withheld.
+/// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it
+/// needs no redaction.
 fn recorded_text(ruling: &Ruling) -> Option<&[u8]> {
     let whole = || (ruling.profile.keeps_text() && !ruling.redact_binds).then_some(&*ruling.text);
     ruling.profile.clear_text().map(str::as_bytes).or_else(whole)
 }
 
-/// The beginning of `text`, with an ellipsis where that is not all.
+/// Truncates `text` to `bytes_max` bytes, and appends an ellipsis if it was longer.
 fn cut(text: &[u8], bytes_max: usize) -> String {
     let Some(head) = text.get(..bytes_max).filter(|_| text.len() > bytes_max) else {
         return String::from_utf8_lossy(text).into_owned();
     };
-    // A character that the cut would go through is left out.
+    // Drop a character that the cut would split.
     let whole = match std::str::from_utf8(head) {
         Err(error) if error.error_len().is_none() => {
             head.get(..error.valid_up_to()).unwrap_or_default()

@@ -1,6 +1,8 @@
-//! Admission: from a ruling to a [`Permit`], by way of an approval and a durable record where those are due.
+//! Admission turns a decision into a [`Permit`], after waiting for an approval and a durable audit
+//! record if those are required.
 //!
-//! The client's message stays in its buffer while its admission waits; each event makes the session look at it again.
+//! The client's message stays in the input buffer while admission waits. The session processes it
+//! again after each event.
 
 use std::sync::Arc;
 
@@ -22,14 +24,16 @@ use crate::outbox::{ApprovalAsk, Effect, Purpose};
 use crate::shown::Shown;
 use crate::write::Message;
 
-/// A statement that waits is asked about again after this many changes of what it was decided on, at most.
+/// The maximum number of times that approval is requested again for a held statement because its
+/// basis changed.
 const ASKED_AGAIN_MAX: u32 = 16;
 
 /// A statement whose admission is not finished.
 #[derive(Debug)]
 pub(crate) enum Admission {
     Held(Box<Held>),
-    /// Its intent is written and has to be durable before it goes on (E6).
+    /// The statement's intent is written, and must be durable before the statement is forwarded
+    /// (E6).
     Recorded {
         seq: u64,
         run: Running,
@@ -37,7 +41,7 @@ pub(crate) enum Admission {
 }
 
 impl Admission {
-    /// E1: whether what was admitted so far is what would be sent now, for this text and no other.
+    /// Returns true if this admission is for exactly the SQL that `ruling` would send (E1).
     fn is_of(&self, ruling: &Ruling) -> bool {
         match self {
             Self::Held(held) => held.ruling.text == ruling.text,
@@ -49,16 +53,18 @@ impl Admission {
     }
 }
 
-/// What the server says to everything in a failed transaction but to its end.
+/// PostgreSQL's error for a statement in a failed transaction.
 const FAILED: &str =
     "current transaction is aborted, commands ignored until end of transaction block";
 
-/// The next step of a refusal that says what the server would say, word for word: none, and no rule either.
+/// The hint of a refusal that imitates a PostgreSQL error exactly. Such a refusal has no hint and
+/// no rule.
 pub(crate) const AS_THE_SERVER: &str = "";
-/// The server's function that says so of a prepared statement. postgres.js goes by it to prepare again.
+/// The PostgreSQL routine that reports a missing prepared statement. postgres.js checks for it and
+/// prepares the statement again.
 const LOOKS_STATEMENTS_UP: &str = "FetchPreparedStatement";
 
-/// The DETAIL of everything that Writ says about a statement.
+/// Returns the DETAIL field for Writ's errors and notices about a statement.
 pub(crate) fn detail(ruling: &Ruling, request: Option<&ApprovalId>) -> String {
     let rules = ruling.rules();
     let epoch = ruling.decision.epoch;
@@ -68,18 +74,19 @@ pub(crate) fn detail(ruling: &Ruling, request: Option<&ApprovalId>) -> String {
     }
 }
 
-/// How an admission stands.
+/// The result of an admission attempt.
 pub(crate) enum Admit<R = Running> {
-    /// It goes on.
+    /// Forward the statement.
     Go(Permit, R),
-    /// It does not; the run carries what the client will see.
+    /// Refuse the statement. The `Running` contains the error for the client.
     Refuse(Running),
-    /// Not known yet.
+    /// Admission is waiting for an event.
     Wait,
 }
 
 impl<G: Gate> Session<G> {
-    /// Decides how the statement at the front of the client's buffer goes on. Called again after each event.
+    /// Tries to admit the statement at the front of the client's buffer. Called again after each
+    /// event.
     pub(crate) fn admit(
         &mut self,
         ruling: &Arc<Ruling>,
@@ -109,15 +116,16 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// What is known of the admission of the statement that `ruling` is about.
+    /// Takes the pending admission if it is for this statement, and abandons it otherwise.
     fn admission_of(&mut self, ruling: &Ruling, cx: &mut Cx<'_>) -> Option<Admission> {
         if self.admission.as_ref().is_some_and(|admission| !admission.is_of(ruling)) {
-            self.abandon_admission("another statement came in its place", cx);
+            self.abandon_admission("another statement replaced it", cx);
         }
         self.admission.take()
     }
 
-    /// C4, E5: what was approved stands as long as what it was decided on, and no longer. Asks again; `None`: it is over.
+    /// Cancels an approval request whose basis has changed (C4, E5) and requests a new one. Returns
+    /// `None` if the hold ends instead.
     fn void(
         &mut self,
         held: &mut Held,
@@ -127,14 +135,14 @@ impl<G: Gate> Session<G> {
     ) -> Option<Admit> {
         cx.out.effects.push(Effect::CancelApproval {
             id: held.id.clone(),
-            reason: "what the statement was decided on changed",
+            reason: "the basis of the decision changed",
         });
-        // With locks that others wait for nobody is asked.
+        // Do not wait for a new approval while holding locks that block other sessions.
         if matches!(ruling.decision.verdict, Verdict::Hold(_))
             && held.seal == Seal::Open
             && held.asked_again < ASKED_AGAIN_MAX
         {
-            // What was said about the old request is void; the new one is a statement of its own.
+            // A new statement number makes the session ignore updates for the old request.
             let number = self.recorder.next_number();
             let mut shown = self.shown(ruling, bind);
             let purpose = self.purpose(ruling, bind, &mut shown);
@@ -160,7 +168,7 @@ impl<G: Gate> Session<G> {
             return asked;
         }
         if held.has_no_place() {
-            // It waits like any other.
+            // The statement is not covered by a pre-approved change, so it needs its own approval.
             let number = self.recorder.next_number();
             let mut shown = self.shown(ruling, bind);
             let purpose = self.wait_or_leave(ruling, bind, &mut shown);
@@ -170,10 +178,11 @@ impl<G: Gate> Session<G> {
             && held.asked != Asked::Change
             && !matches!(held.stage, Stage::Ended(_))
         {
-            // E1: the catalog or the time may refuse under the same epoch what was held, and no approval lets that pass.
+            // E1: a catalog change or the time can turn a hold into a denial within one epoch. No
+            // approval overrides that.
             cx.out.effects.push(Effect::CancelApproval {
                 id: held.id.clone(),
-                reason: "policy refuses the statement now",
+                reason: "policy now refuses the statement",
             });
             return self.refuse(held.number, ruling, protocol, bind, cx);
         }
@@ -214,7 +223,7 @@ impl<G: Gate> Session<G> {
         Admit::Wait
     }
 
-    /// Asks for an approval, where approvers can be shown all that would run.
+    /// Requests approval, unless the statement is too large to show to approvers in full.
     fn hold(
         &mut self,
         number: u64,
@@ -226,12 +235,13 @@ impl<G: Gate> Session<G> {
         if self.replies.has_failed()
             && !ruling.facts.session.contains(&SessionEffect::TransactionEnd)
         {
-            // Nobody is asked for what the server would refuse.
+            // Do not request approval for a statement that the server would reject.
             let message = Message::error(sqlstate::FAILED_TRANSACTION, FAILED, AS_THE_SERVER);
             return self.withhold(number, ruling, protocol, bind, None, message, cx);
         }
         if self.follows_changes() && !self.replies.drained(cx) {
-            // Its place in a change depends on whether what comes before it has run.
+            // The statement's position in a change depends on whether the earlier statements have
+            // run.
             return Admit::Wait;
         }
         let mut shown = self.shown(ruling, bind);
@@ -288,7 +298,7 @@ impl<G: Gate> Session<G> {
         Admit::Wait
     }
 
-    /// Asks for a change that runs another time.
+    /// Requests pre-approval of a change.
     pub(crate) fn send_change(
         &mut self,
         number: u64,
@@ -318,7 +328,7 @@ impl<G: Gate> Session<G> {
             epoch: ruling.decision.epoch,
             purpose: Purpose::Ahead(ahead),
         })));
-        // Nobody was refused anything: the record says that it is held.
+        // Record the request as held, not as denied.
         let ruling = self.gate.asking(ruling, decision);
         let (asked, stage, seal) = (Asked::Change, Stage::Asked, Seal::Open);
         let held = Held { id: None, number, ruling, asked, stage, asked_again: 0, asked_on, seal };
@@ -340,7 +350,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Writes the intent, and lets the statement go on once it is as durable as its class asks for.
+    /// Writes the intent, and admits the statement once the record is as durable as its class
+    /// requires.
     fn record(
         &mut self,
         number: u64,
@@ -365,7 +376,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// More of a statement whose approval was used before: recorded, and not asked again.
+    /// Admits a further Execute of a statement whose grant was already used. It is recorded, but
+    /// needs no new approval.
     pub(crate) fn admit_continuation(
         &mut self,
         ruling: &Arc<Ruling>,
@@ -428,7 +440,7 @@ impl<G: Gate> Session<G> {
         let run = self.run(number, ruling, Some(message), cx);
         match self.recorder.write_intent(number, ruling, &parts, cx) {
             Ok(_) => Admit::Refuse(run),
-            // It is refused either way; without room, the refusal says so.
+            // The statement is refused either way, but the error now reports the full spool.
             Err(_full) => Admit::Refuse(unrecorded(run)),
         }
     }
@@ -453,8 +465,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A statement that waits will not go on any more: its record says so, and nobody is asked about it. Returns what is to
-    /// be said of its approval.
+    /// Abandons the pending admission, records this, and cancels its approval request. Returns the
+    /// error for the client if the statement was held.
     pub(crate) fn abandon_admission(
         &mut self,
         reason: &'static str,
@@ -485,18 +497,20 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// An approved statement that cannot go on. Its grant is used up.
+/// Returns the error for an approved statement that cannot be forwarded. Its grant is already
+/// consumed.
 fn not_run(ruling: &Ruling, id: Option<&ApprovalId>, reason: &str) -> Message {
     let mut message = Message::error(
         sqlstate::APPROVAL_ENDED,
-        format!("the statement was approved and did not run: {reason}"),
+        format!("the statement was approved but did not run: {reason}"),
         "nothing was changed; run it again to ask for another approval",
     );
     message.detail = detail(ruling, id);
     message
 }
 
-/// There was no room for its intent: it is refused, and has no outcome either, for which no room was left.
+/// Refuses a statement whose intent did not fit in the spool. It gets no outcome record, because no
+/// space was reserved for one.
 fn unrecorded(run: Running) -> Running {
     Running { refusal: Some(Box::new(spool_full())), recorded: false, ..run }
 }
@@ -504,7 +518,7 @@ fn unrecorded(run: Running) -> Running {
 fn spool_full() -> Message {
     Message::error(
         sqlstate::UNAVAILABLE,
-        "the statement cannot be recorded: the edge's audit spool is full, or your share of it",
-        "nothing was sent to the database; an operator has to bring the audit lake back or give the spool more room",
+        "the statement cannot be recorded: the edge's audit spool is full, or your quota of it is used up",
+        "nothing was sent to the database; ask an operator to restore the audit lake or enlarge the spool",
     )
 }

@@ -1,9 +1,10 @@
-//! Approvals that are asked for before something runs (C4): for a whole change, and for a statement that may not wait for
-//! one, because others would wait for its transaction meanwhile.
+//! Pre-approval (C4), for a whole change or for a statement that cannot be held because its
+//! transaction would block other sessions.
 //!
-//! A change is its statements in their order. When one of them is held, the session is asked whether it stands at that place:
-//! the names in it have to mean what they meant when the change was approved, or what its earlier statements have left. What
-//! anybody else defined, this session by other statements included, makes it a statement like any other, which waits.
+//! A change is an ordered list of statements. When policy holds one of them, the session checks
+//! that it has reached that position in the change. The statement's names must resolve to the
+//! definitions that were approved, or to those that the change's earlier statements produced. After
+//! any other DDL on those objects, even by this session, the statement is held as usual.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,36 +31,39 @@ use crate::outbox::Purpose;
 use crate::shown::Shown;
 use crate::write::Message;
 
-/// So many definitions are remembered for a change that the edge has not heard of yet.
+/// The number of DDL statements to remember in case they belong to a change that the edge has not
+/// received yet.
 const EARLY_MAX: usize = 16;
 
-/// What a session has defined, and where it is in the changes that were approved.
+/// A session's DDL history and its progress through pre-approved changes.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// Whether there is anything to follow. Most transactions end without it.
+    /// True if there is any state to track. Most transactions have none.
     follows: bool,
-    /// The texts that defined something in the open transaction, or were held, in their order.
+    /// The DDL and held statements of the open transaction, in order.
     defined: Vec<Arc<Ruling>>,
-    /// Whether others may have to wait for the open transaction.
+    /// True if the open transaction may hold locks that block other sessions.
     locks: bool,
-    /// Each change that may run, the newest first.
+    /// The progress through each available change, newest first.
     begun: Vec<Progress>,
-    /// What defined something last, until it was seen what that left.
+    /// The last DDL statement, until its resulting definitions have been read.
     ran: Option<Arc<Ruling>>,
-    /// Whether that has been committed since: then others may have defined something behind it.
+    /// True if `ran` has been committed, so that other sessions may have run DDL after it.
     committed: bool,
-    /// What defined something without an approval: a change that this edge has not heard of yet may have begun with it.
+    /// Recent DDL that needed no approval. It may be the start of a change that this edge has not
+    /// received yet.
     early: VecDeque<(Timestamp, Arc<Ruling>)>,
-    /// Whether something of the transaction was undone, or was not done at all.
+    /// True if part of the transaction was rolled back or did not run.
     undone: bool,
-    /// Settings of the session by which texts do something else.
+    /// The session settings that change the meaning of statements.
     pub(super) otherwise: Otherwise,
-    /// The place that a held statement was given.
+    /// The change and position assigned to the held statement.
     granted: Option<(ApprovalId, usize)>,
 }
 
 impl Changes {
-    /// The transaction is over. `failed`: nothing of it has stayed. `settled`: nothing else is on its way.
+    /// Handles the end of a transaction. `failed` means that it was rolled back, and `settled` that
+    /// nothing else is in flight.
     #[inline]
     pub(crate) fn end_transaction(&mut self, failed: bool, settled: bool) {
         if self.follows {
@@ -81,7 +85,8 @@ impl Changes {
         self.follows = self.ran.is_some() || !(self.begun.is_empty() && self.early.is_empty());
     }
 
-    /// Something of the transaction was undone, or was not done at all: how far that goes is not followed.
+    /// Records that part of the transaction was rolled back or did not run. The extent is not
+    /// tracked, so all uncommitted progress is discarded.
     pub(crate) fn note_undone(&mut self) {
         (self.follows, self.undone) = (true, true);
         self.ran = None;
@@ -95,12 +100,13 @@ impl Changes {
     }
 }
 
-/// Whether a statement has a place in a change: what changes nothing may come between, in any order.
+/// Returns true if a statement has a position in a change. Statements that change nothing may run
+/// in between, in any order.
 fn has_place(facts: &StatementFacts) -> bool {
     facts.kinds.iter().any(|kind| kind.changes())
 }
 
-/// Whether a text may leave locks for which others wait: those who change the same rows, or use the same relations.
+/// Returns true if a statement may leave row or relation locks that block other sessions.
 fn stops_others(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let stops = |kind: &K| {
@@ -119,7 +125,8 @@ fn stops_others(facts: &StatementFacts) -> bool {
                 | K::Unknown
         )
     };
-    // What is defined over relations that are there keeps others from changing them, a foreign key too.
+    // Creating an object that references existing relations, such as a foreign key, locks those
+    // relations.
     let on_others = facts.kinds.contains(&K::Create)
         && !facts.kinds.contains(&K::Select)
         && !(facts.reads.is_empty() && facts.defined.kinds.iter().all(|kind| kind == "table"));
@@ -131,7 +138,7 @@ fn stops_others(facts: &StatementFacts) -> bool {
     facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts || (stops && !of_its_own)
 }
 
-/// The types and values of a Bind message, where it has any.
+/// Returns the types and values of a Bind message, or empty slices if it has no values.
 fn values(bind: Option<Bound<'_>>) -> (&[u8], &[u8]) {
     let Bound { tail, types } = bind.unwrap_or_default();
     match frame::walk_values(tail, |_, _| {}) {
@@ -140,7 +147,8 @@ fn values(bind: Option<Bound<'_>>) -> (&[u8], &[u8]) {
     }
 }
 
-/// What a text is known by. `None`: it says by name alone what it runs, or on which row.
+/// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
+/// or a cursor by name.
 fn digests(ruling: &Ruling, bind: Option<Bound<'_>>) -> Option<Vec<[u8; 32]>> {
     if !ruling.facts.executes.is_empty() || !ruling.facts.cursors.is_empty() {
         return None;
@@ -152,18 +160,18 @@ fn digests(ruling: &Ruling, bind: Option<Bound<'_>>) -> Option<Vec<[u8; 32]>> {
 }
 
 impl<G: Gate> Session<G> {
-    /// The client has begun with a setting by which texts do something else ([`is_meaningful`]).
+    /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
     pub fn note_begun_otherwise(&mut self, name: &str, value: &str) {
         let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
         self.apart.changes.otherwise.note(&text);
     }
 
-    /// Whether there are changes that this session may be in.
+    /// Returns true if this session may run any pre-approved change.
     pub(crate) fn follows_changes(&self) -> bool {
         !self.gate.approved_ahead().is_empty()
     }
 
-    /// Brings up to date how far this session is in each change that may run. Returns whether there is one.
+    /// Updates the session's progress through each available change. Returns true if there is one.
     fn follow_changes(&mut self) -> bool {
         self.apart.changes.follows = true;
         let approved = self.gate.approved_ahead();
@@ -194,7 +202,7 @@ impl<G: Gate> Session<G> {
         true
     }
 
-    /// How far this session is in a change that the edge has just heard of.
+    /// Computes the session's progress through a change that the edge has just received.
     fn begin(
         &self,
         change: Arc<ApprovedChange>,
@@ -202,7 +210,8 @@ impl<G: Gate> Session<G> {
     ) -> Progress {
         let usable_until = change.usable_until;
         let mut begun = Progress::new(change);
-        // What ran before somebody said yes is no part of it: its backup may be an old one.
+        // Statements that ran before the approval do not count. A backup that they made may be
+        // outdated.
         for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
             let Some(statements) = digests(ran, None) else { continue };
             let Some(place) = begun.place_of(&statements) else { continue };
@@ -212,7 +221,7 @@ impl<G: Gate> Session<G> {
         begun
     }
 
-    /// The place of a held statement in a change that was approved.
+    /// Returns the pre-approved change and position that cover a held statement, if any.
     fn place_in_change(
         &mut self,
         ruling: &Ruling,
@@ -230,7 +239,8 @@ impl<G: Gate> Session<G> {
         })
     }
 
-    /// What an approval of a held statement is asked for, and what approvers are shown.
+    /// Chooses the kind of approval to request for a held statement, and completes the content
+    /// shown to approvers.
     pub(crate) fn purpose(
         &mut self,
         ruling: &Ruling,
@@ -248,7 +258,8 @@ impl<G: Gate> Session<G> {
         self.wait_or_leave(ruling, bind, shown)
     }
 
-    /// The same of a statement that has no place in a change.
+    /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
+    /// blocks other sessions, pre-approval of the transaction is requested where possible.
     pub(crate) fn wait_or_leave(
         &mut self,
         ruling: &Ruling,
@@ -285,7 +296,7 @@ impl<G: Gate> Session<G> {
         Purpose::Ahead(Box::new(Ahead { statements: Digests(statements), footing }))
     }
 
-    /// A text is on its way.
+    /// Tracks a statement that is being forwarded.
     pub(crate) fn note_change(&mut self, ruling: &Arc<Ruling>, now: Timestamp) {
         let facts = &ruling.facts;
         self.apart.changes.follows = true;
@@ -328,7 +339,7 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// All that is asked of approvers for a whole change.
+/// The content of a pre-approval request for a whole change.
 pub(crate) struct ChangeAsk {
     pub(crate) ahead: Box<Ahead>,
     pub(crate) terms: HoldTerms,
@@ -338,7 +349,7 @@ pub(crate) struct ChangeAsk {
     pub(crate) shown: Shown,
 }
 
-/// The text of a change, where that is what a client's text asks an approval for.
+/// Returns the SQL of the change if `text` is a pre-approval request.
 pub(crate) fn asked_for(text: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(text).ok()?;
     let quoted = text.trim_end_matches(';').strip_prefix(REQUEST_START)?;
@@ -346,8 +357,8 @@ pub(crate) fn asked_for(text: &[u8]) -> Option<String> {
 }
 
 impl<G: Gate> Session<G> {
-    /// Judges a change that has not run: each statement as if it came now, and names that an earlier one defines as if they
-    /// were there.
+    /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
+    /// that the objects created by earlier statements exist.
     pub(crate) fn judge_change(
         &mut self,
         file: &str,
@@ -355,10 +366,10 @@ impl<G: Gate> Session<G> {
     ) -> Result<ChangeAsk, Message> {
         let refused = |what: String, next: &str| Message::error(sqlstate::REFUSED, what, next);
         let written = writ_sql::written(file).map_err(|why| {
-            let next = "send SQL alone: commands of psql are none";
+            let next = "send plain SQL; psql meta-commands are not supported";
             Message::error(
                 sqlstate::SYNTAX_ERROR,
-                format!("the change cannot be read: {why}"),
+                format!("could not parse the change: {why}"),
                 next,
             )
         })?;
@@ -402,52 +413,52 @@ impl<G: Gate> Session<G> {
         }
         let Some(terms) = terms else {
             let what = "nothing in the change needs an approval".to_owned();
-            return Err(Message::error(sqlstate::NO_DATA, what, "run it"));
+            return Err(Message::error(sqlstate::NO_DATA, what, "run it directly"));
         };
         self.whole_change(file, (statements, held), &rulings, terms, rules)
     }
 
-    /// Why a statement cannot be approved before it runs, and what to do about that.
+    /// Returns the reason and a hint if a statement cannot be pre-approved.
     fn why_not_ahead(&self, ruling: &Ruling) -> Option<(&'static str, &'static str)> {
         let facts = &ruling.facts;
         let changes = has_place(facts);
-        // What only defines a view over them stores nothing, and no mask is written into what alters a table: both are questions for who
-        // sees them, like any other here.
+        // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
+        // can be pre-approved.
         let alters = facts.kinds.iter().all(|kind| *kind == StatementKind::Alter);
         let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == Copies::No;
         if changes && !defines && self.gate.reads_masked(facts) {
             return Some((
-                "reads columns that are masked for you, and would change data by their masks",
-                "let somebody ask and run it who sees them",
+                "reads columns that are masked for you, and would change data based on the masked values",
+                "have someone who can see these columns request and run the change",
             ));
         }
         if !facts.executes.is_empty() || !facts.cursors.is_empty() {
-            return Some(("runs something by its name alone", "write out what it runs"));
+            return Some(("refers to a prepared statement or cursor by name", "write out the SQL instead"));
         }
         if facts.session.contains(&SessionEffect::Undo) {
             return Some((
-                "undoes what comes before it",
-                "leave ROLLBACK out: only what stays is approved",
+                "rolls back earlier statements",
+                "remove the ROLLBACK; only statements that take effect can be approved",
             ));
         }
         let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
         if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session(facts) {
             return Some((
                 "depends on settings of the session that runs it, which approvers cannot see",
-                "write their values out",
+                "replace the settings with literal values",
             ));
         }
         let means = facts.settings.iter().any(|name| is_meaningful(name));
         if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
             return Some((
-                "changes what the ones behind it mean",
-                "leave it out, and write schemas and values out instead",
+                "changes the meaning of later statements",
+                "remove it, and use schema-qualified names and literal values instead",
             ));
         }
         None
     }
 
-    /// What approvers are asked, of a change whose statements were judged.
+    /// Builds the pre-approval request for a change whose statements have been evaluated.
     fn whole_change(
         &self,
         file: &str,
@@ -462,11 +473,11 @@ impl<G: Gate> Session<G> {
         let footing = footing.digests();
         if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
             let what = format!(
-                "the change has {} statements and uses {} things, the most are {STATEMENTS_MAX} and {FOOTING_MAX}",
+                "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {FOOTING_MAX}",
                 statements.len(),
                 footing.0.len()
             );
-            return Err(Message::error(sqlstate::TOO_LARGE, what, "ask for it in several parts"));
+            return Err(Message::error(sqlstate::TOO_LARGE, what, "split it into several requests"));
         }
         let shown = Shown::new(file.as_bytes(), &[], Bound::default(), false);
         if let Some(too_large) = shown.refusal() {
@@ -492,7 +503,7 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// Whether a text stores masks, or picks by masks what it changes.
+/// Returns true if a statement stores masked values, or uses them to select the rows to change.
 pub(crate) fn works_on_masks(ruling: &Ruling) -> bool {
     use StatementKind as K;
     let stores =
@@ -503,7 +514,8 @@ pub(crate) fn works_on_masks(ruling: &Ruling) -> bool {
         && ruling.facts.kinds.iter().any(stores)
 }
 
-/// One request is for all rules: who may approve each of them, and as many as the strictest asks for.
+/// Merges the terms of several rules into one request: the approver groups that they have in
+/// common, if any, and the largest quorum.
 fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
     let Some(all) = all else {
         *all = Some(one);
@@ -520,11 +532,11 @@ fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
     }
 }
 
-/// What a client is told whose statement did not wait.
+/// Returns the error for a statement that needs approval but could not be held.
 pub(crate) fn run_later(ruling: &Ruling, id: &ApprovalId) -> Message {
     let mut message = Message::error(
         sqlstate::REFUSED,
-        "the statement needs an approval, and others would wait for this transaction meanwhile: it did not run",
+        "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
         format!(
             "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}"
         ),
@@ -533,11 +545,11 @@ pub(crate) fn run_later(ruling: &Ruling, id: &ApprovalId) -> Message {
     message
 }
 
-/// What a client is told who asked for a change.
+/// Returns the response to a pre-approval request.
 pub(crate) fn asked(ruling: &Ruling, id: &ApprovalId) -> Message {
     let mut message = Message::error(
         sqlstate::REFUSED,
-        format!("{id} is asked for; nothing ran yet"),
+        format!("approval {id} was requested; nothing has run yet"),
         format!("run the change once it is approved: writ approvals show {id}"),
     );
     message.detail = detail(ruling, Some(id));
@@ -545,7 +557,7 @@ pub(crate) fn asked(ruling: &Ruling, id: &ApprovalId) -> Message {
 }
 
 impl<G: Gate> Session<G> {
-    /// Asks for an approval of a whole change, or says why not.
+    /// Requests pre-approval of a whole change, or refuses it with the reason.
     pub(crate) fn ask_for_change(
         &mut self,
         number: u64,

@@ -1,4 +1,4 @@
-//! The client's messages.
+//! Handles messages from the client.
 
 use std::sync::Arc;
 
@@ -23,17 +23,17 @@ use crate::write;
 /// out_of_memory.
 const NO_MEMORY: SqlState = SqlState("53200");
 
-/// What became of a message.
+/// The result of handling a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// It is dealt with.
+    /// The message was consumed.
     Taken,
-    /// It stays where it is until something happens.
+    /// The message stays in the buffer until the next event.
     Wait,
 }
 
-/// The largest message of the type `tag` that is looked at as a whole, in bytes: larger ones are refused, and data goes
-/// on in pieces.
+/// Returns the maximum size in bytes of a buffered message of type `tag`. Larger messages are
+/// refused. COPY data is streamed and not buffered.
 #[must_use]
 pub fn client_message_bytes_max(tag: u8) -> usize {
     match tag {
@@ -45,8 +45,8 @@ pub fn client_message_bytes_max(tag: u8) -> usize {
 }
 
 impl<G: Gate> Session<G> {
-    /// Deals with what the client sent. Returns how many bytes of `input` are dealt with; call again with the rest
-    /// and what follows it, when more came or an event changed something.
+    /// Processes bytes from the client and returns the number consumed. Call it again with the
+    /// remaining bytes when more arrive or after any event.
     pub fn on_client(&mut self, input: &[u8], cx: &mut Cx<'_>) -> usize {
         let mut used = 0;
         while self.ended.is_none() {
@@ -72,16 +72,16 @@ impl<G: Gate> Session<G> {
         used
     }
 
-    /// One frame, or the start of one that is passed on in pieces. `None`: wait.
+    /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
     fn client_frame(&mut self, header: Header, rest: &[u8], cx: &mut Cx<'_>) -> Option<usize> {
         let Header { tag, total } = header;
         if self.replies.skipping && !matches!(tag, b'S' | b'X') {
-            // The server would ignore it up to Sync; here it does not even get there.
+            // The server would ignore everything until Sync, so do not forward it.
             self.frames.client_drop = total;
             self.throttle.next();
             return Some(0);
         }
-        // What is there already takes no more room.
+        // A message that is already buffered needs no more memory.
         let fits = total <= client_message_bytes_max(tag)
             && (total <= self.frames.message_room || rest.len() >= total);
         match tag {
@@ -93,7 +93,7 @@ impl<G: Gate> Session<G> {
                 self.protocol_violation("an oversized control message", cx);
                 return None;
             }
-            // Said at its header: nothing of what nobody knows is waited for.
+            // Reject an unknown type at its header, without waiting for its body.
             other => {
                 self.protocol_violation(&format!("message type 0x{other:02x}"), cx);
                 return None;
@@ -128,7 +128,7 @@ impl<G: Gate> Session<G> {
         (step == Step::Taken).then_some(total)
     }
 
-    /// A whole message of a type that is known.
+    /// Handles a complete message of a known type.
     fn client_message(&mut self, tag: u8, whole: &[u8], cx: &mut Cx<'_>) -> Step {
         match tag {
             b'Q' | b'P' | b'B' | b'E' | b'F' => self.client_request(tag, whole, cx),
@@ -137,21 +137,21 @@ impl<G: Gate> Session<G> {
             b'S' => self.client_sync(cx),
             b'H' => self.client_flush(cx),
             b'c' | b'f' => self.client_copy_end(whole, cx),
-            // What was sent before goodbye is still run, and its outcome recorded.
+            // Statements sent before Terminate still run, and their outcomes are recorded.
             b'X' if self.replies.drained(cx) => {
                 self.end(EndReason::Terminated, cx);
                 Step::Taken
             }
-            // `X`, before what was sent ahead of it is answered: all other types were told apart above.
+            // Terminate, with replies still pending. All other types were handled above.
             _ => Step::Wait,
         }
     }
 
-    /// COPY data goes on as it comes: the COPY itself was decided.
+    /// Streams COPY data to the server. The COPY statement was already decided.
     fn copy_data(&mut self, total: usize, cx: &mut Cx<'_>) -> Option<usize> {
         match self.replies.copy_in {
             CopyIn::Running => self.frames.client_pass = total,
-            // Not asked for yet: the answer to what is on its way decides.
+            // The server has not asked for data yet. Wait for the pending replies.
             CopyIn::No if self.replies.copy_may_come() => {
                 self.replies.flush(cx);
                 return None;
@@ -162,19 +162,19 @@ impl<G: Gate> Session<G> {
         Some(0)
     }
 
-    /// What has no place inside of a COPY from the client. The server waits for data: nothing that waits for the server
-    /// would ever be answered.
+    /// Ends the session on a message that is not allowed during COPY FROM STDIN. The server is
+    /// waiting for data, so the message would never be answered.
     fn not_copied(&mut self, tag: u8, cx: &mut Cx<'_>) {
         match tag {
             b'X' => self.end(EndReason::Terminated, cx),
-            _ => self.protocol_violation("a message in the middle of COPY that is none of it", cx),
+            _ => self.protocol_violation("an unexpected message during COPY", cx),
         }
     }
 
     fn client_copy_end(&mut self, whole: &[u8], cx: &mut Cx<'_>) -> Step {
         match self.replies.copy_in {
             CopyIn::Running => {
-                // What answers the COPY answers this.
+                // The reply to the COPY also answers this message.
                 cx.out.control().extend_from_slice(whole);
                 self.replies.copy_in = CopyIn::No;
                 self.replies.flushed = false;
@@ -188,7 +188,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A message that is not read at all, because of its size: refused in its place (E1), the rest dropped.
+    /// Refuses an oversized message, in order and without reading it (E1), and discards its body.
     fn oversize(&mut self, header: Header, cx: &mut Cx<'_>) -> Option<usize> {
         let limit = client_message_bytes_max(header.tag);
         let total = header.total;
@@ -201,14 +201,14 @@ impl<G: Gate> Session<G> {
         } else {
             self.gate.refuse(
                 NO_MEMORY,
-                &format!("there is no room for a message of {total} bytes: the buffers of this edge's sessions have all that they may"),
+                &format!("out of memory for a message of {total} bytes: this edge's session buffers are at their limit"),
                 "try again in a moment, split the statement, or load the data with COPY",
             )
         };
         self.refuse_frame(header, &ruling, cx)
     }
 
-    /// Refuses a message in its place without another look at it.
+    /// Refuses a message in order, without parsing it.
     pub(crate) fn refuse_frame(
         &mut self,
         header: Header,
@@ -237,7 +237,7 @@ impl<G: Gate> Session<G> {
         Some(0)
     }
 
-    /// Decides a text of the client's as [`Session::rule_read`] does.
+    /// Decodes the client's SQL and decides it with [`Session::rule_read`].
     pub(crate) fn rule(&mut self, text: &[u8], cx: &mut Cx<'_>) -> Option<Arc<Ruling>> {
         match self.read(text) {
             Ok(text) => self.rule_read(&text, cx),
@@ -245,7 +245,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Decides a text under the configuration that [`Session::fresh`] has taken, with the SQL-level prepared statements that it executes.
+    /// Decides SQL, and the prepared statements that it executes, under the configuration loaded by
+    /// [`Session::fresh`].
     pub(crate) fn rule_read(&mut self, text: &[u8], cx: &mut Cx<'_>) -> Option<Arc<Ruling>> {
         let ruling = self.rule_text(text, cx)?;
         if let Some(refused) = self.unwritable(&ruling) {
@@ -254,7 +255,7 @@ impl<G: Gate> Session<G> {
         if self.uncertain_order(&ruling) {
             return Some(self.gate.refuse(
                 sqlstate::REFUSED,
-                "the text ends a transaction that changed what names mean, and uses names",
+                "the query string both uses names and ends a transaction that changed name resolution",
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
@@ -267,20 +268,20 @@ impl<G: Gate> Session<G> {
         if self.asks_of_another(&ruling.facts) {
             return Some(self.gate.refuse(
                 sqlstate::REFUSED,
-                "sessions share connections here, and the last number of a sequence may be another session's",
-                "use RETURNING, or ask in the transaction that took the number",
+                "connections are pooled, so the last value of a sequence may belong to another session",
+                "use RETURNING, or read the value in the transaction that generated it",
             ));
         }
         self.with_executed(ruling, cx)
     }
 
-    /// The ruling on a text that was decided before, under the newest configuration.
+    /// Decides previously decided SQL again under the latest configuration.
     pub(crate) fn rule_again(&mut self, text: &[u8], cx: &mut Cx<'_>) -> Option<Arc<Ruling>> {
         let ruling = self.rule_text(text, cx)?;
         self.with_executed(ruling, cx)
     }
 
-    /// The ruling on a text together with the prepared statements that it executes, as they are now.
+    /// Combines a decision with the current decisions on the prepared statements that it executes.
     fn with_executed(&mut self, ruling: Arc<Ruling>, cx: &mut Cx<'_>) -> Option<Arc<Ruling>> {
         if self.screening.taken().is_some() {
             if self.ends_with_stored(cx) {
@@ -300,7 +301,8 @@ impl<G: Gate> Session<G> {
         Some(self.gate.rule_execute(&ruling, &prepared, cx.now))
     }
 
-    /// Takes the newest configuration. Ends the session where the principal is gone.
+    /// Loads the latest configuration. Ends the session and returns false if the principal has lost
+    /// access.
     pub(crate) fn fresh(&mut self, cx: &mut Cx<'_>) -> bool {
         let stamp = self.gate.stamp();
         match self.gate.refresh(cx.now) {
@@ -322,13 +324,14 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// E2: in one text, a statement that undoes what earlier texts set or defined, and others that use names. What
-    /// the text itself sets and defines, the analysis follows.
+    /// Returns true if one query string both uses names and ends a transaction in which earlier
+    /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
+    /// the string itself.
     fn uncertain_order(&self, ruling: &Ruling) -> bool {
         let facts = &ruling.facts;
         let uses_names = !facts.reads.is_empty()
             || !facts.writes.is_empty()
-            // The server plans it again, with the names of then.
+            // The server replans a prepared statement with the names in effect when it runs.
             || !facts.executes.is_empty()
             || self.uses_unlisted(facts);
         facts.statements > 1
@@ -337,8 +340,9 @@ impl<G: Gate> Session<G> {
             && self.freshness.stale.any()
     }
 
-    /// E1, E3: whether a text may use what is in no list of what is read and written: the session's temporary relations,
-    /// behind whose names others stand once they are gone, and what the text makes itself.
+    /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
+    /// relations that it creates itself, and temporary relations, whose names resolve to other
+    /// relations once they are dropped.
     fn uses_unlisted(&self, facts: &StatementFacts) -> bool {
         use StatementKind as K;
         let uses_none =
@@ -348,8 +352,9 @@ impl<G: Gate> Session<G> {
             || (self.has_temporary_relations() && !facts.kinds.iter().all(uses_none))
     }
 
-    /// What `EXECUTE name` may run: every statement that this session ever prepared under the name, because whether a
-    /// PREPARE or DEALLOCATE worked is not followed.
+    /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
+    /// that this session ever prepared under the name, because the success of PREPARE and
+    /// DEALLOCATE is not tracked.
     fn executed_rulings(
         &mut self,
         name: &[u8],
@@ -363,8 +368,8 @@ impl<G: Gate> Session<G> {
         known.iter().map(|ruling| self.still_valid(ruling, cx)).collect()
     }
 
-    /// The ruling on the same text under the newest configuration; `None` inside where other bytes would be sent now
-    /// than the server has, `None` where it is not known yet.
+    /// Decides the same SQL under the latest configuration. Returns `Some(None)` if the SQL to send
+    /// now differs from what the server has, and `None` if the decision is pending.
     fn still_valid(
         &mut self,
         before: &Arc<Ruling>,
@@ -374,7 +379,7 @@ impl<G: Gate> Session<G> {
         Some((fresh.sent() == before.sent()).then_some(fresh))
     }
 
-    /// What a statement that is on its way now may change in the session.
+    /// Tracks the session state that a forwarded statement may change.
     pub(crate) fn note_effects(&mut self, ruling: &Arc<Ruling>, cx: &mut Cx<'_>) {
         let facts = &ruling.facts;
         if facts.leaves_nothing() {
@@ -383,7 +388,7 @@ impl<G: Gate> Session<G> {
         self.note_late(facts);
         self.note_pin(facts);
         self.note_change(ruling, cx.now);
-        // Whatever is not known may change anything (E2).
+        // An opaque statement may change anything (E2).
         let unknown = !facts.opaque.is_empty();
         if unknown || facts.session.contains(&SessionEffect::Names) {
             self.freshness.stale.names_changed();
@@ -393,7 +398,7 @@ impl<G: Gate> Session<G> {
             let ends = unknown || self.replies.transaction != Transaction::Open;
             self.note_redefinition(ruling, ends, cx);
             if self.has_temporary_relations() {
-                // What runs behind them comes with the names.
+                // The name resolution query also reports the code behind temporary relations.
                 self.freshness.stale.names_changed();
             }
         }
@@ -417,15 +422,16 @@ impl<G: Gate> Session<G> {
         if facts.kinds.contains(&StatementKind::Cursor)
             || facts.kinds.contains(&StatementKind::Discard)
         {
-            // A cursor can take a portal's name: what Execute would run under it is not known any more (E2).
+            // A cursor can take over a portal's name, so what Execute would run is no longer known
+            // (E2).
             self.prepared.portals.retain(<[u8]>::is_empty);
         }
     }
 
     fn client_sync(&mut self, cx: &mut Cx<'_>) -> Step {
         if self.replies.copy_in == CopyIn::Running {
-            // The server ignores it. It does not get there: where the COPY has just failed it would be answered, and nobody
-            // could tell whether that is still to come.
+            // The server ignores Sync during COPY, unless the COPY has just failed. Drop it,
+            // because the edge could not tell whether to expect a reply.
             return Step::Taken;
         }
         self.finish_bound(cx);

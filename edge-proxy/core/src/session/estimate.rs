@@ -1,6 +1,8 @@
-//! The planner's estimate, where a rule looks at it: the text waits until the planner was asked over a connection of the
-//! edge's own, and is decided with what it said. E1: only a text that policy lets go on without the estimate is asked
-//! about.
+//! Gets the planner's row estimate for rules that need it.
+//!
+//! The statement waits while the edge asks the planner over a separate connection, and is then
+//! decided with the estimate. The planner never sees a statement that policy denies without the
+//! estimate (E1).
 
 use std::sync::Arc;
 
@@ -12,10 +14,10 @@ use super::{Cx, Session};
 use crate::gate::{Gate, Ruling};
 use crate::outbox::Effect;
 
-/// How long an answer holds for a text that keeps coming back, such as one that waits for an approval.
+/// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
 const ESTIMATE_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
 
-/// One question to the planner.
+/// A request for a row estimate.
 #[derive(Debug)]
 pub(crate) struct Estimate {
     text: Box<[u8]>,
@@ -30,7 +32,8 @@ enum Answer {
 }
 
 impl<G: Gate> Session<G> {
-    /// What the planner said; `None`: it does not know. Call [`Session::on_client`] afterwards.
+    /// Delivers the planner's row estimate, or `None` if it has none. Call [`Session::on_client`]
+    /// afterwards.
     pub fn on_estimate(&mut self, rows: Option<u64>) {
         if let Some(estimate) = &mut self.freshness.estimate
             && matches!(estimate.answer, Answer::Awaited)
@@ -39,7 +42,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The ruling on a text, made with the planner's estimate where a rule wants it. `None`: not known yet.
+    /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
+    /// decision is pending.
     pub(crate) fn rule_text(&mut self, text: &[u8], cx: &mut Cx<'_>) -> Option<Arc<Ruling>> {
         if self.freshness.estimate.as_ref().is_some_and(|e| matches!(e.answer, Answer::Awaited)) {
             return None;
@@ -50,8 +54,8 @@ impl<G: Gate> Session<G> {
             if !is_nameless(&ruling.facts, false) {
                 return Some(self.gate.refuse(
                     sqlstate::UNAVAILABLE,
-                    "this session changed definitions, and the database's catalog could not be read after that",
-                    "run it again; if it goes on, ask the database's owner",
+                    "the database's catalog could not be read after this session ran DDL",
+                    "retry; if the problem persists, contact the database's owner",
                 ));
             }
         }
@@ -72,7 +76,7 @@ impl<G: Gate> Session<G> {
             Some(Estimate { text: text.into(), asked_at: cx.now, answer: Answer::Awaited });
         cx.out.effects.push(Effect::Estimate {
             search_path: self.gate.names().search_path.clone(),
-            // E3: what is masked must not be told by what is decided.
+            // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.
             text: String::from_utf8_lossy(ruling.sent()).into_owned(),
             parameters: ruling.facts.parameters,
         });

@@ -1,5 +1,5 @@
-//! The extended protocol: a text is decided at Parse, looked at again at Bind where the configuration changed since,
-//! and admitted at each Execute.
+//! The extended query protocol. SQL is decided at Parse, decided again at Bind if the configuration
+//! has changed, and admitted at each Execute.
 
 use std::sync::Arc;
 
@@ -21,41 +21,42 @@ use crate::frame::{self, Bound};
 use crate::gate::{Gate, Permit, Ruling};
 use crate::write;
 
-/// The name under which the server is made to refuse: never one that a statement is kept under.
+/// The statement name used to make the server raise a refusal. No statement is ever stored under
+/// it.
 pub(crate) const REFUSED_NAME: &[u8] = b"writ_refused";
 
-/// What stands behind the name of a prepared statement that is used again.
+/// A prepared statement, revalidated for reuse.
 #[derive(Debug)]
 pub(crate) struct Renewed {
     prepared: Prepared,
-    /// The server has other bytes under the name, or none.
+    /// True if the server has different SQL under this name, or none.
     lacks: bool,
-    /// It was decided anew.
+    /// True if the statement was decided again.
     changed: bool,
 }
 
 /// An Execute message.
 pub(crate) struct Execute<'m> {
     portal: &'m [u8],
-    /// 0: all rows.
+    /// The maximum number of rows, or 0 for no limit.
     row_limit: u32,
 }
 
 impl<'m> Execute<'m> {
-    /// The message with this body; `None`: it is malformed.
+    /// Parses an Execute message's body. Returns `None` if it is malformed.
     pub(crate) fn read(body: &'m [u8]) -> Option<Self> {
         let (portal, row_limit) = frame::execute(body)?;
         Some(Self { portal, row_limit: u32::try_from(row_limit).unwrap_or(0) })
     }
 }
 
-/// What an Execute runs.
+/// The decision and bind values for an Execute.
 pub(crate) struct Executed {
     ruling: Arc<Ruling>,
     /// The Bind message's formats and values.
     bind: Arc<[u8]>,
     types: Option<Arc<[u8]>>,
-    /// Its approval was used.
+    /// True if the portal's approval grant has already been used.
     granted: bool,
     metered: bool,
 }
@@ -85,16 +86,16 @@ impl<G: Gate> Request<G> for frame::Parse<'_> {
         cx: &mut Cx<'_>,
     ) -> Option<Result<Arc<Ruling>, Arc<Ruling>>> {
         let of_users = |oid: &u32| *oid >= FIRST_USER_OID;
-        // Behind their count.
+        // The OIDs follow a two-byte count.
         let oids = self.types.get(2..).unwrap_or_default().chunks_exact(4);
         let oids = oids.filter_map(|oid| oid.try_into().ok());
         let mut types = oids.map(u32::from_be_bytes).filter(of_users);
         if let Some(name) = session.gate.type_with_code(&mut types) {
-            // E2: the text does not show that it runs.
+            // E2: the SQL does not show that this code runs.
             let what = format!(
-                "a parameter has the type {name}, which runs code of users on what it is given"
+                "a parameter has the type {name}, which runs user-defined code on its input"
             );
-            let next = format!("leave the parameter's type out, and write $1::{name} in the text");
+            let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
             return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
         }
         session.rule(self.text, cx).map(Ok)
@@ -195,11 +196,11 @@ impl<G: Gate> Request<G> for frame::Bind<'_> {
         let is_binary = frame::has_binary(self.tail);
         let types = is_binary.then(|| Arc::clone(renewed.prepared.known_types()));
         let ruling = session.renew(self.statement, renewed, cx);
-        // The server plans now, which may run functions.
+        // The server plans the statement now, which may run functions.
         session.note_pin(&ruling.facts);
         session.forward(permit, whole, cx);
         if self.portal.is_empty() {
-            // The unnamed portal gives way to the new one, whatever becomes of that.
+            // The unnamed portal is replaced even if the Bind fails.
             session.usage.forget_cursor(self.portal);
         } else {
             session.prepared.bound.insert(portal_name(self.portal).into());
@@ -227,7 +228,8 @@ impl<G: Gate> Request<G> for Execute<'_> {
     }
 
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut Cx<'_>) -> bool {
-        // The server resolved its own names when it was bound; what it calls looks up others when it runs.
+        // The statement's own names were resolved at Bind, but the functions that it calls resolve
+        // theirs when they run.
         let knows = session.knows_names()
             || !session.looks_up_late(self.portal)
             || session.ready_to_rule(None, cx) == Ready::Yes;
@@ -240,7 +242,7 @@ impl<G: Gate> Request<G> for Execute<'_> {
         cx: &mut Cx<'_>,
     ) -> Option<Result<Executed, Arc<Ruling>>> {
         let Some(portal) = session.prepared.portals.get(self.portal) else {
-            let what = "there is no portal of this name that was made by Bind";
+            let what = "no portal with this name was created by Bind";
             let next = "use FETCH for a cursor, or bind again";
             return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
         };
@@ -271,7 +273,7 @@ impl<G: Gate> Request<G> for Execute<'_> {
         if matches!(decision.verdict, Verdict::Deny(_)) {
             return Bounds::Kept;
         }
-        // A portal with rows left is run again, whatever its names stand for by then.
+        // A suspended portal resumes even if its names have been redefined in the meantime.
         let suspends = self.row_limit > 0 && session.reads_what_others_define(facts);
         ruled.metered = suspends || session.is_metered(facts, &decision.limits, Some(self.portal));
         if ruled.metered
@@ -329,7 +331,8 @@ impl<G: Gate> Request<G> for Execute<'_> {
 }
 
 impl<G: Gate> Session<G> {
-    /// E1: FETCH would run a portal that Bind made, past the admission that its Execute has to have.
+    /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
+    /// Execute (E1).
     pub(crate) fn fetches_bound(&mut self, facts: &StatementFacts) -> Option<Arc<Ruling>> {
         let bound = |cursor: &CursorUse| match cursor {
             CursorUse::Fetch(name) => self.prepared.bound.contains(portal_name(name.as_bytes())),
@@ -340,12 +343,13 @@ impl<G: Gate> Session<G> {
         }
         Some(self.gate.refuse(
             sqlstate::REFUSED,
-            "FETCH and MOVE of a portal that was made by Bind are not decided on",
+            "FETCH and MOVE are not supported on a portal that was created by Bind",
             "use Execute for it, or DECLARE a cursor",
         ))
     }
 
-    /// Forwards what runs nothing yet, or refuses it. What is held may be prepared: nothing of it runs before its Execute.
+    /// Admits or refuses a message that executes nothing yet. A held statement may be prepared,
+    /// because nothing runs before its Execute.
     pub(crate) fn admit_prepared(&mut self, ruling: &Arc<Ruling>, cx: &mut Cx<'_>) -> Admit<()> {
         if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
             return Admit::Go(Permit::grant(), ());
@@ -356,8 +360,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether an Execute has to wait until what is on its way is answered: its rows are counted, and must not come among
-    /// those of others, or what it may do depends on those answers.
+    /// Returns true if an Execute must wait for the pending replies, either because it is metered
+    /// and its rows must not mix with others, or because its admission depends on those replies.
     fn runs_behind(&mut self, ruling: &Ruling, metered: bool, cx: &mut Cx<'_>) -> bool {
         let counts = metered && self.replies.copy_may_come();
         let waits =
@@ -368,7 +372,7 @@ impl<G: Gate> Session<G> {
         waits
     }
 
-    /// Refuses one more of what a session has `count` of, where that is the most.
+    /// Refuses another prepared statement or portal if `count` has reached the limit.
     fn too_many(&mut self, count: usize, what: &str) -> Bounds {
         if count < PREPARED_MAX {
             return Bounds::Kept;
@@ -378,7 +382,8 @@ impl<G: Gate> Session<G> {
         Bounds::Refused(self.gate.refuse(sqlstate::TOO_LARGE, &what, next))
     }
 
-    /// What a prepared statement is under the newest configuration. `Err`: it may not run any more. `None`: not known yet.
+    /// Revalidates a prepared statement under the latest configuration. Returns `Err` if it is now
+    /// denied, and `None` if the decision is pending.
     fn renewed(
         &mut self,
         name: &[u8],
@@ -386,7 +391,7 @@ impl<G: Gate> Session<G> {
         cx: &mut Cx<'_>,
     ) -> Option<Result<Renewed, Arc<Ruling>>> {
         let stamp = self.gate.stamp();
-        // E1: what a name that is executed stands for may have changed since, whatever the configuration says.
+        // E1: the target of an EXECUTE can change without a change of configuration.
         if prepared.stamp == stamp && prepared.ruling.facts.executes.is_empty() {
             let lacks = !self.backend_has(name, &prepared);
             return Some(Ok(Renewed { prepared, lacks, changed: false }));
@@ -401,7 +406,8 @@ impl<G: Gate> Session<G> {
         Some(Ok(Renewed { prepared, lacks, changed: true }))
     }
 
-    /// Keeps what was found of a prepared statement, and prepares it at the server where that has other bytes, or none.
+    /// Stores a revalidated statement, and prepares it again if the server has different SQL or
+    /// none.
     fn renew(&mut self, name: &[u8], renewed: Renewed, cx: &mut Cx<'_>) -> Arc<Ruling> {
         let Renewed { prepared, lacks, changed } = renewed;
         let undo = match changed {
@@ -465,7 +471,7 @@ impl<G: Gate> Session<G> {
         Step::Taken
     }
 
-    /// [`Session::ready_to_rule`] for what was prepared under a name.
+    /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
     fn ready_to_bind(&mut self, name: &[u8], cx: &mut Cx<'_>) -> Ready {
         let ruling =
             self.prepared.statements.get(name).map(|prepared| Arc::clone(&prepared.ruling));
@@ -476,11 +482,11 @@ impl<G: Gate> Session<G> {
         if self.prepared.by_sql.contains_key(name) {
             return self.gate.refuse(
                 sqlstate::UNKNOWN_STATEMENT,
-                "there is no prepared statement of this name that was made by Parse",
+                "no prepared statement with this name was created by Parse",
                 "run it with EXECUTE, or prepare it by Parse under another name",
             );
         }
-        // Drivers that prepare again by themselves go by the server's words.
+        // Drivers that re-prepare automatically match PostgreSQL's exact wording.
         let words = match name {
             [] => "unnamed prepared statement does not exist".to_owned(),
             name => {
@@ -490,8 +496,8 @@ impl<G: Gate> Session<G> {
         self.gate.refuse(sqlstate::UNKNOWN_STATEMENT, &words, AS_THE_SERVER)
     }
 
-    /// Makes sure that a shared connection has what the session prepared under `name`, and nobody else's. `Err`: it may
-    /// not be prepared any more. `None`: not known yet.
+    /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
+    /// the statement is now denied, and `None` if the decision is pending.
     fn restore(&mut self, name: &[u8], cx: &mut Cx<'_>) -> Option<Result<(), Arc<Ruling>>> {
         let Some(prepared) = self.prepared.statements.get(name).cloned() else {
             return Some(Err(self.unknown_statement(name)));
@@ -499,7 +505,7 @@ impl<G: Gate> Session<G> {
         if self.backend_has(name, &prepared) {
             return Some(Ok(()));
         }
-        // E1: what is sent now is decided now, however long ago it was prepared.
+        // E1: decide the statement again before sending it, however long ago it was prepared.
         if self.ready_to_bind(name, cx) == Ready::Wait || !self.fresh(cx) {
             return None;
         }
@@ -518,7 +524,8 @@ impl<G: Gate> Session<G> {
         Step::Taken
     }
 
-    /// E4: the server refuses in the message's place and ignores the rest up to Sync.
+    /// Sends a Parse that fails in place of the refused message, so that the server raises the
+    /// error and skips to Sync (E4).
     pub(crate) fn send_refused_series(&mut self, run: Running, cx: &mut Cx<'_>) {
         write::parse(REFUSED_NAME, write::REFUSED_TEXT, &[], cx.out.control());
         self.replies.in_series();

@@ -1,19 +1,19 @@
-//! Frames that are passed on, or dropped, while they come: how much of them is still to come.
+//! Tracks frames that are streamed or discarded as they arrive.
 
 use super::{CONTROL_BYTES_MAX, Cx};
 
-/// What is left of the frames at hand, in bytes.
+/// The number of bytes remaining in the current frames.
 #[derive(Debug)]
 pub(crate) struct PartialFrames {
-    /// Of the client's current frame, to pass on.
+    /// Bytes of the client's current frame to forward.
     pub(crate) client_pass: usize,
-    /// Of the client's current frame, to drop.
+    /// Bytes of the client's current frame to discard.
     pub(crate) client_drop: usize,
-    /// Of the server's current frame, to pass on.
+    /// Bytes of the server's current frame to forward.
     pub(crate) upstream_pass: usize,
-    /// Of the server's current frame, which the client does not see.
+    /// Bytes of the server's current frame to discard.
     pub(crate) upstream_drop: usize,
-    /// The largest message that is taken in as a whole at this moment.
+    /// The current limit on the size of a buffered message.
     pub(crate) message_room: usize,
 }
 
@@ -30,17 +30,18 @@ impl Default for PartialFrames {
 }
 
 impl PartialFrames {
-    /// Whether both sides are between two frames.
+    /// Returns true if both directions are at a frame boundary.
     pub(crate) fn are_whole(&self) -> bool {
         self.client_pass | self.client_drop | self.upstream_pass | self.upstream_drop == 0
     }
 
-    /// Takes messages of so many bytes as a whole, and never less than [`CONTROL_BYTES_MAX`].
+    /// Sets the limit on the size of a buffered message, to no less than [`CONTROL_BYTES_MAX`].
     pub(crate) fn set_message_room(&mut self, bytes: usize) {
         self.message_room = bytes.max(CONTROL_BYTES_MAX);
     }
 
-    /// Passes on, or drops, more of a client's frame whose header was dealt with. Returns how much of `rest` that was.
+    /// Forwards or discards more of the client's current frame. Returns the number of bytes of
+    /// `rest` consumed.
     pub(crate) fn continue_client(&mut self, rest: &[u8], cx: &mut Cx<'_>) -> usize {
         if self.client_drop > 0 {
             return take(&mut self.client_drop, rest.len());
@@ -51,7 +52,7 @@ impl PartialFrames {
     }
 }
 
-/// Takes as much of `count` as there is.
+/// Subtracts up to `there_is` from `count` and returns the amount subtracted.
 pub(crate) fn take(count: &mut usize, there_is: usize) -> usize {
     let taken = there_is.min(*count);
     *count -= taken;

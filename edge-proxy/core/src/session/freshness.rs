@@ -1,4 +1,4 @@
-//! What the server last said of what texts mean in this session, and whether that still holds.
+//! Tracks whether the session's cached name resolution state, catalog and encoding are still valid.
 
 use writ_model::{DurationMs, Timestamp};
 use writ_sql::Charset;
@@ -9,89 +9,91 @@ use super::seal::Seal;
 use super::ticks::Ticks;
 use crate::gate::Stamp;
 
-/// How often the server is asked again for one message of the client's because others have changed something.
+/// The maximum number of repeated probes per client message that other sessions' changes can cause.
 const ASKED_AGAIN_MAX: u8 = 3;
-/// A message may wait for minutes, for an approval: then it is asked again after so long.
+/// The time after which the count of repeated probes resets. A held message can wait for minutes.
 const ASKED_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
 
-/// What the names in this session depend on and whether they have to be asked again.
+/// The cached session state that must be read from the server again.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Staleness {
     /// search_path, role or settings may have changed.
     pub(crate) names: bool,
     /// Definitions may have changed.
     pub(crate) catalog: bool,
-    /// Names changed since the transaction began: its end may undo them.
+    /// Name resolution changed in this transaction, so its end may undo that.
     pub(crate) names_in_transaction: bool,
     /// Definitions changed since the transaction began.
     pub(crate) catalog_in_transaction: bool,
-    /// The shell was asked to read the database again.
+    /// A catalog reload was requested and has not finished.
     pub(crate) awaiting_database: bool,
 }
 
 impl Staleness {
-    /// Whether anything may have changed that the server was not asked about.
+    /// Returns true if any cached state may be outdated or may be rolled back.
     pub(crate) fn any(self) -> bool {
         self.names || self.catalog || self.names_in_transaction || self.catalog_in_transaction
     }
 
-    /// Names may mean something else from now on.
+    /// Records that name resolution may have changed.
     pub(crate) fn names_changed(&mut self) {
         (self.names, self.names_in_transaction) = (true, true);
     }
 
-    /// Definitions may be others from now on.
+    /// Records that definitions may have changed.
     pub(crate) fn definitions_changed(&mut self) {
         (self.catalog, self.catalog_in_transaction) = (true, true);
     }
 
-    /// Changes of names and definitions in this transaction may be undone.
+    /// Records that this transaction's changes to names and definitions may be rolled back.
     pub(crate) fn transaction_may_end(&mut self) {
         self.names |= self.names_in_transaction;
         self.catalog |= self.catalog_in_transaction;
     }
 }
 
-/// What became of the last reading of the database that this session's own definitions made necessary.
+/// The state of the catalog reload that follows this session's DDL.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// There is none to speak of.
+    /// No reload is pending.
     #[default]
     Done,
-    /// It is on its way.
+    /// A reload is in progress.
     Own,
-    /// It failed: what the session defined is known to nobody.
+    /// The reload failed, so the catalog is missing the session's DDL.
     Failed,
 }
 
-/// Texts that were looked at again.
+/// The statements of the current message that have been rechecked against a fresh catalog.
 #[derive(Debug, Default)]
 pub(crate) struct Looked {
     pub(crate) texts: Vec<Box<[u8]>>,
-    /// Of a text that cannot be undone once it has run.
+    /// The state of the recheck for a statement that cannot be rolled back.
     pub(crate) seal: Seal,
 }
 
-/// What is known of how the server reads and resolves the session's texts.
+/// The edge's knowledge of how the server decodes the session's SQL and resolves its names.
 #[derive(Debug)]
 pub(crate) struct Freshness {
     pub(crate) stale: Staleness,
     pub(crate) reading: Reading,
-    /// A question of ours that is on its way.
+    /// The probe in flight, if any.
     pub(crate) probe: Option<Probe>,
-    /// How often in a row a question of our own was cancelled.
+    /// The number of consecutive probes that were cancelled.
     pub(crate) probes_cancelled: u8,
-    /// What the planner is asked, or has said.
+    /// The pending or most recent row estimate.
     pub(crate) estimate: Option<Estimate>,
-    /// What of the client's message at hand was looked at again. Few messages need that, and a session takes little room.
+    /// The rechecks done for the current message. Boxed, because few messages need them and
+    /// sessions must stay small.
     pub(crate) looked: Option<Box<Looked>>,
-    /// How often it was asked again because others had changed something, and when that was last.
+    /// The number of probes repeated because of other sessions' changes, and the time of the last
+    /// one.
     pub(crate) asked_again: (u8, Ticks),
-    /// When the transaction at hand began, or before.
+    /// A time no later than the start of the current transaction.
     pub(crate) begun: Ticks,
-    /// When the server last said what names mean.
+    /// The stamp at which the name resolution state was last read.
     pub(crate) named_at: Stamp,
-    /// How the client's texts are read, as far as the server has said.
+    /// The client encoding, as last reported by the server.
     pub(crate) charset: Charset,
 }
 
@@ -113,14 +115,17 @@ impl Default for Freshness {
 }
 
 impl Freshness {
-    /// A message of the client's is dealt with.
+    /// Resets the per-message state after a client message is consumed.
     pub(crate) fn end_message(&mut self) {
         self.looked = None;
         self.asked_again.0 = 0;
     }
 
-    /// Whether the server is asked once more: `changed` says that others have changed something since the last answer. Where they
-    /// do so all the time, an answer that is younger than the message has to do, or nothing would ever go on.
+    /// Returns true if the server should be probed again. `changed` means that other sessions have
+    /// changed something since the last probe.
+    ///
+    /// Retries are limited. Under constant DDL, a result that is newer than the message has to
+    /// suffice, or the session would make no progress.
     pub(crate) fn ask_again(&mut self, changed: bool, now: Timestamp) -> bool {
         let (asked, last) = self.asked_again;
         let asked = if last.until(now) > ASKED_AGAIN_AFTER { 0 } else { asked };
@@ -146,7 +151,7 @@ mod tests {
             [1, 2, 3, 4, 5].map(|now| asked(true, at(now))),
             [true, true, true, false, false]
         );
-        // A statement that waits for people is decided on what holds then.
+        // A held statement is decided on the state at the end of its wait.
         assert!(asked(true, at(60)));
         freshness.end_message();
         assert!(freshness.ask_again(true, at(60)));

@@ -1,5 +1,5 @@
-//! FunctionCall: a call by object id, as libpq makes for large objects. It is decided as the SELECT that does the same
-//! (E1), and goes on as it came.
+//! Handles FunctionCall, a call by OID that libpq uses for large objects. It is decided as the
+//! equivalent SELECT (E1) and forwarded unchanged.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl<G: Gate> Request<G> for frame::FunctionCall {
     }
 
     fn bounds(&self, _: &mut Session<G>, _: &mut Arc<Ruling>, _: &mut Cx<'_>) -> Bounds {
-        // One that would have to be counted was refused as such.
+        // A call that would need metering was already refused.
         Bounds::Kept
     }
 
@@ -66,16 +66,16 @@ impl<G: Gate> Request<G> for frame::FunctionCall {
 }
 
 impl<G: Gate> Session<G> {
-    /// The ruling on a call, as on the SELECT that does the same. `None`: not known yet.
+    /// Decides a call as the equivalent SELECT. Returns `None` if the decision is pending.
     fn rule_called(&mut self, call: &frame::FunctionCall, cx: &mut Cx<'_>) -> Option<Arc<Ruling>> {
         let Some(text) = self.gate.function_call_text(call.oid, call.arguments) else {
-            let what = "the function that is called by its object id is not known";
+            let what = "the OID in the fast-path function call is unknown";
             return Some(self.only_by_select(what));
         };
         let ruling = self.rule_read(text.as_bytes(), cx)?;
-        // Ruling takes the newest catalog, in which the function may have another name.
+        // Deciding loads the latest catalog, in which the function may have been renamed.
         if self.gate.function_call_text(call.oid, call.arguments) != Some(text) {
-            return Some(self.only_by_select("the function was renamed meanwhile"));
+            return Some(self.only_by_select("the function was renamed concurrently"));
         }
         Some(self.as_call(ruling))
     }
@@ -85,16 +85,16 @@ impl<G: Gate> Session<G> {
         self.replies.push_query(run);
     }
 
-    /// What a SELECT would need beyond going on as it is, a call by object id cannot have (E2).
+    /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
     fn as_call(&mut self, ruling: Arc<Ruling>) -> Arc<Ruling> {
         let decision = &ruling.decision;
         if matches!(decision.verdict, Verdict::Deny(_)) {
             return ruling;
         }
         let what = if ruling.rewritten.is_some() || ruling.screen.is_some() {
-            "what a call by object id returns cannot be masked"
+            "the result of a fast-path function call cannot be masked"
         } else if self.is_metered(&ruling.facts, &decision.limits, None) {
-            "what a call by object id returns cannot be counted"
+            "the result of a fast-path function call cannot be counted against limits"
         } else {
             return ruling;
         };

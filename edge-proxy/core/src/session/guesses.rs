@@ -1,9 +1,12 @@
-//! Changes of masked columns that are undone: each can be a guess at what was there (E3).
+//! Limits how much rolled-back changes can leak about masked columns (E3).
 //!
-//! Who sets a masked value and looks at what that cost may learn whether the guess was right, and who undoes the change can
-//! guess again. A change that stays costs nothing: what it replaced is gone. One that does not is counted, a bit for each row
-//! and column, against an hour's budget of everybody in the chain. So is a value that goes from under a UNIQUE: storing it and
-//! taking it away again asks as an undone change does, a commit later.
+//! A principal who writes a guess to a masked column and measures the cost may learn whether the
+//! guess was right, and can roll back and guess again. A committed change is free, because it
+//! destroys the old value. A rolled-back change costs one bit per row and column, charged to the
+//! hourly budget of every principal in the chain.
+//!
+//! Removing a value from a UNIQUE column is charged too. Inserting a value and deleting it after
+//! the commit leaks as much as a rollback does.
 
 use writ_model::facts::{SessionEffect, StatementKind};
 use writ_model::sqlstate;
@@ -15,17 +18,18 @@ use super::{Cx, Session};
 use crate::gate::{Gate, Ruling};
 use crate::write::Message;
 
-/// What a change is counted as that does not say how many rows it had: in WITH, or below EXPLAIN ANALYZE. In rows.
+/// The number of rows assumed for a change that reports no row count, as in WITH or EXPLAIN
+/// ANALYZE.
 const UNCOUNTED_ROWS: u64 = 100;
 
-/// What the open transaction would tell if it were undone.
+/// The information that the open transaction would leak if it were rolled back.
 #[derive(Debug, Default)]
 pub(crate) struct Guesses {
-    /// In bits; no more are counted than a budget can have.
+    /// The total in bits. It saturates above any possible budget.
     open: u32,
-    /// Of those, what the last command of the client's added.
+    /// The bits added by the client's last command.
     last: u32,
-    /// Whether something of it is undone already.
+    /// True if part of the transaction has already been rolled back.
     undone: bool,
 }
 
@@ -38,22 +42,26 @@ impl Guesses {
     }
 }
 
-/// How a command ends what was changed before it.
+/// Returns `Some(true)` if a command tag undoes earlier changes, `Some(false)` if it commits them,
+/// and otherwise `None`.
 fn ends(tag: &[u8]) -> Option<bool> {
     match tag {
         b"COMMIT" => Some(false),
-        // To a savepoint, too. A prepared transaction is out of sight: nobody sees whether it stays.
+        // Includes ROLLBACK TO. The edge cannot see whether a prepared transaction commits, so it
+        // counts as rolled back.
         b"ROLLBACK" | b"PREPARE TRANSACTION" => Some(true),
         _ => None,
     }
 }
 
-/// Whether the number in a command's tag is that of changed rows: a SELECT counts those that it shows, EXPLAIN none.
+/// Returns true if a command tag counts changed rows. SELECT counts returned rows, and EXPLAIN has
+/// no count.
 fn says_changes(tag: &[u8]) -> bool {
     [&b"DELETE"[..], b"UPDATE", b"MERGE", b"INSERT"].iter().any(|command| tag.starts_with(command))
 }
 
-/// Returns how many values a statement offers to ON CONFLICT on a masked key. The result tells of each whether it exists.
+/// Returns the number of values that a statement tests with ON CONFLICT on a masked key. The result
+/// reveals whether each one exists.
 #[inline]
 fn offered(ruling: &Ruling) -> u64 {
     if ruling.frees_keys && ruling.facts.rows.upserts { ruling.tries.into() } else { 0 }
@@ -74,19 +82,21 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Why a change is refused that could be one more guess, or a look at what many did; `None`: it may go on.
+    /// Returns an error if the budget does not cover a change that could be a guess, or an EXPLAIN
+    /// that could reveal the results of guesses.
     pub(crate) fn guessed_enough(&self, ruling: &Ruling, cx: &Cx<'_>) -> Option<Message> {
-        // What runs counts the index entries that it meets, those of undone changes too.
+        // EXPLAIN ANALYZE counts the index entries that it visits, including those of rolled-back
+        // changes.
         let looks = ruling.reads_masks() && ruling.facts.kinds.contains(&StatementKind::Explain);
         if ruling.guesses == 0 && !looks {
             return None;
         }
         let bits = self.gate.bits_left(&ruling.decision.limits, cx.now)?;
         let enough = if looks {
-            // One change of many rows is many guesses at once, and may not be undone yet.
+            // A multi-row change makes many guesses at once, and may not have been rolled back yet.
             bits.left > self.guesses.open.into()
         } else {
-            // What a text undoes within itself is known only when all of it has run.
+            // A rollback inside a query string is known only after the whole string has run.
             let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd);
             let least = offered(ruling).max(1);
             bits.left >= if ends { u64::from(ruling.facts.statements).max(least) } else { least }
@@ -97,18 +107,17 @@ impl<G: Gate> Session<G> {
         let mut message = Message::error(
             sqlstate::LIMIT_REACHED,
             format!(
-                "changes of masked columns by {} that are not committed, were undone or failed in the last hour may have told more \
-                 than {} bits of what is masked, the most that policy lets them",
+                "uncommitted, rolled-back or failed changes to masked columns by {} in the last hour may have revealed more than {} bits of masked data, the limit set by policy",
                 bits.principal, bits.max
             ),
-            "wait: they come back minute by minute over the next hour, and changes that are committed cost none; send COMMIT \
-             and ROLLBACK by themselves; or ask a policy author for @bits_per_hour",
+            "wait for the budget to refill over the next hour (committed changes do not use it); send COMMIT and ROLLBACK as separate queries; or ask a policy author to raise @bits_per_hour",
         );
         message.detail = detail(ruling, None);
         Some(message)
     }
 
-    /// Whether a change has to wait for those before it, because they could use up what is left if they were undone.
+    /// Returns true if a change must wait for those in flight, because rolling them back could
+    /// exhaust the budget.
     pub(crate) fn guesses_ahead(&self, ruling: &Ruling, cx: &Cx<'_>) -> bool {
         if ruling.guesses == 0 {
             return false;
@@ -126,7 +135,7 @@ impl<G: Gate> Session<G> {
         running.map(u64::from).sum()
     }
 
-    /// A command of the client's is complete.
+    /// Accounts for a completed client command.
     pub(crate) fn note_guess(&mut self, tag: &[u8], cx: &Cx<'_>) {
         match ends(tag) {
             Some(true) => return self.charge_guesses(cx),
@@ -152,7 +161,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A portal of the client's pauses. What it changes is changed already, and its end may never come.
+    /// Accounts for a suspended portal. Its changes are already made, and it may never complete.
     pub(crate) fn note_guess_paused(&self, cx: &Cx<'_>) {
         if let Some(Pending::Query(run) | Pending::Execute(run)) = self.replies.pending.front()
             && run.ruling.frees_keys
@@ -161,9 +170,10 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A command failed: whatever the transaction changed before it will not stay, and the error may answer a guess.
+    /// Accounts for a failed command. The transaction's earlier changes will be rolled back, and
+    /// the error may answer a guess.
     pub(crate) fn note_guess_failed(&mut self) {
-        // What was refused has not run.
+        // A refused statement has not run.
         if let Some(Pending::Query(run) | Pending::Execute(run)) = self.replies.pending.front()
             && run.refusal.is_none()
         {
@@ -174,20 +184,20 @@ impl<G: Gate> Session<G> {
         self.guesses.undone = true;
     }
 
-    /// The edge undoes a change of more rows than it may have. Whoever sent it learns that there were too many, and nothing of
-    /// single rows: all of them together count as one.
+    /// Accounts for a change that the edge rolls back for exceeding its row limit. The client
+    /// learns nothing about individual rows, so they count as one.
     pub(crate) fn note_guess_too_large(&mut self) {
         let last = std::mem::take(&mut self.guesses.last);
         self.guesses.open = self.guesses.open.saturating_sub(last);
         self.note_guess_failed();
     }
 
-    /// The edge itself undoes what it let run.
+    /// Records that the edge is rolling back a statement that it forwarded.
     pub(crate) fn note_guess_undone(&mut self) {
         self.guesses.undone = true;
     }
 
-    /// The server says how the transaction stands.
+    /// Charges or discards the open guesses, according to the transaction status in ReadyForQuery.
     pub(crate) fn settle_guesses(&mut self, status: &[u8], cx: &Cx<'_>) {
         let failed = status.first() == Some(&b'E');
         if failed || self.guesses.undone {
@@ -198,13 +208,14 @@ impl<G: Gate> Session<G> {
         self.guesses.undone = false;
     }
 
-    /// The session ends: the server undoes what is open, and what runs may have told something by then.
+    /// Charges the open guesses and those of running statements at the end of the session, when the
+    /// server rolls back.
     pub(crate) fn leave_guesses(&mut self, cx: &Cx<'_>) {
         self.guesses.add(self.guesses_running());
         self.charge_guesses(cx);
     }
 
-    /// What was changed stays.
+    /// Discards the open guesses after a commit.
     fn keep_guesses(&mut self) {
         self.guesses.open = 0;
     }

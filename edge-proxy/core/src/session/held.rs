@@ -1,4 +1,5 @@
-//! A statement that waits for an approval, or asks for one for later, and what the news of its request do to it (C4).
+//! The state machine of a statement's approval request (C4), whether the statement is held or
+//! requests pre-approval.
 
 use std::sync::Arc;
 
@@ -20,21 +21,22 @@ pub(super) enum Stage {
     Granted,
     Using,
     Used,
-    /// Nobody waits: it is asked for, and runs another time.
+    /// The request exists, but the session does not wait for it. The statement can be run again
+    /// later.
     Left,
     Ended(String),
 }
 
-/// What a request in hand is for.
+/// The kind of approval that a statement has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Asked {
-    /// The statement, which waits.
+    /// Approval of this statement, which is held.
     Waiting,
-    /// Its place in a change that was approved.
+    /// Use of this statement's position in a pre-approved change.
     Approved,
-    /// The statement, which does not wait because others would wait for its transaction.
+    /// Pre-approval of this statement, because holding its transaction would block other sessions.
     Later,
-    /// A change that the statement only asks for.
+    /// Pre-approval of a change that this statement only submits.
     Change,
 }
 
@@ -56,7 +58,7 @@ pub(crate) struct Held {
     pub(super) ruling: Arc<Ruling>,
     pub(super) asked: Asked,
     pub(super) stage: Stage,
-    /// How often what it was decided on changed while it waited.
+    /// The number of times that the basis changed while the statement was held.
     pub(super) asked_again: u32,
     pub(super) asked_on: AskedOn,
     pub(super) seal: Seal,
@@ -65,7 +67,8 @@ pub(crate) struct Held {
 impl Held {
     pub(crate) fn news(&mut self, news: ApprovalNews, charset: Charset, out: &mut Outbox) {
         match (&self.stage, news) {
-            // Said again where a voter saw fewer sessions than wait, and this one waits in another request.
+            // `Pending` can arrive again: if a voter saw fewer sessions than are waiting, this
+            // session moves to another request.
             (Stage::Asked | Stage::Waiting, ApprovalNews::Pending { id, .. })
                 if self.asked != Asked::Waiting =>
             {
@@ -88,27 +91,28 @@ impl Held {
             (Stage::Using, ApprovalNews::Used) => self.stage = Stage::Used,
             (Stage::Ended(_), _) => {}
             (_, ApprovalNews::Ended(reason)) => self.stage = Stage::Ended(reason),
-            // Anything else is late or twice: it changes nothing (C4: never towards an allow).
+            // Ignore late and duplicate updates (C4: they never lead to an allow).
             _ => {}
         }
     }
 
-    /// What it is about.
+    /// Returns the decision on the held statement.
     pub(crate) fn ruling(&self) -> &Ruling {
         &self.ruling
     }
 
-    /// Whether nothing happens until approvers have voted.
+    /// Returns true if the statement is waiting for votes.
     pub(crate) fn waits_for_votes(&self) -> bool {
         matches!(self.stage, Stage::Asked | Stage::Waiting)
     }
 
-    /// Whether it was taken for a part of an approved change, and has no place there.
+    /// Returns true if the statement was assumed to be part of a pre-approved change, but that
+    /// claim was rejected.
     pub(super) fn has_no_place(&self) -> bool {
         self.asked == Asked::Approved && self.id.is_none() && matches!(self.stage, Stage::Ended(_))
     }
 
-    /// What its client is told, where it does not run.
+    /// Returns the error for the client if the statement does not run.
     pub(super) fn last_words(&self, ruling: &Ruling) -> Message {
         match (&self.stage, &self.id, self.asked) {
             (Stage::Ended(reason), id, _) => approval_ended(ruling, id.as_ref(), reason),
@@ -142,8 +146,8 @@ fn groups(groups: &[writ_model::GroupName]) -> String {
     groups.iter().map(|g| g.as_str()).collect::<Vec<_>>().join(" or ")
 }
 
-/// Why an approval is void.
-pub(super) const CHANGED: &str = "what the statement would do, or the rules for it, changed since it was asked for; run it again";
+/// The reason given when an approval is void because its basis changed.
+pub(super) const CHANGED: &str = "the statement's effect or its rules changed after approval was requested; run it again";
 
 pub(super) fn approval_ended(ruling: &Ruling, id: Option<&ApprovalId>, reason: &str) -> Message {
     let mut message = Message::error(

@@ -1,10 +1,10 @@
-//! What runs later than it was decided. A portal is bound, and a cursor opened, before its rows are made: by Execute, by
-//! FETCH, or for a cursor WITH HOLD by the end of its transaction.
+//! Rechecks statements that run later than they were decided.
 //!
-//! The relations that it names are those that its names meant at first, and the server has them locked. The functions of
-//! users that it calls may be replaced until it runs, and the names in their bodies are looked up then: a search path or a
-//! definition that changed in between would decide what runs. So where names or definitions changed, that code is judged
-//! again with those of now (E1).
+//! A portal is bound, and a cursor opened, before its rows are produced by Execute, by FETCH or,
+//! for a cursor WITH HOLD, at commit. Its relations are resolved and locked at the start. The
+//! user-defined functions that it calls can still be replaced, and the names in their bodies are
+//! resolved when they run. If names or definitions have changed in between, that code is therefore
+//! checked again against the current ones (E1).
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::{Cx, Session};
 use crate::gate::{Gate, Ruling};
 
 impl<G: Gate> Session<G> {
-    /// Whether something of what a portal runs is looked up when it runs, and not before.
+    /// Returns true if a portal resolves some names only when it runs.
     pub(crate) fn looks_up_late(&mut self, portal: &[u8]) -> bool {
         let Some(portal) = self.prepared.portals.get(portal) else { return false };
         let facts = &portal.ruling.facts;
@@ -28,8 +28,9 @@ impl<G: Gate> Session<G> {
                 && self.screening.taken().is_some_and(|taken| taken.runs_at_commit()))
     }
 
-    /// The ruling that holds now for a portal that was bound under other names, definitions or policies. `None` inside: it may
-    /// not run as it is. `None`: not known yet.
+    /// Returns the current decision for a portal that was bound under different names, definitions
+    /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
+    /// the decision is pending.
     pub(crate) fn portal_ruling(
         &mut self,
         portal: &Portal,
@@ -42,7 +43,7 @@ impl<G: Gate> Session<G> {
             let denied = matches!(fresh.decision.verdict, Verdict::Deny(_));
             return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
         }
-        // What it reads and writes itself is what its names meant when it was bound.
+        // The statement's own reads and writes use the names as they were resolved at Bind.
         let bound = self.gate.rule_as(before, &portal.names, cx.now);
         if matches!(bound.decision.verdict, Verdict::Deny(_)) {
             return Some(Some(bound));
@@ -56,8 +57,8 @@ impl<G: Gate> Session<G> {
         Some((bound.sent() == before.sent()).then_some(bound))
     }
 
-    /// The refusal of a text after which a cursor would run functions that nobody has decided on: it changes names or
-    /// definitions, and there is no later message to decide at.
+    /// Refuses SQL that changes names or definitions if a cursor could then run functions before
+    /// the edge can decide again.
     pub(crate) fn runs_past_changes(&mut self, facts: &StatementFacts) -> Option<Arc<Ruling>> {
         let changes = facts.session.contains(&SessionEffect::Names)
             || facts.session.contains(&SessionEffect::Definitions);
@@ -65,20 +66,20 @@ impl<G: Gate> Session<G> {
             return None;
         }
         let in_text = facts.statements > 1 && self.runs_cursors(facts);
-        // A Sync ends the transaction of a series, and is not a statement.
+        // Sync commits an implicit transaction, but is not a statement that could be refused.
         let at_sync = self.replies.series_open
             && self.replies.transaction == Transaction::Idle
             && self.screening.taken().is_some_and(|taken| taken.runs_at_commit());
         (in_text || at_sync).then(|| {
             self.gate.refuse(
                 sqlstate::REFUSED,
-                "it changes names or definitions while a cursor is open that runs functions",
+                "cannot change names or definitions while a cursor that calls functions is open",
                 "send the statements one at a time, and Sync after each",
             )
         })
     }
 
-    /// Whether a text runs functions of users by way of a cursor.
+    /// Returns true if a statement runs user-defined functions through a cursor.
     fn runs_cursors(&mut self, facts: &StatementFacts) -> bool {
         let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
         let ends = facts.session.contains(&SessionEffect::TransactionEnd);

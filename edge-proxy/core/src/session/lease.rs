@@ -1,9 +1,11 @@
-//! Transaction pooling: whose connection to the database a session uses, and when another session may have it.
+//! Transaction pooling: tracks which upstream connection a session holds, and when it can be
+//! released.
 //!
-//! A connection is kept while anything in it is this session's: a transaction, a series of messages, an answer that is
-//! due. What a statement leaves behind in it (settings, temporary relations, locks) *pins* it: the session keeps it to its
-//! end, and nobody has it afterwards. What cannot be known pins (E2). Prepared statements do not: a connection remembers
-//! what it was sent under which name, and is sent what it lacks.
+//! A session keeps its connection during a transaction, an unfinished extended-query series, or a
+//! pending reply. A statement that leaves session state behind (settings, temporary relations,
+//! locks) *pins* the connection: the session keeps it until it ends, and it is never reused. Opaque
+//! statements pin too (E2). Prepared statements do not pin. Each connection tracks its statements
+//! by name, and missing ones are prepared again.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,29 +25,31 @@ use crate::gate::{Gate, Permit, Ruling, SessionNames};
 use crate::outbox::{Effect, EndReason};
 use crate::write;
 
-/// Names of prepared statements that one connection may gather; with more it is not used again.
+/// The maximum number of prepared statement names per connection. A connection with more is not
+/// reused.
 pub const BACKEND_STATEMENTS_MAX: usize = 1_024;
-/// A name that nothing is ever prepared under.
+/// A statement name that is never prepared.
 const NOTHING_NAME: &[u8] = b"writ_nothing";
 
-/// A statement as a connection has it.
+/// A prepared statement as it exists on a connection.
 #[derive(Debug, Clone)]
 struct Known {
     ruling: Arc<Ruling>,
     types: Arc<[u8]>,
 }
 
-/// What a connection to the database has of all sessions that used it.
+/// The prepared statements on a pooled connection, from all sessions that have used it.
 #[derive(Debug, Default)]
 pub struct Backend {
-    /// By name; `None` inside: whether there is one, and which, is not known.
+    /// Statements by name. `None` means that it is unknown whether a statement exists under the
+    /// name, or which.
     statements: HashMap<Box<[u8]>, Option<Known>, ahash::RandomState>,
-    /// SQL may have made or dropped any of them.
+    /// True if SQL may have prepared or deallocated any statement.
     changed_by_sql: bool,
 }
 
 impl Backend {
-    /// Whether it has so many statements that another connection should take its place.
+    /// Returns true if the connection has too many statements and should be replaced.
     #[must_use]
     pub fn is_worn(&self) -> bool {
         self.statements.len() > BACKEND_STATEMENTS_MAX
@@ -57,13 +61,15 @@ impl Backend {
         same && *known.types == *types
     }
 
-    /// Whether another entry than the session's own statement stands under the name, or may.
+    /// Returns true if the connection may have a statement under `name` other than the session's
+    /// own.
     fn has_other(&self, name: &[u8], own: Option<&Prepared>) -> bool {
         self.statements.contains_key(name)
             && !own.is_some_and(|own| self.has(name, &own.ruling, &own.types))
     }
 
-    /// Whether the server's answer to a Parse of it would be what its answer was then: the same words, which mean the same.
+    /// Returns true if the connection has this statement with the same SQL, facts and types, so
+    /// that another Parse would give the same result.
     fn has_just(&self, name: &[u8], prepared: &Prepared) -> bool {
         let Some(Some(known)) = self.statements.get(name) else { return false };
         let (known_of, own) = (&known.ruling, &prepared.ruling);
@@ -72,7 +78,7 @@ impl Backend {
         same && known.types == prepared.types
     }
 
-    /// A DEALLOCATE is on its way: not before it is answered is it known whether it worked.
+    /// Marks these names as unknown while a DEALLOCATE is in flight, because it may fail.
     fn dropped(&mut self, names: &BTreeSet<Option<String>>) {
         for name in names {
             match name {
@@ -82,26 +88,28 @@ impl Backend {
         }
     }
 
-    /// A statement is on its way that may make or drop any of them.
+    /// Marks all names as unknown, because a statement in flight may prepare or deallocate any of
+    /// them.
     fn doubt(&mut self) {
         self.statements.values_mut().for_each(|known| *known = None);
         self.changed_by_sql = true;
     }
 }
 
-/// Which connection a session has.
+/// The upstream connection that a session holds.
 #[derive(Debug)]
 pub(crate) enum Lease {
-    /// Its own, from beginning to end.
+    /// A dedicated connection for the whole session.
     Own,
-    /// None. `asked`: it waits for one. `instead`: what waits was called off, and this is its answer.
+    /// No connection. `asked` is true while the session waits for one. `instead` is the error for a
+    /// waiting message whose wait was cancelled.
     None { asked: bool, instead: Option<SqlState> },
-    /// One of the pool's.
+    /// A pooled connection.
     Shared { backend: Backend, pin: Option<&'static str> },
 }
 
 impl Lease {
-    /// None, and none is asked for.
+    /// No connection is held or requested.
     const NOTHING: Self = Self::None { asked: false, instead: None };
 
     fn backend(&mut self) -> Option<&mut Backend> {
@@ -112,20 +120,21 @@ impl Lease {
     }
 }
 
-/// The prepared statements that a text makes or drops by name.
+/// Returns the names of the prepared statements that the SQL creates or deallocates.
 #[inline]
 fn names_of(facts: &StatementFacts) -> impl Iterator<Item = &String> {
     facts.prepares.iter().chain(facts.deallocates.iter().flatten())
 }
 
 impl<G: Gate> Session<G> {
-    /// A session that takes a connection of a pool when it needs one.
+    /// Creates a session that takes a connection from a pool when it needs one.
     #[must_use]
     pub fn pooled(gate: G, profile: SessionProfile, client_encoding: &str) -> Self {
         Self { lease: Lease::NOTHING, ..Self::new(gate, profile, client_encoding) }
     }
 
-    /// A connection, after [`Effect::Acquire`]; `names` are what names mean in it. Call [`Session::on_client`] afterwards.
+    /// Attaches a connection after [`Effect::Acquire`]. `names` is its name resolution state. Call
+    /// [`Session::on_client`] afterwards.
     pub fn attach(&mut self, backend: Backend, names: &SessionNames, client_encoding: &str) {
         self.note_charset(client_encoding);
         if **self.gate.names() != *names {
@@ -134,7 +143,7 @@ impl<G: Gate> Session<G> {
         self.lease = Lease::Shared { backend, pin: None };
     }
 
-    /// Why the connection is the session's to its end, where it is.
+    /// Returns the reason that the connection is pinned to this session, if it is.
     #[must_use]
     pub fn pinned(&self) -> Option<&'static str> {
         match &self.lease {
@@ -144,7 +153,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Gives the connection away, where nothing in it is this session's.
+    /// Releases the connection if it holds no state of this session.
     pub fn detach(&mut self) -> Option<Backend> {
         if !self.is_at_rest() {
             return None;
@@ -155,7 +164,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether the session has a connection of the pool's of which nothing is its own.
+    /// Returns true if the session has a pooled connection that can be released.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         let waits_on_it = match &self.admission {
@@ -163,7 +172,7 @@ impl<G: Gate> Session<G> {
             Some(Admission::Held(held)) => !held.waits_for_votes(),
             Some(Admission::Recorded { .. }) => true,
         };
-        // What a session that broke off had on its way, the next one would be answered.
+        // After an abrupt end, the next session would receive the replies still in flight.
         matches!(self.ended, None | Some(EndReason::Terminated))
             && matches!(self.lease, Lease::Shared { pin: None, .. })
             && self.replies.is_quiet()
@@ -176,14 +185,16 @@ impl<G: Gate> Session<G> {
             && !waits_on_it
     }
 
-    /// Whether the client's next message has to wait for a connection, which is asked for.
+    /// Returns true if the client's next message has no connection to use, and requests one if
+    /// necessary.
     pub(crate) fn lacks_connection(&mut self, cx: &mut Cx<'_>) -> bool {
-        // What waits for approvers needs none, and those who wait would leave none to the others.
+        // A statement waiting for votes needs no connection. Otherwise held statements could
+        // exhaust the pool.
         let votes =
             matches!(&self.admission, Some(Admission::Held(held)) if held.waits_for_votes());
         let Lease::None { asked, instead } = &mut self.lease else { return false };
         if self.replies.skipping || instead.is_some() {
-            // It is answered without one.
+            // The message is answered without a connection.
             return true;
         }
         if votes {
@@ -195,7 +206,7 @@ impl<G: Gate> Session<G> {
         true
     }
 
-    /// A statement is on its way that leaves something in the connection.
+    /// Pins the connection if a forwarded statement leaves session state in it.
     pub(crate) fn note_pin(&mut self, facts: &StatementFacts) {
         let Lease::Shared { backend, pin } = &mut self.lease else { return };
         backend.dropped(&facts.deallocates);
@@ -207,15 +218,16 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The server told the client of a setting, which others would have to be told too.
+    /// Pins the connection because the server reported a changed setting, which other sessions
+    /// would not know about.
     pub(crate) fn note_told(&mut self) {
         if let Lease::Shared { pin, .. } = &mut self.lease {
             *pin = Some("a setting that changed");
         }
     }
 
-    /// Why a text would be answered with what another session did: the server keeps the last number of a sequence for a
-    /// connection.
+    /// Returns true if a statement could read another session's state. `currval` and `lastval` are
+    /// per connection.
     pub(crate) fn asks_of_another(&self, facts: &StatementFacts) -> bool {
         let remembers =
             |name: &String| matches!(name.as_str(), "pg_catalog.currval" | "pg_catalog.lastval");
@@ -224,13 +236,15 @@ impl<G: Gate> Session<G> {
             && facts.functions.iter().any(remembers)
     }
 
-    /// The server did not do what it was sent with this name: an error made it ignore that.
+    /// Marks a statement name as unknown, because the server skipped a message about it after an
+    /// error.
     pub(crate) fn doubt_statement(&mut self, name: &[u8]) {
         let known = self.lease.backend().and_then(|backend| backend.statements.get_mut(name));
         known.into_iter().for_each(|known| *known = None);
     }
 
-    /// E1: whether what the connection has under `name` is what the session prepared.
+    /// Returns true if the connection's statement under `name` is the one that this session
+    /// prepared (E1).
     pub(crate) fn backend_has(&self, name: &[u8], prepared: &Prepared) -> bool {
         match &self.lease {
             Lease::Own => true,
@@ -243,12 +257,13 @@ impl<G: Gate> Session<G> {
         matches!(&self.lease, Lease::Shared { backend, .. } if backend.has_just(name, prepared))
     }
 
-    /// Whether everything in the connection is the session's.
+    /// Returns true if the session has a dedicated connection.
     pub(crate) fn backend_is_own(&self) -> bool {
         matches!(self.lease, Lease::Own)
     }
 
-    /// E1: whether EXECUTE in SQL of `name` may run what another session prepared in the connection.
+    /// Returns true if `EXECUTE name` could run a statement that another session prepared on this
+    /// connection (E1).
     pub(crate) fn backend_has_other(&self, name: &[u8]) -> bool {
         match &self.lease {
             Lease::Own => false,
@@ -259,21 +274,21 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A Query is on its way, which drops the unnamed statement and the unnamed portal.
+    /// Records that a forwarded Query drops the unnamed statement and the unnamed portal.
     pub(crate) fn note_unnamed_dropped(&mut self) {
         self.prepared.portals.remove(b"");
         if !self.backend_is_own() {
             self.note_prepared(b"", None);
-            // It is not to be prepared again, wherever the session goes on.
+            // It must not be prepared again on any later connection.
             self.prepared.statements.remove(b"");
         }
     }
 
-    /// The name was closed, or something else stands behind it now.
+    /// Records that the connection's statement under `name` was replaced or closed.
     pub(crate) fn note_prepared(&mut self, name: &[u8], prepared: Option<&Prepared>) {
         let Some(backend) = self.lease.backend() else { return };
         match prepared {
-            // Not before it is answered is it sure that there is none.
+            // The name stays unknown, because the Close has not been answered yet.
             None => backend.statements.insert(name.into(), None),
             Some(Prepared { ruling, types, .. }) => {
                 let known = Known { ruling: Arc::clone(ruling), types: Arc::clone(types) };
@@ -282,7 +297,7 @@ impl<G: Gate> Session<G> {
         };
     }
 
-    /// Prepares at the server what the session has under `name` and the connection has not.
+    /// Prepares the session's statement `name` on a connection that lacks it.
     pub(crate) fn prepare_again(
         &mut self,
         name: &[u8],
@@ -305,7 +320,7 @@ impl<G: Gate> Session<G> {
         self.note_prepared(name, Some(prepared));
     }
 
-    /// Makes room for a statement that is about to be prepared under `name`: what another session left there goes.
+    /// Closes another session's statement under `name`, so that this session can use the name.
     fn vacate(&mut self, name: &[u8], cx: &mut Cx<'_>) {
         let Some(backend) = self.lease.backend() else { return };
         let taken = backend.statements.get_mut(name).map(|known| *known = None).is_some();
@@ -316,8 +331,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Makes room for what SQL's PREPARE is about to make, and something to be dropped for DEALLOCATE: the server finds
-    /// under the name what it would in a connection of the session's own.
+    /// Prepares the connection for PREPARE and DEALLOCATE, so that each name is taken or free
+    /// exactly as on a dedicated connection.
     pub(crate) fn vacate_for(&mut self, facts: &StatementFacts, cx: &mut Cx<'_>) {
         for name in names_of(facts) {
             let name = name.as_bytes();
@@ -329,7 +344,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether it is not known yet what the server has, or the session, under a name that PREPARE or DEALLOCATE uses.
+    /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
     pub(crate) fn names_unsettled(&mut self, facts: &StatementFacts, cx: &mut Cx<'_>) -> bool {
         !self.backend_is_own()
             && names_of(facts).any(|name| {
@@ -338,18 +353,20 @@ impl<G: Gate> Session<G> {
             })
     }
 
-    /// DEALLOCATE worked: what the session has prepared under the names is gone, wherever it was.
+    /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
+    /// were prepared.
     pub(crate) fn note_deallocated(&mut self, facts: &StatementFacts) {
         for name in &facts.deallocates {
             match name {
                 Some(name) => drop(self.prepared.statements.remove(name.as_bytes())),
-                // The unnamed one is none that SQL knows.
+                // DEALLOCATE ALL does not affect the unnamed statement.
                 None => self.prepared.statements.retain(<[u8]>::is_empty),
             }
         }
     }
 
-    /// Whether a DEALLOCATE is on its way that may drop the statement of this name: its answer is waited for.
+    /// Returns true if a DEALLOCATE in flight may drop the statement `name`, so that the caller
+    /// must wait for its reply.
     pub(crate) fn awaits_deallocate(&mut self, name: &[u8], cx: &mut Cx<'_>) -> bool {
         let drops = |run: &Running| {
             let names = &run.ruling.facts.deallocates;
@@ -363,8 +380,9 @@ impl<G: Gate> Session<G> {
         awaits
     }
 
-    /// Prepares nothing under a name that the session has in another connection: the server has to find something there,
-    /// and to refuse a second one. Unlike the statement itself, that cannot fail before it.
+    /// Prepares an empty statement under a name that the session prepared on another connection, so
+    /// that the server finds the name taken. Unlike the real statement, an empty one cannot fail to
+    /// parse.
     fn occupy(&mut self, name: &[u8], cx: &mut Cx<'_>) {
         let out = cx.out.control();
         write::close(b'S', name, out);
@@ -375,7 +393,7 @@ impl<G: Gate> Session<G> {
         self.replies.in_series();
     }
 
-    /// A Parse into a shared connection. Returns whether it is dealt with: otherwise it goes on as usual.
+    /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
     pub(crate) fn parse_shared(
         &mut self,
         name: &[u8],
@@ -389,7 +407,7 @@ impl<G: Gate> Session<G> {
             && let Lease::Shared { backend: Backend { changed_by_sql: false, .. }, .. } = self.lease
             && let Some(own) = self.prepared.statements.get(name).cloned()
         {
-            // The server has to find something there, and to refuse the second one in its own words.
+            // The name must be taken, so that the server raises its own duplicate statement error.
             if !self.backend_has(name, &own) {
                 self.occupy(name, cx);
             }
@@ -399,7 +417,8 @@ impl<G: Gate> Session<G> {
             && self.backend_has_just(name, prepared)
             && !self.replies.may_have_failed()
         {
-            // The server has it: it is asked for something that changes nothing, and answers in its turn.
+            // The server already has the statement. Send a no-op, so that the reply arrives in
+            // order.
             write::close(b'S', NOTHING_NAME, cx.out.control());
             self.replies.in_series();
             let undo = self.prepared.set_statement(name, Some(prepared.clone()));

@@ -1,5 +1,5 @@
-//! Messages with texts of the database's own code: notifications, notices, errors and settings that it reports. What is
-//! masked for the principal is taken out of them (see [`crate::messages`]).
+//! Redacts masked values from notifications, notices, errors and reported settings, whose text can
+//! come from code in the database. See [`crate::messages`].
 
 use bytes::BytesMut;
 use writ_model::sqlstate::SqlState;
@@ -11,10 +11,10 @@ use crate::messages::{Hidden, MARKER, cleared, without_quoted};
 use crate::screen::Detect;
 use crate::write::{self, Message};
 
-/// Reported settings that hold what anybody may put there.
+/// The reported settings that can hold arbitrary text.
 const FREE_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
 
-/// Finds nothing.
+/// A detector that finds nothing.
 struct Blind;
 
 impl Detect for Blind {
@@ -25,21 +25,23 @@ impl Detect for Blind {
     fn find(&self, _: &[u8], _: &mut dyn FnMut(usize, std::ops::Range<usize>)) {}
 }
 
-/// Whether a function, a trigger or a block of code raised this, and not the server by itself. Data that the client sends
-/// by COPY or Bind has a context too.
+/// Returns true if a function, trigger or DO block raised this message. Errors about the client's
+/// own COPY or Bind data also have a context, but do not count.
 fn is_of_code(body: &[u8]) -> bool {
     let field = |name| frame::error_field(body, name).unwrap_or_default();
     let context = field(b'W');
     let of_client = [&b"COPY "[..], b"unnamed portal parameter $", b"portal \""];
-    // Whatever code raises has a line of its own, before these.
+    // Code adds its own context line before these.
     let is_clients = of_client.iter().any(|begins| context.starts_with(begins));
     field(b'C').starts_with(b"P0") || !(context.is_empty() || is_clients)
 }
 
 impl<G: Gate> Session<G> {
-    /// A notification: its payload is what some other session's code made of rows.
+    /// Forwards a notification. Its payload is redacted, because another session's code may have
+    /// built it from rows.
     pub(crate) fn notification(&mut self, whole: &[u8], body: &[u8], cx: &mut Cx<'_>) {
-        // Between statements nothing else asks for the newest configuration, and a session may listen for days.
+        // Nothing else refreshes the configuration between statements, and a session may listen for
+        // days.
         if self.replies.pending.is_empty() && !self.fresh(cx) {
             return;
         }
@@ -57,7 +59,7 @@ impl<G: Gate> Session<G> {
         self.put_parts(b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
     }
 
-    /// A notice.
+    /// Forwards a notice, redacted if necessary.
     pub(crate) fn notice(&mut self, whole: &[u8], body: &[u8], cx: &mut Cx<'_>) {
         match self.cleared_fields(body) {
             None => self.put(whole, cx),
@@ -65,11 +67,11 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The fields of an error or a notice without what may not be read; `None`: they pass as they are.
+    /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
     pub(crate) fn cleared_fields(&self, body: &[u8]) -> Option<Vec<u8>> {
         let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
         let of_code = is_of_code(body);
-        // The server's own error about a value of a column whose results are looked through quotes what they would not show.
+        // PostgreSQL's own data errors can quote a value that screening would hide in a result.
         if !of_code && !(of_value && self.is_screened()) {
             return None;
         }
@@ -78,15 +80,16 @@ impl<G: Gate> Session<G> {
         while let Some([code]) = frame::take_array(&mut rest) {
             let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
             let seen = match code {
-                // The server's own error about a value says which: in `invalid input syntax for type integer: "Ann"`.
+                // PostgreSQL quotes the offending value, as in `invalid input syntax for type
+                // integer: "Ann"`.
                 b'M' if of_code && of_value => {
                     self.rewritten_bytes(value, |text| without_quoted(text, '"'))
                 }
-                // Code can put what it likes into the names too.
+                // Code can also put arbitrary text in the name fields.
                 b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
                     self.cleared_bytes(value, &hidden)
                 }
-                // Statements that code put together have the values in their literals.
+                // Dynamic SQL has the values in its literals.
                 b'W' | b'q' => self.rewritten_bytes(value, |text| without_quoted(text, '\'')),
                 _ => None,
             };
@@ -104,7 +107,8 @@ impl<G: Gate> Session<G> {
         front.is_some_and(|run| run.ruling.screen.is_some())
     }
 
-    /// The value of a reported setting as the client may read it; `None`: as it is. What the client sets itself it knows.
+    /// Returns the redacted value of a reported setting, or `None` if it needs no redaction. A
+    /// value that the client sets itself is not redacted.
     pub(crate) fn cleared_setting(&self, name: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let own = |settings: &std::collections::BTreeSet<String>| {
             settings.iter().any(|setting| setting.as_bytes() == name)
@@ -117,7 +121,7 @@ impl<G: Gate> Session<G> {
         self.cleared_bytes(value, &*self.gate.hidden_in_messages()?)
     }
 
-    /// Sends the client a message that is made of these parts.
+    /// Sends the client a message whose body is the concatenation of `parts`.
     pub(crate) fn put_parts(&mut self, tag: u8, parts: &[&[u8]], cx: &mut Cx<'_>) {
         let start = cx.out.to_client.len();
         let all = |out: &mut BytesMut| parts.iter().for_each(|part| out.extend_from_slice(part));
@@ -130,7 +134,8 @@ impl<G: Gate> Session<G> {
         self.rewritten_bytes(text, |text| cleared(text, hidden, detect))
     }
 
-    /// What `rewrite` makes of a text in the client's encoding; a text that cannot be read is replaced.
+    /// Applies `rewrite` to text in the client's encoding. Text that cannot be decoded is redacted
+    /// entirely.
     fn rewritten_bytes(
         &self,
         text: &[u8],
@@ -144,12 +149,12 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// Said once in a session.
+/// Returns the notice about redacted notifications, which is sent once per session.
 fn masked_notice() -> Message {
     Message {
         severity: "NOTICE",
         code: SqlState("00000"),
-        message: "notifications hold values that are masked for you: they are replaced by ***".into(),
+        message: "notifications contain values that are masked for you; they are replaced by ***".into(),
         detail: String::new(),
         hint: "send ids in notifications and read the rows by them, or ask an administrator for unmasked access".into(),
         routine: "",

@@ -1,10 +1,14 @@
-//! Running limits: rows and bytes are counted as they pass, and the statement that exceeds a limit is ended in its place.
+//! Enforces limits while a statement runs. Rows and bytes are counted as they pass, and a statement
+//! that exceeds a limit is ended.
 //!
-//! A metered statement runs alone: what the client sends after it waits until it is answered, so that nothing that the
-//! client would have had refused has run. Past a limit the server is asked to cancel, what still comes is dropped, and
-//! its error is given our words. Where it was done before the cancel came, it is made to refuse instead (E4): either way
-//! the server's own transaction has failed. Nothing is forwarded before the cancel request is known to be over, because
-//! it would hit the next statement.
+//! A metered statement runs alone. Later client messages wait for its reply, so that nothing runs
+//! that its failure would have prevented. When a limit is exceeded, the edge cancels the statement,
+//! drops its remaining output, and replaces the server's error with its own. If the statement
+//! finished before the cancel arrived, the server is made to raise an error instead (E4). Either
+//! way, the server's transaction fails.
+//!
+//! Nothing is forwarded until the cancel request has completed, because it could hit the next
+//! statement.
 
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::{Copies, CursorUse, SessionEffect};
@@ -22,18 +26,18 @@ use crate::gate::{Gate, Left, Rest, Ruling};
 use crate::outbox::Effect;
 use crate::write::{self, Message};
 
-/// How far a metered statement is.
+/// The state of a metered statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// Within its limits so far.
     Counting,
-    /// Past one: what comes is dropped until the server's error.
+    /// A limit was exceeded. Output is dropped until the server's error.
     Cut,
-    /// The server had finished: it was sent something to refuse.
+    /// The statement had already finished, so the server was sent one that fails.
     Refused,
 }
 
-/// The counters of the one statement that runs.
+/// The counters of the running statement.
 #[derive(Debug)]
 pub(crate) struct Meter {
     /// The statement's number.
@@ -42,44 +46,44 @@ pub(crate) struct Meter {
     pub(crate) limits: Limits,
     rows_left: Option<u64>,
     bytes_left: Option<u64>,
-    /// What budgets leave, as of the last look.
+    /// The budget balances as of the last check.
     left: Left,
     affected: u64,
-    /// Statements of the text that are complete.
+    /// The number of completed statements in the query string.
     completed: u32,
-    /// Whose counts go on with the next FETCH or Execute.
+    /// The cursors and portals whose counts carry over to the next FETCH or Execute.
     pub(crate) cursors: Vec<Box<[u8]>>,
     pub(crate) rows: u64,
     pub(crate) bytes: u64,
     pub(crate) wrap: Wrap,
 }
 
-/// What becomes of a frame.
+/// The action to take on a frame from the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passage {
     Pass,
     Drop,
 }
 
-/// Why a statement is ended.
+/// The reason for ending a metered statement.
 pub(super) enum Excess {
     Rows(u64),
     Bytes(u64),
     /// A budget of rows is used up.
     RowsOf(Span),
-    /// The same of bytes.
+    /// A budget of bytes is used up.
     BytesOf(Span),
     Affected {
-        /// The most rows that it may change.
+        /// The maximum number of rows that the statement may change.
         max: u64,
-        /// How many rows foreign keys may have changed along with each.
+        /// The number of rows that foreign key cascades may change for each changed row.
         along: u32,
-        /// Whether it waits for an approval when it comes again.
+        /// True if a retry would be held for approval.
         asks_next: bool,
     },
-    /// Its rows are fetched in parts, so that its count comes after its end.
+    /// The rows are fetched in batches, so the number of changed rows would arrive too late.
     Uncounted,
-    /// What its names stand for changed meanwhile.
+    /// Concurrent DDL changed the objects that the statement uses.
     Overtaken,
 }
 
@@ -90,12 +94,12 @@ impl Excess {
                 return overtaken(&run.ruling, !ends_transactions(&run.ruling.facts));
             }
             Self::Rows(max) => (
-                format!("the statement returns more than {max} rows, the most that policy lets it"),
+                format!("the statement returns more than {max} rows, the limit set by policy"),
                 "ask for fewer rows with WHERE or LIMIT",
             ),
             Self::Bytes(max) => (
                 format!(
-                    "the statement returns more than {max} bytes, the most that policy lets it"
+                    "the statement returns more than {max} bytes, the limit set by policy"
                 ),
                 "ask for fewer rows or columns",
             ),
@@ -104,21 +108,20 @@ impl Excess {
             Self::Affected { max, along, asks_next } => (
                 match along {
                     0 => format!(
-                        "the statement changes more than {max} rows, the most that policy lets it"
+                        "the statement changes more than {max} rows, the limit set by policy"
                     ),
                     along => format!(
-                        "the statement changes more than {max} rows, the most that policy lets it: foreign keys change up \
-                         to {along} others along with each"
+                        "the statement changes more than {max} rows, the limit set by policy: foreign keys can cascade to {along} more rows for each"
                     ),
                 },
                 if *asks_next {
-                    "nothing was changed; name fewer rows in WHERE, or run it again to ask for an approval"
+                    "nothing was changed; narrow the WHERE clause, or run it again to request approval"
                 } else {
-                    "nothing was changed; name fewer rows in WHERE"
+                    "nothing was changed; narrow the WHERE clause"
                 },
             ),
             Self::Uncounted => (
-                "rows that a statement changes cannot be counted while its rows are fetched in parts"
+                "changed rows cannot be counted when the result is fetched in batches"
                     .to_owned(),
                 "nothing was changed; execute it without a limit on rows",
             ),
@@ -134,16 +137,16 @@ fn limit_reached(what: String, next: &str, ruling: &Ruling) -> Message {
     message
 }
 
-/// What a client reads whose budget is used up, and what it may do.
+/// Returns the message and hint for an exhausted budget.
 fn used_up(what: &str, span: Span) -> (String, &'static str) {
     let (span, next) = match span {
-        Span::Hour => ("an hour", "wait: they come back every five minutes over the next hour"),
-        Span::Day => ("a day", "wait: they come back hour by hour over the next day"),
+        Span::Hour => ("an hour", "wait for the budget to refill every five minutes over the next hour"),
+        Span::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
-    (format!("the {what} that policy lets this principal have in {span} are used up"), next)
+    (format!("this principal's budget of {what} for {span} is used up"), next)
 }
 
-/// Whether a text may send rows to the client.
+/// Returns true if a statement may return rows to the client.
 fn returns_rows(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let silent = |kind: &K| {
@@ -152,7 +155,8 @@ fn returns_rows(facts: &StatementFacts) -> bool {
     !facts.opaque.is_empty() || !facts.kinds.iter().all(silent)
 }
 
-/// Whether a text changes rows and its command tags say how many. PREPARE by itself changes nothing yet.
+/// Returns true if a statement changes rows and reports their number in its command tag. PREPARE
+/// alone changes nothing.
 pub(crate) fn changes_rows(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let only_prepares = facts.statements == 1 && !facts.prepares.is_empty();
@@ -160,18 +164,20 @@ pub(crate) fn changes_rows(facts: &StatementFacts) -> bool {
     !only_prepares && changes.iter().any(|k| facts.kinds.contains(k))
 }
 
-/// Whether a text ends a transaction by itself, among other things.
+/// Returns true if a multi-statement query string ends a transaction.
 pub(crate) fn ends_transactions(facts: &StatementFacts) -> bool {
     facts.statements > 1 && facts.session.contains(&SessionEffect::TransactionEnd)
 }
 
 impl<G: Gate> Session<G> {
-    /// The cancel request of [`Effect::CancelUpstream`] is over. Call [`Session::on_client`] afterwards.
+    /// Reports that the request for [`Effect::CancelUpstream`] has completed. Call
+    /// [`Session::on_client`] afterwards.
     pub fn on_cancel_sent(&mut self) {
         self.usage.cancelling = false;
     }
 
-    /// Whether the statement has to be counted. `portal`: what it executes.
+    /// Returns true if the statement must be metered. `portal` is the portal that it executes, if
+    /// any.
     pub(crate) fn is_metered(
         &self,
         facts: &StatementFacts,
@@ -186,15 +192,16 @@ impl<G: Gate> Session<G> {
             || (!self.usage.cursors.is_empty() && self.cursors_of(facts, portal).next().is_some())
     }
 
-    /// Whether a statement runs alone, and within a transaction, so that nothing of it stays where its names turn out to stand for
-    /// something else (see [`super::overtaken`]): because it keeps what it reads, or because its session has definitions of its own.
+    /// Returns true if a statement must run alone and in a transaction, so that it can be rolled
+    /// back after a DDL race (see [`super::overtaken`]). This applies if it stores what it reads,
+    /// or if the session has uncommitted DDL.
     #[inline]
     pub(crate) fn may_be_undone(&self, facts: &StatementFacts) -> bool {
         (facts.rows.copies != Copies::No || self.freshness.stale.catalog_in_transaction)
             && self.reads_what_others_define(facts)
     }
 
-    /// Whether something is hidden from this session, and a statement reads relations of users.
+    /// Returns true if this session has masks and the statement reads user relations.
     #[cold]
     pub(crate) fn reads_what_others_define(&self, facts: &StatementFacts) -> bool {
         let prepares = facts.statements == 1 && !facts.prepares.is_empty();
@@ -214,8 +221,8 @@ impl<G: Gate> Session<G> {
         fetched.chain(portal).filter(|name| self.usage.cursors.contains_key(*name))
     }
 
-    /// Why a statement is refused whose budget is used up: its error, too, could bring what its rows would have. `None`: it may go on,
-    /// as all changes may.
+    /// Returns an error if the statement's budget is exhausted. The statement must not run at all,
+    /// because its errors could leak data too. Statements that change rows are exempt.
     #[inline]
     pub(crate) fn took_enough(&self, ruling: &Ruling, cx: &Cx<'_>) -> Option<Message> {
         let budgets = &ruling.decision.limits.budgets;
@@ -229,7 +236,7 @@ impl<G: Gate> Session<G> {
         Some(limit_reached(what, next, ruling))
     }
 
-    /// Starts to count a statement that is about to go on.
+    /// Starts metering a statement that is about to be forwarded.
     pub(crate) fn start_meter(&mut self, run: &Running, portal: Option<&[u8]>, cx: &Cx<'_>) {
         let facts = &run.ruling.facts;
         let mut limits = run.ruling.decision.limits.clone();
@@ -258,16 +265,17 @@ impl<G: Gate> Session<G> {
         }));
     }
 
-    /// A frame of the server while a statement is metered; `rest` begins with it.
+    /// Meters the server frame at the start of `rest`.
     pub(crate) fn meter_frame(&mut self, header: Header, rest: &[u8], cx: &mut Cx<'_>) -> Passage {
         let Some(meter) = &mut self.usage.meter else { return Passage::Pass };
-        // A notice may bring a row as well as one of the result.
+        // A notice can carry data, so it counts as a row.
         let is_data = matches!(header.tag, b'D' | b'd' | b'N');
         if meter.stage != Stage::Counting {
             let silent = is_data || matches!(header.tag, b'T' | b't' | b'n' | b'H' | b'c');
             return if silent { Passage::Drop } else { Passage::Pass };
         }
-        // Rows pass in pieces; a notice is looked at again until all of it is there.
+        // Rows are streamed. A notice is seen repeatedly until it is complete, and must be counted
+        // only once.
         let is_there = header.tag != b'N' || rest.len() >= header.total;
         if !is_data || !is_there {
             return Passage::Pass;
@@ -284,14 +292,14 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Ends a statement that still runs.
+    /// Cancels a running statement.
     pub(super) fn cut_short(&mut self, excess: &Excess, cx: &mut Cx<'_>) {
         self.cut(excess);
         self.usage.cancelling = true;
         cx.out.effects.push(Effect::CancelUpstream);
     }
 
-    /// From here on the statement's fate is our error.
+    /// Marks the statement as failed, with the edge's error replacing its result.
     fn cut(&mut self, excess: &Excess) {
         self.apart.changes.note_undone();
         match excess {
@@ -307,7 +315,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// CommandComplete and its like while a statement is metered. `Drop`: the client does not see it, or not yet.
+    /// Meters CommandComplete or an equivalent message. `Drop` means that it is discarded or
+    /// deferred.
     pub(crate) fn meter_completion(
         &mut self,
         whole: &[u8],
@@ -334,7 +343,7 @@ impl<G: Gate> Session<G> {
         let Some(meter) = &mut self.usage.meter else { return Passage::Pass };
         if meter.stage == Stage::Counting {
             let last = meter.completed >= statements;
-            // The server says that a statement is complete only after its transaction is.
+            // Report completion only after the transaction has committed, as the server does.
             return if last && meter.wrap.hold_back(whole) { Passage::Drop } else { Passage::Pass };
         }
         if matches!(self.replies.pending.front(), Some(Pending::Execute(_))) {
@@ -343,7 +352,7 @@ impl<G: Gate> Session<G> {
         Passage::Drop
     }
 
-    /// Why what a statement changed may not stay. `suspended`: its rows are not all fetched.
+    /// Checks the limit on changed rows. `suspended` means that the portal has unfetched rows.
     fn changed_too_many(&mut self, suspended: bool, cx: &Cx<'_>) -> Option<Excess> {
         let meter = self.usage.meter.as_ref()?;
         let (max, affected) = (meter.limits.rows_affected_max?, meter.affected);
@@ -357,7 +366,8 @@ impl<G: Gate> Session<G> {
         (suspended && changes_rows(&run.ruling.facts)).then_some(Excess::Uncounted)
     }
 
-    /// The server finished an Execute that may not have: it is made to fail the transaction (E4).
+    /// Makes the server fail the transaction after an Execute that completed but exceeded a limit
+    /// (E4).
     fn refuse_completed(&mut self, cx: &mut Cx<'_>) {
         if let Some(meter) = &mut self.usage.meter {
             meter.stage = Stage::Refused;
@@ -370,7 +380,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// ReadyForQuery while a query is metered. `Drop`: more is to come before the client sees it.
+    /// Handles ReadyForQuery for a metered query. `Drop` means that the edge has more to send
+    /// before the client sees it.
     pub(crate) fn meter_ready(&mut self, body: &[u8], cx: &mut Cx<'_>) -> Passage {
         let Some(meter) = &mut self.usage.meter else { return Passage::Pass };
         let failed = match self.replies.pending.front() {
@@ -385,7 +396,8 @@ impl<G: Gate> Session<G> {
         self.wrap_up(body, cx)
     }
 
-    /// A COPY from the client begins in a text that was cut: the server must not wait for its data.
+    /// Fails a COPY FROM STDIN that starts in a query which already exceeded a limit, so that the
+    /// server does not wait for data.
     pub(crate) fn meter_copy_in(&mut self, cx: &mut Cx<'_>) -> Passage {
         match &self.usage.meter {
             Some(meter) if meter.stage != Stage::Counting => {
@@ -396,14 +408,15 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// What passed so far is charged to budgets, and what other sessions took is seen.
+    /// Charges the rows and bytes sent so far to the budgets, and reloads their balances to include
+    /// other sessions' usage.
     pub(crate) fn charge(&mut self, cx: &Cx<'_>) {
         let rows = self.usage.rows_seen.saturating_sub(self.usage.rows_charged);
         let bytes = self.usage.bytes_to_client.saturating_sub(self.usage.bytes_charged);
         (self.usage.rows_charged, self.usage.bytes_charged) =
             (self.usage.rows_seen, self.usage.bytes_to_client);
         if self.usage.counting && (rows > 0 || bytes > 0) {
-            // A statement with a budget runs alone, so all of this is its own.
+            // A statement with a budget runs alone, so all of this usage belongs to it.
             let budgets = self.usage.meter.as_ref().map_or(&[][..], |meter| &meter.limits.budgets);
             self.gate.charge(cx.now, (rows, bytes), budgets);
         }
@@ -412,7 +425,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Why a statement with a bound on the rows that it changes cannot be run this way.
+    /// Returns the reason and a hint if the limits on a data-changing statement cannot be enforced
+    /// in this form.
     pub(crate) fn unboundable(
         &self,
         facts: &StatementFacts,
@@ -425,16 +439,17 @@ impl<G: Gate> Session<G> {
         let transacts = facts.kinds.contains(&StatementKind::Transaction);
         if transacts && facts.statements > 1 {
             return Some((
-                "rows that a statement changes cannot be counted in a text that begins or ends a transaction",
+                "changed rows cannot be counted in a query string that begins or ends a transaction",
                 "send BEGIN and COMMIT by themselves",
             ));
         }
         None
     }
 
-    /// Whether a simple query has to run in a transaction of the edge's own, so that it can be undone.
+    /// Returns true if a simple query must be wrapped in a transaction, so that it can be rolled
+    /// back.
     pub(crate) fn needs_wrap(&self, facts: &StatementFacts) -> bool {
-        // Cursors that end with their transaction are refused without one.
+        // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
         self.replies.transaction == Transaction::Idle
             && (changes_rows(facts) || facts.rows.copies == Copies::Kept)
@@ -442,7 +457,7 @@ impl<G: Gate> Session<G> {
             && !ends_transactions(facts)
     }
 
-    /// Whether the barrier of a metered statement keeps a message of the client back.
+    /// Returns true if a client message must wait for the metered statement to finish.
     pub(crate) fn holds_back(&self, tag: u8) -> bool {
         self.usage.runs_alone()
             && self.replies.copy_in == CopyIn::No
@@ -451,7 +466,7 @@ impl<G: Gate> Session<G> {
 }
 
 impl Meter {
-    /// Takes one row of `bytes`; says where that is too much.
+    /// Counts one row of `bytes`. Returns the limit that it exceeds, if any.
     fn take(&mut self, bytes: u64) -> Option<Excess> {
         let (rows, sum) = (self.rows + 1, self.bytes.saturating_add(bytes));
         if self.rows_left.is_some_and(|max| rows > max) {
@@ -471,7 +486,7 @@ impl Meter {
     }
 }
 
-/// Takes `amount` of what is left. Returns over how long the budget runs, where that is more than it has.
+/// Subtracts `amount` from a budget. Returns the budget's period if the balance is too small.
 fn use_up(rest: &mut Option<Rest>, amount: u64) -> Option<Span> {
     let rest = rest.as_mut()?;
     match rest.left.checked_sub(amount) {
@@ -490,7 +505,7 @@ fn least(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     }
 }
 
-/// The rows that a command tag says were changed.
+/// Returns the number of changed rows in a command tag.
 pub(crate) fn rows_affected(tag: &[u8]) -> u64 {
     let changes = [&b"INSERT "[..], b"UPDATE ", b"DELETE ", b"MERGE ", b"COPY "];
     if changes.iter().any(|word| tag.starts_with(word)) { frame::rows_of_tag(tag) } else { 0 }

@@ -1,5 +1,5 @@
-//! One PostgreSQL session as a state machine: bytes in, bytes and effects out. Frames are forwarded as they came;
-//! only what must be decided, accounted for or replaced is looked into.
+//! A PostgreSQL session as a state machine: bytes in, bytes and effects out. Frames are forwarded
+//! unchanged, and are parsed only if they must be decided, accounted for or replaced.
 
 mod activity;
 mod admit;
@@ -74,32 +74,34 @@ use usage::Usage;
 pub const STATEMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The largest Bind or FunctionCall message, in bytes: it is held in memory until it is decided.
 pub const BIND_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The largest message of the server that has to be looked into as a whole, in bytes.
+/// The maximum size of a server message that must be buffered whole, in bytes.
 pub const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The largest message that is neither statement nor data, in bytes.
 pub const CONTROL_BYTES_MAX: usize = 1024 * 1024;
-/// Statements that one session may PREPARE under one name before EXECUTE of it is refused.
+/// The number of statements that a session may PREPARE under one name before EXECUTE of that name
+/// is refused.
 pub const SQL_PREPARED_MAX: usize = 64;
-/// The server tells portals apart by so many bytes of their names.
+/// The number of significant bytes in a portal name.
 pub(crate) const PORTAL_NAME_BYTES: usize = 63;
-/// Prepared statements and portals of one session.
+/// The maximum number of prepared statements, and of portals, per session.
 pub const PREPARED_MAX: usize = 65_536;
-/// Messages forwarded and not answered yet, of one session.
+/// The maximum number of forwarded but unanswered messages per session.
 pub const PENDING_MAX: usize = 65_536;
-/// The largest bind value that is recorded as it was, in bytes; with a larger one, only their number is.
+/// The maximum size of a bind value to record verbatim, in bytes. If any value is larger, only the
+/// number of values is recorded.
 pub const RECORDED_BIND_BYTES_MAX: usize = 64 * 1024;
 
-/// Everything from outside that one step may use.
+/// The external resources available to one step of a session.
 pub struct Cx<'a> {
     /// The current time.
     pub now: Timestamp,
-    /// Where records go.
+    /// The sink for audit records.
     pub journal: &'a mut dyn Journal,
-    /// Where bytes and effects go.
+    /// The sink for bytes and effects.
     pub out: &'a mut Outbox,
 }
 
-/// One session. `G` decides.
+/// A client session, whose statements are decided by the gate `G`.
 pub struct Session<G> {
     pub(crate) gate: G,
     pub(crate) recorder: Recorder,
@@ -118,7 +120,7 @@ pub struct Session<G> {
     pub(crate) ended: Option<EndReason>,
 }
 
-/// What few sessions have, and an idle one has no room for.
+/// Rarely used session state. It is boxed to keep `Session` small.
 #[derive(Debug, Default)]
 pub(crate) struct Apart {
     pub(crate) changes: Changes,
@@ -153,7 +155,7 @@ impl<G: Gate> Session<G> {
         session
     }
 
-    /// Who and from where.
+    /// Returns the session's identity and origin, as recorded.
     #[must_use]
     pub fn profile(&self) -> &SessionProfile {
         &self.recorder.profile
@@ -165,39 +167,43 @@ impl<G: Gate> Session<G> {
         &self.recorder.profile.session
     }
 
-    /// Whether something is running at the server whose outcome is not known yet.
+    /// Returns true if any forwarded message is still unanswered.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.replies.pending.is_empty()
     }
 
-    /// The client will send nothing more, and all that it sent was looked at. As the server itself has it, that is still
-    /// run; call again when something of it is answered. Ends the session once nothing can be.
+    /// Handles the end of the client's input, after all of it has been processed.
+    ///
+    /// As in PostgreSQL, statements that were already sent still run. Call this again after each
+    /// reply. It ends the session once no more replies can arrive.
     pub fn on_client_eof(&mut self, cx: &mut Cx<'_>) {
-        // A COPY from the client would wait for data, and an answer that nobody asks for is not sent.
+        // COPY FROM STDIN would wait for data forever. `drained` sends Flush, without which replies
+        // would not arrive.
         if self.replies.copy_in == CopyIn::Running || self.replies.drained(cx) {
             self.on_client_closed(cx);
         }
     }
 
-    /// The gate that decides for it.
+    /// Returns the session's gate.
     pub fn gate_mut(&mut self) -> &mut G {
         &mut self.gate
     }
 
-    /// How many statements were decided.
+    /// Returns the number of statements decided.
     #[must_use]
     pub fn statement_count(&self) -> u64 {
         self.recorder.statement_count
     }
 
-    /// Whether a statement waits for an approval.
+    /// Returns true if a statement is held for approval.
     #[must_use]
     pub fn is_held(&self) -> bool {
         matches!(self.admission, Some(Admission::Held(_)))
     }
 
-    /// Whether what was approved as statement `number` runs, is about to, or may go on in a portal.
+    /// Returns true if the approved statement `number` is running, is about to run, or may continue
+    /// in a portal.
     #[must_use]
     pub fn runs_approved(&self, number: u64) -> bool {
         let about_to = match &self.admission {
@@ -209,8 +215,11 @@ impl<G: Gate> Session<G> {
             || self.prepared.portals.values().any(|portal| portal.granted)
     }
 
-    /// The number of the record that has to be durable before a statement goes on (E6). `None` once it is, though the statement
-    /// may wait for an answer of the server's, which nobody would read who only waits for this.
+    /// Returns the sequence number of the record that must become durable before a statement is
+    /// forwarded (E6).
+    ///
+    /// Returns `None` as soon as the record is durable. The statement may then still wait for a
+    /// server reply, which a caller that waited only for the journal would never read.
     #[must_use]
     pub fn awaits_durable(&self) -> Option<u64> {
         match self.admission {
@@ -219,38 +228,41 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// How large a message may be that has not come as a whole yet, in bytes: less than else where memory is short, and
-    /// never less than [`CONTROL_BYTES_MAX`].
+    /// Sets the size limit in bytes for a message that has not fully arrived. The caller lowers it
+    /// when memory is short. It is never less than [`CONTROL_BYTES_MAX`].
     pub fn set_message_room(&mut self, bytes: usize) {
         self.frames.set_message_room(bytes);
     }
 
-    /// Why it ended, once it has.
+    /// Returns the reason that the session ended, if it has.
     #[must_use]
     pub fn ended(&self) -> Option<EndReason> {
         self.ended
     }
 
-    /// Whether nothing is running and no transaction is open: a good moment to end it.
+    /// Returns true if nothing is running and no transaction is open, so that the session can be
+    /// closed safely.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.replies.is_quiet() && self.admission.is_none()
     }
 
-    /// The journal is durable up to `seq`. Call [`Session::on_client`] afterwards: a statement may go on.
+    /// Reports that the journal is durable up to `seq`. Call [`Session::on_client`] afterwards to
+    /// resume a waiting statement.
     pub fn on_durable(&mut self, seq: u64) {
         self.recorder.durable = self.recorder.durable.max(seq);
     }
 
-    /// The database was read again after [`Effect::RefreshDatabase`]. Call [`Session::on_client`] afterwards.
+    /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client`] afterwards.
     pub fn on_database_fresh(&mut self) {
         self.freshness.stale.awaiting_database = false;
         self.freshness.reading = Reading::Done;
     }
 
-    /// News of the approval that statement `number` waits for. Call [`Session::on_client`] afterwards.
+    /// Delivers an update on the approval request of statement `number`. Call
+    /// [`Session::on_client`] afterwards.
     pub fn on_approval(&mut self, number: u64, news: ApprovalNews, cx: &mut Cx<'_>) {
-        // C4: news of a request that was given up say nothing of the one that took its place.
+        // C4: an update on an abandoned request does not apply to its replacement.
         if let Some(Admission::Held(held)) = &mut self.admission
             && held.number == number
         {
@@ -258,8 +270,9 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The client asked to cancel. Returns whether the server has to be asked too.
-    /// Call [`Session::on_client`] afterwards: what waited for a connection waits no more.
+    /// Handles a cancel request from the client. Returns true if it must also be sent to the
+    /// server. Call [`Session::on_client`] afterwards, because a wait for a connection may have
+    /// ended.
     pub fn on_cancel(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.cancel_waiting() {
             return false;
@@ -273,7 +286,8 @@ impl<G: Gate> Session<G> {
         self.is_locking()
     }
 
-    /// Whether the server works for the client: a cancel would otherwise meet nothing, or a question of our own.
+    /// Returns true if the server is running a client statement. Otherwise a cancel would hit
+    /// nothing, or one of the edge's probes.
     fn runs_for_client(&self) -> bool {
         let front = self.replies.pending.front();
         front.is_some_and(|front| !matches!(front, Pending::Own { .. } | Pending::OwnSync))
@@ -285,7 +299,7 @@ impl<G: Gate> Session<G> {
             let message = Message::fatal(
                 sqlstate::UPSTREAM_UNREACHABLE,
                 "the database closed the connection",
-                "connect again; if it goes on, ask the database's owner",
+                "connect again; if the problem persists, contact the database's owner",
             );
             message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
         }
@@ -294,7 +308,7 @@ impl<G: Gate> Session<G> {
 
     /// The client's connection ended without a Terminate message.
     pub fn on_client_closed(&mut self, cx: &mut Cx<'_>) {
-        // Nobody is told.
+        // The client is gone, so this error is never sent.
         self.lease.call_off(sqlstate::CONNECTION_FAILURE);
         self.end(EndReason::ClientGone, cx);
     }

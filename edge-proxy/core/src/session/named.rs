@@ -1,4 +1,5 @@
-//! What names stand for in a session. Most statements and portals have no name, and finding them costs no hash.
+//! A session's prepared statements and portals, by name. Most are unnamed, and looking those up
+//! needs no hashing.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -7,13 +8,13 @@ use super::PORTAL_NAME_BYTES;
 use super::pending::{Pending, Undo};
 use crate::gate::{Ruling, SessionNames, Stamp};
 
-/// What a name of a prepared statement stands for.
+/// A prepared statement.
 #[derive(Debug, Clone)]
 pub(crate) struct Prepared {
     pub(crate) ruling: Arc<Ruling>,
     /// Parameter types as the client sent them.
     pub(crate) types: Arc<[u8]>,
-    /// All of them, once the server said so.
+    /// The types of all parameters, once the server has described them.
     pub(crate) described: Option<Arc<[u8]>>,
     pub(crate) stamp: Stamp,
 }
@@ -25,39 +26,41 @@ impl Prepared {
     }
 }
 
-/// What a portal stands for.
+/// A portal created by Bind.
 #[derive(Debug, Clone)]
 pub(crate) struct Portal {
     pub(crate) ruling: Arc<Ruling>,
     pub(crate) stamp: Stamp,
-    /// What names meant when it was bound.
+    /// The name resolution state at Bind.
     pub(crate) names: Arc<SessionNames>,
     /// The Bind message's formats and values.
     pub(crate) bind: Arc<[u8]>,
-    /// The types of these values, as far as they are known; `None`: none is binary.
+    /// The types of the values, as far as they are known. `None` if no value is binary.
     pub(crate) types: Option<Arc<[u8]>>,
-    /// Its approval was used: going on with the same portal is the same statement.
+    /// True if its approval grant was used. Further Executes of this portal continue the same
+    /// statement.
     pub(crate) granted: bool,
 }
 
-/// Everything that was given a name in the session, as the server will have it once it has answered all.
+/// The session's statements and portals, as they will be once the server has processed all pending
+/// messages.
 #[derive(Debug, Default)]
 pub(crate) struct PreparedNames {
     pub(crate) statements: Named<Prepared>,
     pub(crate) portals: Named<Portal>,
-    /// Names of portals that Bind was sent for in this transaction, as FETCH would cut them.
+    /// The names of the portals bound in this transaction, truncated as FETCH would truncate them.
     pub(crate) bound: HashSet<Box<[u8]>, ahash::RandomState>,
-    /// Everything that SQL's PREPARE was sent for, by name.
+    /// Every statement forwarded with SQL's PREPARE, by name.
     pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<Ruling>>>,
 }
 
-/// A portal's name as the server tells it from others.
+/// Truncates a portal name as PostgreSQL does.
 pub(crate) fn portal_name(name: &[u8]) -> &[u8] {
     name.get(..PORTAL_NAME_BYTES).unwrap_or(name)
 }
 
 impl PreparedNames {
-    /// Gives the name of a prepared statement another meaning, or none.
+    /// Sets or removes a prepared statement. Returns the record that reverts this.
     #[inline]
     pub(crate) fn set_statement(&mut self, name: &[u8], prepared: Option<Prepared>) -> Undo {
         let before = match prepared {
@@ -67,7 +70,7 @@ impl PreparedNames {
         Undo::Statement(name.into(), before.map(Box::new))
     }
 
-    /// Gives the name of a portal another meaning, or none.
+    /// Sets or removes a portal. Returns the record that reverts this.
     #[inline]
     pub(crate) fn set_portal(&mut self, name: &[u8], portal: Option<Portal>) -> Undo {
         let before = match portal {
@@ -77,8 +80,10 @@ impl PreparedNames {
         Undo::Portal(name.into(), before.map(Box::new))
     }
 
-    /// Takes back what a message was assumed to do; `later` are those behind it. E1: where one of them, which the server has
-    /// not answered yet, gave the name another meaning, that stays, and only what it would go back to is what this one goes back to.
+    /// Reverts the assumed effect of a message. `later` has the pending messages that follow it.
+    ///
+    /// If one of those has redefined the name, its definition stays and it inherits this message's
+    /// undo record (E1).
     pub(crate) fn undo(&mut self, undo: Undo, later: &mut VecDeque<Pending>) {
         let mut later = later.iter_mut().filter_map(Pending::undo);
         match undo {
@@ -108,8 +113,9 @@ impl PreparedNames {
         }
     }
 
-    /// Portals end with their transaction. Those that Bind made after its end, and that are not answered yet, are the next
-    /// one's: E1, a FETCH of one must not pass for one of a cursor.
+    /// Drops all portals at the end of a transaction, except those created by Binds that are still
+    /// unanswered. Those belong to the next transaction, and a FETCH from one must not be mistaken
+    /// for a FETCH from a cursor (E1).
     #[inline]
     pub(crate) fn forget_portals(&mut self, unanswered: &mut VecDeque<Pending>) {
         if unanswered.is_empty() {
@@ -121,7 +127,7 @@ impl PreparedNames {
         for pending in unanswered {
             let binds = matches!(pending, Pending::Bind(_));
             let Some(Undo::Portal(name, before)) = pending.undo() else { continue };
-            // Whatever had the name is gone, but for what an earlier one of these messages made.
+            // The name's previous portal is gone, unless an earlier pending message created it.
             if changed.insert(name) {
                 *before = None;
             }
@@ -136,7 +142,7 @@ impl PreparedNames {
     }
 }
 
-/// Values by name; the empty name is a name like any other.
+/// A map keyed by name, with a fast path for the empty name.
 #[derive(Debug)]
 pub(crate) struct Named<V> {
     unnamed: Option<V>,
@@ -162,7 +168,7 @@ impl<V> Named<V> {
         self.unnamed.iter().chain(self.named.values())
     }
 
-    /// Returns what the name stood for before.
+    /// Inserts a value and returns the previous one.
     pub(crate) fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
         if name.is_empty() {
             self.unnamed.replace(value)
@@ -171,7 +177,7 @@ impl<V> Named<V> {
         }
     }
 
-    /// Returns what the name stood for.
+    /// Removes a value and returns it.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Option<V> {
         if name.is_empty() { self.unnamed.take() } else { self.named.remove(name) }
     }
@@ -185,7 +191,7 @@ impl<V> Named<V> {
         self.named.clear();
     }
 
-    /// Forgets every name that is not wanted.
+    /// Keeps only the names for which `wanted` returns true.
     pub(crate) fn retain(&mut self, mut wanted: impl FnMut(&[u8]) -> bool) {
         if !wanted(b"") {
             self.unnamed = None;

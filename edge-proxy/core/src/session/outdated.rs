@@ -1,5 +1,6 @@
-//! What is refused because a name is not known, or means something else than it should, is looked at once more with the
-//! newest catalog: someone may just have made it, through another session or past the gateway.
+//! Retries a decision with a fresh catalog before refusing a statement over a name that is unknown
+//! or resolves unexpectedly. The object may have just been created by another session or outside
+//! the gateway.
 
 use writ_model::{OpaqueReason, Verdict};
 
@@ -8,10 +9,10 @@ use super::{Cx, Session};
 use crate::gate::{Gate, Ruling};
 use crate::outbox::Effect;
 
-/// How many texts of one message are looked at again: an EXECUTE may stand for several.
+/// The maximum number of statements to retry per message. An EXECUTE may stand for several.
 const LOOKED_MAX: usize = 8;
 
-/// Whether another catalog could make another ruling.
+/// Returns true if a newer catalog could change this refusal.
 fn may_be_outdated(ruling: &Ruling) -> bool {
     use OpaqueReason as R;
     let by_names = |reason: &R| match reason {
@@ -31,7 +32,8 @@ fn may_be_outdated(ruling: &Ruling) -> bool {
 }
 
 impl<G: Gate> Session<G> {
-    /// Whether the catalog is read again before `text` is refused. The text waits then.
+    /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
+    /// statement must wait for it.
     pub(crate) fn look_again(&mut self, text: &[u8], ruling: &Ruling, cx: &mut Cx<'_>) -> bool {
         if !may_be_outdated(ruling)
             || self.replies.transaction == Transaction::Failed
@@ -39,14 +41,16 @@ impl<G: Gate> Session<G> {
         {
             return false;
         }
-        // Once for each text, however long the answer took: the list is emptied with the message.
+        // Retry each statement once, however long the reload took. The list is cleared when the
+        // message is consumed.
         let looked = &mut self.freshness.looked.get_or_insert_default().texts;
         if looked.iter().any(|before| **before == *text) || looked.len() >= LOOKED_MAX {
             return false;
         }
         looked.push(text.into());
         if self.freshness.stale.catalog_in_transaction {
-            // This session sees its own definitions, and has to ask for what others made beside them.
+            // This session uses a session-local catalog, which must be read again to see other
+            // sessions' DDL.
             self.freshness.stale.catalog = true;
             let _ = self.ready_to_rule(None, cx);
         } else {

@@ -1,6 +1,9 @@
-//! Definitions that change while a statement is on its way: it was sent the moment before, or waits for a lock that their
-//! author has. The server reads it with the new ones, and it was decided with the old (E3). So an answer that may have been
-//! overtaken is kept back until the database was looked at, and shown only where the same text would go on in the same words.
+//! Detects DDL that races with a statement in flight (E3).
+//!
+//! A statement may be sent just before DDL commits, or wait for that DDL's lock. It was then
+//! decided against the old definitions, but the server runs it with the new ones. If this may have
+//! happened, the result is withheld until the catalog is reloaded. It is released only if the
+//! statement would still be forwarded with the same SQL.
 
 use std::sync::Arc;
 
@@ -19,83 +22,87 @@ use crate::gate::{Definitions, Gate, Ruling, Seen, Stamp};
 use crate::outbox::{Effect, EndReason};
 use crate::write::Message;
 
-/// A statement that begins to answer later may have waited for the lock of somebody who changed what it was decided on, or for
-/// those before it in its text.
+/// A statement that takes longer than this to start answering may have waited for a DDL lock, or
+/// for earlier statements in its query string.
 const PROMPT: DurationMs = DurationMs(20);
-/// So many descriptions of results are remembered in a session.
+/// The number of RowDescriptions cached per session.
 const DESCRIBED: usize = 16;
-/// A look at the database is worth it for answers that took so many times as long.
+/// A catalog check is worthwhile for a result that took this many times as long as a check does.
 const LOOKS_PER_ANSWER: u64 = 10;
-/// And always for one that took so long to begin: looks are slowest just when definitions change.
+/// A result that takes this long to start is always checked, because checks are slowest exactly
+/// when DDL is running.
 const SLOW: DurationMs = DurationMs(500);
 
 const WHAT: &str =
-    "what the statement's names stand for changed while it ran: its result is not shown";
+    "result withheld: objects that the statement uses were redefined while it ran";
 const NEXT: &str = "run it again";
-const NEXT_CHANGE: &str = "what it changes may be done: look before you run it again";
+const NEXT_CHANGE: &str = "its changes may have been applied; check before you run it again";
 
-/// What becomes of answers.
+/// The current treatment of server replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
     Pass,
-    /// They wait: the database is being looked at.
+    /// Replies are withheld while the catalog is checked.
     Looking,
-    /// The client was told that it gets none. What still comes is dropped, up to the end of the series.
+    /// The client was sent an error. Replies are dropped until ReadyForQuery.
     Dropping,
 }
 
-/// Whether this session changes what statements of others are decided on.
+/// The state of this session's DDL that could invalidate other sessions' decisions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Redefines {
     #[default]
     No,
-    /// In a transaction that is open: nobody else sees it yet.
+    /// The DDL is in an open transaction and is not visible to other sessions.
     Open,
-    /// Its end is on its way: others may see it at any moment.
+    /// The end of the transaction is in flight, so the DDL may become visible at any moment.
     Ending,
 }
 
-/// How far the answers of a session are known to be what was decided.
+/// The state of DDL race detection for a session.
 #[derive(Debug, Default)]
 pub(crate) struct Overtaken {
-    /// When all that is on its way was decided on what the database has, or before.
+    /// A time at or before which all statements in flight were known to match the database's
+    /// catalog.
     good_at: Ticks,
-    /// When the last look ended.
+    /// The time at which the last catalog check ended.
     resumed_at: Ticks,
-    /// What comes next is the beginning of a statement's answer: the server has just looked its names up.
+    /// True if the next reply starts a statement's result, so the server has just resolved its
+    /// names.
     begins: bool,
-    /// It runs functions of users, which look names up at any time.
+    /// True if the statement runs user-defined functions, which can resolve names at any time.
     is_late: bool,
-    /// The database was looked at for the answer that passes.
+    /// True if the catalog was checked for the current result.
     looked: bool,
     stage: Stage,
     redefines: Redefines,
-    /// The last look came to nothing.
+    /// True if the last catalog check failed.
     unread: bool,
-    /// A newer configuration was taken while something decided under the one before was on its way.
+    /// True if a newer configuration was loaded while statements decided under the old one were in
+    /// flight.
     refreshed: bool,
 }
 
 impl Overtaken {
-    /// Whether the running statement calls functions that look names up at any time.
+    /// Returns true if the running statement calls functions that can resolve names at any time.
     pub(crate) fn is_late(&self) -> bool {
         self.is_late
     }
 }
 
-/// Results that showed nothing masked, by the hashes of their descriptions.
+/// A cache of the hashes of RowDescriptions that have no masked columns.
 #[derive(Debug)]
 pub(crate) struct Described {
     hasher: ahash::RandomState,
-    /// The configuration that they were looked at with.
+    /// The stamp under which the descriptions were checked.
     stamp: Stamp,
-    /// Each in the place that it gives.
+    /// A direct-mapped table of hashes.
     seen: [u64; DESCRIBED],
 }
 
 impl<G: Gate> Session<G> {
-    /// A message about a statement goes on.
+    /// Records that a statement message is being forwarded.
     #[inline]
     pub(crate) fn note_sent(&mut self, now: Timestamp) {
         self.overtaken.begins = true;
@@ -109,13 +116,13 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A statement is complete. Where more of what was sent answers now, the server looks its names up only then, and its answer may
-    /// have to wait.
+    /// Records that a statement has completed. If another one follows, the server resolves its
+    /// names only now, so its result may have to be withheld.
     #[inline]
     pub(crate) fn note_completed(&mut self, cx: &mut Cx<'_>) {
         let more = match self.replies.pending.front() {
             Some(Pending::Query(run)) => run.ruling.facts.statements > 1,
-            // Mostly the Sync behind it is all that is left.
+            // Usually only the following Sync is pending.
             _ => {
                 let pending = &self.replies.pending;
                 pending.len() > 1 && pending.iter().any(|pending| pending.run().is_some())
@@ -127,7 +134,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether `input`, which the server sent, has to wait.
+    /// Returns true if the server's `input` must be withheld.
     #[inline]
     pub(crate) fn keeps_back(&mut self, input: &[u8], cx: &mut Cx<'_>) -> bool {
         let Overtaken { stage, begins, is_late, good_at, refreshed, .. } = self.overtaken;
@@ -147,12 +154,12 @@ impl<G: Gate> Session<G> {
         self.gate.definitions(self.overtaken.redefines == Redefines::Ending)
     }
 
-    /// The database could not be looked at: nobody knows whether an answer is what was decided.
+    /// Records that the catalog check failed, so the withheld result cannot be validated.
     pub(crate) fn note_unread(&mut self) {
         self.overtaken.unread = self.overtaken.stage == Stage::Looking;
     }
 
-    /// The gate has taken a newer configuration.
+    /// Records that the gate has loaded a newer configuration.
     #[cold]
     pub(crate) fn note_refreshed(&mut self) {
         self.overtaken.refreshed |= !self.replies.pending.is_empty();
@@ -179,11 +186,12 @@ impl<G: Gate> Session<G> {
         let waited = self.overtaken.good_at.until(cx.now);
         let worth = waited > PROMPT
             && waited.0 >= self.gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
-        // Without the time of a look, or each statement of a long series would wait for one.
+        // Exclude the time spent on checks, or every statement in a long series would wait for one.
         let looks_names_up = self.overtaken.begins || self.overtaken.is_late;
         let is_slow = looks_names_up && waited.min(self.overtaken.resumed_at.until(cx.now)) >= SLOW;
         let definitions = self.definitions();
-        // In the middle of an answer only now and then, however long somebody is changing something.
+        // Check only at the start of a result, so that long-running DDL does not cause constant
+        // checks.
         let unsettled = self.overtaken.begins
             && matches!(definitions, Definitions::Changing | Definitions::Changed);
         let replaced = self.overtaken.refreshed || definitions == Definitions::Replaced;
@@ -196,7 +204,7 @@ impl<G: Gate> Session<G> {
             return true;
         }
         if replaced {
-            // What the database has is known, and not yet whether the statement was decided on that.
+            // The catalog is current, but the statement may have been decided against an older one.
             return self.compare(input, cx);
         }
         self.pass_on();
@@ -204,7 +212,7 @@ impl<G: Gate> Session<G> {
     }
 
     fn look(&mut self, cx: &mut Cx<'_>) {
-        // A reading that has begun already may have been too early.
+        // A reload that is already running may have started too early.
         if !self.freshness.stale.awaiting_database {
             self.overtaken.stage = Stage::Looking;
             self.overtaken.good_at = Ticks::at(cx.now);
@@ -213,7 +221,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether the look goes on. Afterwards what was overtaken is not shown.
+    /// Returns true while the result must still be withheld. Once the check has finished, discards
+    /// a result that lost the race.
     fn is_looking(&mut self, input: &[u8], cx: &mut Cx<'_>) -> bool {
         if self.freshness.stale.awaiting_database {
             return true;
@@ -223,7 +232,8 @@ impl<G: Gate> Session<G> {
         self.compare(input, cx)
     }
 
-    /// Hides the answer to what was decided on something else than what is known now. Returns whether the session has ended.
+    /// Discards the result if the running statements' decisions no longer hold. Returns true if the
+    /// session has ended.
     fn compare(&mut self, input: &[u8], cx: &mut Cx<'_>) -> bool {
         self.pass_on();
         self.overtaken.looked = true;
@@ -234,8 +244,9 @@ impl<G: Gate> Session<G> {
             _ => None,
         };
         let running: Vec<_> = self.replies.pending.iter().filter_map(running).collect();
-        // What a transaction has defined itself is in no catalog but its own, which cannot be asked for now. Others' definitions
-        // are compared as everybody sees them: such a session runs one statement at a time.
+        // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
+        // other sessions' definitions in the shared catalog instead. Such a session runs one
+        // statement at a time.
         let defines = self.freshness.stale.catalog_in_transaction;
         let stood = defines.then(|| self.footing_of(&running));
         if !self.fresh(cx) {
@@ -244,7 +255,8 @@ impl<G: Gate> Session<G> {
         let unread = std::mem::take(&mut self.overtaken.unread);
         let stands = match stood {
             _ if unread => false,
-            // What it was decided on has changed by what it has done, and all that it says is that it is done.
+            // The statement's own DDL changed its dependencies, and its only output is
+            // CommandComplete.
             _ if matches!(&running[..], [one] if only_defines(&one.facts)) && is_done(input) => {
                 true
             }
@@ -263,9 +275,10 @@ impl<G: Gate> Session<G> {
         self.gate.footing(&running, Seen::Elsewhere)
     }
 
-    /// Whether a statement that is on its way would be sent in the same words now, and its results be looked at alike.
+    /// Returns true if a statement in flight would now be sent with the same SQL and the same
+    /// screening.
     fn would_go_on(&mut self, ruling: &Arc<Ruling>, cx: &Cx<'_>) -> bool {
-        // Of an EXECUTE that is what it runs.
+        // For an EXECUTE, check the statements that it runs.
         let mut texts = Vec::new();
         for name in &ruling.facts.executes {
             let name = name.as_bytes();
@@ -279,7 +292,7 @@ impl<G: Gate> Session<G> {
         texts.iter().all(|before| {
             let now = self.gate.rule_as(before, &names, cx.now);
             match now.decision.verdict {
-                // Rules may look at the clock.
+                // Rules may depend on the time, so a denial alone does not prove a race.
                 Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
                 Verdict::Allow | Verdict::Hold(_) => {
                     now.sent() == before.sent() && now.screen == before.screen
@@ -288,7 +301,8 @@ impl<G: Gate> Session<G> {
         })
     }
 
-    /// The client gets an error in the place of the answer. `alone`: it is the only one that is due.
+    /// Sends the client an error in place of the result. `alone` means that no other statement is
+    /// pending.
     fn hide_answer(&mut self, alone: bool, cx: &mut Cx<'_>) {
         let lasts = |pending: &Pending| pending.run().is_some_and(|run| outlives_undo(&run.ruling));
         let lasts = self.replies.pending.iter().any(lasts);
@@ -296,8 +310,8 @@ impl<G: Gate> Session<G> {
             return self.cut_short(&Excess::Overtaken, cx);
         }
         if !alone || lasts || self.replies.transaction == Transaction::Open {
-            // The client could not tell which of its statements were run, or its session has what they left: rows that they
-            // locked, say.
+            // End the session: the client could not tell which statements ran, or the session keeps
+            // their effects, such as row locks.
             return self.end_with(
                 sqlstate::SERIALIZATION_FAILURE,
                 WHAT,
@@ -316,8 +330,9 @@ impl<G: Gate> Session<G> {
         self.overtaken.stage = Stage::Dropping;
     }
 
-    /// Whether a result is none of the columns that the statement was decided on: in the words that go on, nothing that is
-    /// masked is shown as it is, so who finds it described found it under another's name. Then it is looked at first.
+    /// Returns true, and starts a catalog check, if a RowDescription refers to a masked or unknown
+    /// column. Forwarded SQL never returns a masked column directly, so a name must have resolved
+    /// to a different object.
     #[inline]
     pub(crate) fn describes_hidden(
         &mut self,
@@ -354,31 +369,32 @@ impl<G: Gate> Session<G> {
         false
     }
 
-    /// Whether an answer waits for a look at the database. The server's last words may be in it, so its connection has not ended for
-    /// the client before that is over.
+    /// Returns true if a result is withheld for a catalog check. It may contain the server's final
+    /// error, so the caller must not report a closed upstream connection until the check ends.
     #[must_use]
     pub fn keeps_answer(&self) -> bool {
         self.overtaken.stage == Stage::Looking
     }
 
-    /// Whether it is neither kept back nor dropped.
+    /// Returns true if replies are neither withheld nor dropped.
     #[inline]
     pub(crate) fn passes_answer(&self) -> bool {
         self.overtaken.stage == Stage::Pass
     }
 
-    /// Whether the client does not get what comes.
+    /// Returns true if replies are being dropped.
     #[inline]
     pub(crate) fn drops_answer(&self) -> bool {
         self.overtaken.stage == Stage::Dropping
     }
 
-    /// Whether the client gets a message all the same: one that another session sent, or the end of the series. What the statement
-    /// itself said beside its answer is as little for it: notices, and the values of settings.
+    /// Returns true if a message is forwarded even while a result is dropped: a notification or
+    /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
     pub(crate) fn is_told(&mut self, tag: u8, cx: &mut Cx<'_>) -> bool {
         match tag {
             b'Z' => self.overtaken.stage = Stage::Pass,
-            // The server waits for data, and the client was told that there is nothing to send it for.
+            // The server is waiting for COPY data, but the client was told that the statement
+            // failed.
             b'G' => {
                 self.end_with(sqlstate::SERIALIZATION_FAILURE, WHAT, EndReason::Unavailable, cx)
             }
@@ -387,13 +403,13 @@ impl<G: Gate> Session<G> {
         matches!(tag, b'Z' | b'A')
     }
 
-    /// What runs from here on looks names up whenever it comes to them.
+    /// Records that a forwarded statement runs code that can resolve names at any time.
     #[inline]
     pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
         self.overtaken.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
     }
 
-    /// A definition is on its way. `ends`: others may see it once it has run.
+    /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
     pub(crate) fn note_redefinition(&mut self, ruling: &Ruling, ends: bool, cx: &mut Cx<'_>) {
         if self.overtaken.redefines == Redefines::No && ruling.facts.redefines() {
             self.overtaken.redefines = Redefines::Open;
@@ -403,8 +419,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// What may end a transaction is on its way. From here on others' answers are looked at before they are shown, where it defines
-    /// something.
+    /// Records a message that may end the transaction. If the transaction has DDL, other sessions
+    /// check their results from now on.
     pub(crate) fn may_redefine(&mut self, cx: &mut Cx<'_>) {
         if self.overtaken.redefines == Redefines::Open {
             self.overtaken.redefines = Redefines::Ending;
@@ -412,7 +428,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The server said where the transaction is. What it defined is there for everyone, or for nobody, once it is over.
+    /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
+    /// either committed or gone.
     pub(crate) fn end_redefinition(&mut self, open: bool, cx: &mut Cx<'_>) {
         if self.overtaken.redefines == Redefines::Ending {
             self.overtaken.redefines = if open { Redefines::Open } else { Redefines::No };
@@ -420,7 +437,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether nobody has changed what statements are decided on since the database was read. Otherwise it is read again first.
+    /// Returns true if the catalog is current enough to decide on. Otherwise starts a reload.
     #[inline]
     pub(crate) fn is_defined(&mut self, cx: &mut Cx<'_>) -> bool {
         !self.gate.is_outdated() || self.is_defined_for_it(cx)
@@ -439,14 +456,14 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// Whether a text does nothing but define, alter or drop.
+/// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.
 fn only_defines(facts: &StatementFacts) -> bool {
     use StatementKind::{Alter, Create, Drop};
     facts.rows.copies == Copies::No
         && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | Drop))
 }
 
-/// Whether the server says that a statement is complete, and no more of it.
+/// Returns true if `input` reaches CommandComplete without any result rows or errors.
 fn is_done(mut input: &[u8]) -> bool {
     while let Scan::Frame(header) = frame::scan(input) {
         match header.tag {
@@ -459,8 +476,8 @@ fn is_done(mut input: &[u8]) -> bool {
     false
 }
 
-/// Whether a statement may leave something in its session that no ROLLBACK takes away: the lock, the number or the seed that a value
-/// made.
+/// Returns true if a statement may leave session state that survives ROLLBACK and could reveal a
+/// value: an advisory lock, a sequence value or a random seed.
 fn outlives_undo(ruling: &Ruling) -> bool {
     let lasts = |name: &String| {
         name.strip_prefix("pg_catalog.").is_some_and(|name| {
@@ -493,12 +510,14 @@ fn place(hash: u64) -> usize {
     usize::try_from(hash % DESCRIBED as u64).unwrap_or_default()
 }
 
-/// What the client is told in the place of a result. `undone`: nothing of the statement stays.
+/// Returns the error that replaces a discarded result. `undone` means that the statement is rolled
+/// back.
 pub(super) fn overtaken(ruling: &Ruling, undone: bool) -> Message {
     let facts = &ruling.facts;
     let changes =
         !undone && (facts.runs_users_code() || facts.kinds.iter().any(|kind| kind.changes()));
-    // Drivers run again by themselves what failed so, and what changes something may have done it.
+    // Drivers retry serialization failures automatically, which is unsafe if changes may have been
+    // applied.
     let code = if changes { sqlstate::UNAVAILABLE } else { sqlstate::SERIALIZATION_FAILURE };
     let mut message = Message::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
     message.detail = detail(ruling, None);

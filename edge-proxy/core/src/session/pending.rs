@@ -1,4 +1,4 @@
-//! Reply accounting: what was forwarded and is not answered yet, in order.
+//! The ordered queue entries for messages that were forwarded and are not answered yet.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::{Cx, Session};
 use crate::gate::Gate;
 use crate::write::{self, Message};
 
-/// How to take back what a message was assumed to do, where the server refuses it.
+/// A record that reverts a message's assumed effect if the server rejects the message.
 #[derive(Debug)]
 pub(crate) enum Undo {
     Nothing,
@@ -41,40 +41,44 @@ impl Undo {
 pub(crate) enum Pending {
     /// A Query (or a refusal in its place): ends at ReadyForQuery.
     Query(Running),
-    /// A Parse; with a run where it was refused.
+    /// A Parse. It has a `Running` if it stands in for a refused message.
     Parse(Undo, Option<Running>),
-    /// A Parse of what a shared connection has already: a Close of nothing went in its place.
+    /// A Parse of a statement that the pooled connection already has. A no-op Close was sent
+    /// instead.
     Known(Undo),
     Bind(Undo),
-    /// Of a prepared statement; `None`: of a portal.
+    /// A Describe of a prepared statement, or of a portal if `None`.
     Describe(Option<Box<Described>>),
     Close(Undo),
     Execute(Running),
     Sync,
-    /// A message of our own whose replies the client does not see. `last` ends the probe.
+    /// A probe message, whose replies are hidden from the client. `last` marks the end of the
+    /// probe.
     Own {
         last: bool,
     },
     /// The Sync of a probe.
     OwnSync,
-    /// BEGIN, COMMIT or ROLLBACK of our own around a statement.
+    /// The edge's own BEGIN, COMMIT or ROLLBACK around a statement.
     Wrap(Running),
-    /// A Parse or Close of our own before a Bind, to renew a statement under a new configuration.
+    /// The edge's own Parse or Close before a Bind, which prepares a statement again under a new
+    /// configuration.
     Renewal(Undo),
-    /// A Describe of our own before an Execute whose rows are screened.
+    /// The edge's own Describe before an Execute whose rows are screened.
     Description,
 }
 
-/// A prepared statement that the client wants described.
+/// A prepared statement that the client has asked to describe.
 #[derive(Debug)]
 pub(crate) struct Described {
     pub(crate) name: Box<[u8]>,
-    /// The very types that it was parsed with: the name may mean another one by the time of the answer.
+    /// The types that it was parsed with. The name may refer to another statement by the time of
+    /// the reply.
     pub(crate) types: Arc<[u8]>,
 }
 
 impl Pending {
-    /// The statement whose outcome is due.
+    /// Returns the statement whose outcome must be recorded, if any.
     pub(crate) fn into_run(self) -> Option<Running> {
         match self {
             Self::Query(run) | Self::Execute(run) | Self::Wrap(run) | Self::Parse(_, Some(run)) => {
@@ -84,7 +88,7 @@ impl Pending {
         }
     }
 
-    /// The statement that runs in it.
+    /// Returns the statement that this message runs, if any.
     pub(crate) fn run(&self) -> Option<&Running> {
         match self {
             Self::Query(run) | Self::Execute(run) | Self::Wrap(run) => Some(run),
@@ -92,12 +96,12 @@ impl Pending {
         }
     }
 
-    /// Its number.
+    /// Returns the number of the statement that this message runs.
     pub(crate) fn run_number(&self) -> Option<u64> {
         self.run().map(|run| run.number)
     }
 
-    /// What the client sees instead of the server's error, where this is a refusal.
+    /// Returns the error that replaces the server's error, if this message is a refusal.
     pub(crate) fn refusal(&self) -> Option<&Message> {
         match self {
             Self::Query(run) | Self::Execute(run) | Self::Parse(_, Some(run)) => {
@@ -107,7 +111,8 @@ impl Pending {
         }
     }
 
-    /// The server has refused it. A Parse drops the unnamed statement before it can fail: there is none to go back to.
+    /// Records that the server rejected this message. Even a failed Parse drops the previous
+    /// unnamed statement, so it is not restored.
     pub(crate) fn note_refused(&mut self) {
         if let Self::Parse(Undo::Statement(name, before), _) = self
             && name.is_empty()
@@ -116,14 +121,14 @@ impl Pending {
         }
     }
 
-    /// Whether portals may end with it: its answer tells.
+    /// Returns true if this message may end the transaction and so drop all portals.
     pub(crate) fn may_end_portals(&self) -> bool {
         let ends =
             |run: &Running| run.ruling.facts.session.contains(&SessionEffect::TransactionEnd);
         matches!(self, Self::Sync | Self::Query(_)) || self.run().is_some_and(ends)
     }
 
-    /// What it was assumed to do.
+    /// Returns the undo record for the message's assumed effect.
     pub(crate) fn assumed(&self) -> Option<&Undo> {
         match self {
             Self::Parse(undo, _)
@@ -146,7 +151,7 @@ impl Pending {
         }
     }
 
-    /// Whether the client does not see the replies to it.
+    /// Returns true if the replies to this message are hidden from the client.
     pub(crate) fn is_ours(&self) -> bool {
         matches!(
             self,
@@ -160,7 +165,8 @@ impl Pending {
     }
 }
 
-/// Whether a statement has ended its transaction, by its tag. ROLLBACK TO has the tag of ROLLBACK, and leaves older portals.
+/// Returns true if the command tag shows that the transaction ended. ROLLBACK TO has the same tag
+/// as ROLLBACK, but keeps older portals.
 fn ends_transaction(run: &Running) -> bool {
     let may_be_to = || run.ruling.text.windows(2).any(|two| two.eq_ignore_ascii_case(b"to"));
     match run.tag.as_str() {
@@ -171,12 +177,14 @@ fn ends_transaction(run: &Running) -> bool {
 }
 
 impl<G: Gate> Session<G> {
-    /// The same of a statement in a connection that is shared: what is known of it decides what is sent.
+    /// Returns true if the connection is pooled and the statement under `name` depends on pending
+    /// replies, which determine what to send.
     pub(crate) fn shares_unsettled(&self, name: &[u8]) -> bool {
         !self.backend_is_own() && self.replies.statement_unsettled(name)
     }
 
-    /// The same of a portal's name. What ends transactions ends portals too: whether it does, its answer tells.
+    /// Returns true if the portal under `name` depends on pending replies, including one that may
+    /// end the transaction.
     pub(crate) fn portal_unsettled(&mut self, name: &[u8], cx: &mut Cx<'_>) -> bool {
         let sets = |pending: &Pending| match pending {
             Pending::Bind(undo) | Pending::Close(undo) => undo.portal() == Some(name),
@@ -191,8 +199,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The server refused the message at the front and ignores everything up to the next Sync: takes those
-    /// messages off, last first, and returns the statements among them in their order.
+    /// Removes the messages that the server skips after an error, up to the next Sync, and reverts
+    /// them in reverse order. Returns the statements among them in their original order.
     pub(crate) fn skip_to_sync(&mut self, cx: &mut Cx<'_>) -> Vec<Running> {
         let end = self
             .replies
@@ -214,7 +222,8 @@ impl<G: Gate> Session<G> {
             runs.extend(pending.into_run());
         }
         if skips_query && self.replies.skipping {
-            // What was refused is of ours, and was sent before a Query. Its client sends no Sync, and waits for ReadyForQuery.
+            // One of the edge's own messages failed before a Query. The client waits for
+            // ReadyForQuery and will not send Sync.
             write::bare(b'S', cx.out.control());
             self.replies.pending.push_back(Pending::Sync);
             self.replies.skipping = false;
@@ -223,7 +232,7 @@ impl<G: Gate> Session<G> {
         runs
     }
 
-    /// An Execute has completed, which ends portals at once where it ended their transaction.
+    /// Drops all portals if a completed Execute ended their transaction.
     pub(crate) fn note_portals_ended(&mut self, run: &Running) {
         let facts = &run.ruling.facts;
         if facts.session.contains(&SessionEffect::TransactionEnd) && ends_transaction(run) {

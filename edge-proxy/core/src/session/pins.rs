@@ -1,9 +1,9 @@
-//! What statements leave behind in a connection.
+//! Determines which statements leave session state in a connection, and so pin it.
 
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{StatementFacts, StatementKind};
 
-/// Functions of the server that leave something in the connection, or change what it does later.
+/// The built-in functions that leave state in the connection or change its later behaviour.
 const KEEPING: &[&str] = &[
     "pg_advisory_lock",
     "pg_advisory_lock_shared",
@@ -21,10 +21,11 @@ const KEEPING: &[&str] = &[
     "pg_replication_origin_session_setup",
     "pg_replication_origin_session_reset",
 ];
-/// The schema of the server's own functions.
+/// The schema prefix of built-in functions.
 const CATALOG: &str = "pg_catalog.";
 
-/// Whether calling it may leave something. Functions that are not the server's may do anything (E2).
+/// Returns true if calling `function` may leave session state. User-defined functions may do
+/// anything (E2).
 fn keeps(function: &str) -> bool {
     function.strip_prefix(CATALOG).is_none_or(|name| KEEPING.contains(&name))
 }
@@ -42,7 +43,8 @@ fn pins(kind: StatementKind) -> Option<&'static str> {
     })
 }
 
-/// Why a connection in which this ran cannot be another session's. `None`: nothing is left once its transaction ended.
+/// Returns the reason that a statement pins its connection, or `None` if it leaves no state after
+/// its transaction.
 pub(crate) fn pin_of(facts: &StatementFacts) -> Option<&'static str> {
     let held = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: true, .. });
     let session = |effect| facts.session.contains(&effect);
@@ -83,7 +85,7 @@ mod tests {
             facts(|f| f.functions.insert("pg_catalog.now".into())),
             facts(|f| f.functions.insert("pg_catalog.pg_advisory_xact_lock".into())),
             facts(|f| f.kinds.insert(StatementKind::Lock)),
-            // DEALLOCATE leaves less than there was.
+            // DEALLOCATE only removes state.
             facts(|f| f.kinds.insert(StatementKind::Prepare)),
             facts(|f| f.session.insert(SessionEffect::TransactionEnd)),
             facts(|f| f.cursors.insert(CursorUse::Declare { name: "c".into(), hold: false })),

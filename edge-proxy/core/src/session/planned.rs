@@ -1,6 +1,8 @@
-//! What runs before it is executed: the server works out functions that always give the same while it plans a statement, which it
-//! does when that is bound. Where those are functions of users, they may read tables. So such a statement is approved and recorded
-//! when it is bound (C4, E6), and its first Execute goes on under the same record.
+//! Admits statements that can run code during planning.
+//!
+//! PostgreSQL plans a statement at Bind and evaluates immutable functions while doing so.
+//! User-defined ones can read tables. Such a statement is therefore approved and recorded at Bind
+//! (C4, E6), and its first Execute uses the same record.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,11 +16,11 @@ use super::{Cx, Session};
 use crate::frame::Bound;
 use crate::gate::{Gate, Permit, Ruling};
 
-/// Statements that were bound in the series at hand and recorded, by their portals.
+/// The statements recorded at Bind in the current series, by portal name.
 pub(crate) type Planned = VecDeque<(Box<[u8]>, Running)>;
 
 impl<G: Gate> Session<G> {
-    /// Admits a Bind. With a run where what it plans may run.
+    /// Admits a Bind. The result has a `Running` if planning may run user-defined code.
     #[inline]
     pub(crate) fn admit_bound(
         &mut self,
@@ -47,7 +49,7 @@ impl<G: Gate> Session<G> {
         bind: Bound<'_>,
         cx: &mut Cx<'_>,
     ) -> Admit<Option<Box<Running>>> {
-        // What is approved has no portal yet that would have locked what it names.
+        // No portal exists yet, so nothing has locked the objects that the approved statement uses.
         let protocol = match ruling.decision.verdict {
             Verdict::Hold(_) => ProtocolKind::Parse,
             _ => ProtocolKind::Execute,
@@ -59,7 +61,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Keeps the record of what was bound for its Execute.
+    /// Keeps the record of a bound statement for its Execute.
     pub(crate) fn note_planned(&mut self, portal: &[u8], run: Running) {
         self.apart.planned.push_back((portal.into(), run));
     }
@@ -69,7 +71,7 @@ impl<G: Gate> Session<G> {
         !self.apart.planned.is_empty()
     }
 
-    /// The first Execute of a portal whose statement was recorded when it was bound.
+    /// Admits the first Execute of a portal whose statement was recorded at Bind.
     pub(crate) fn take_planned(
         &mut self,
         portal: &[u8],
@@ -84,7 +86,8 @@ impl<G: Gate> Session<G> {
         Some(Admit::Go(Permit::grant(), Running { started: cx.now, ..run }))
     }
 
-    /// The series is over: what was bound in it and never executed has run as far as it was planned.
+    /// At the end of a series, writes the outcomes of statements that were recorded at Bind and
+    /// never executed.
     #[inline]
     pub(crate) fn finish_bound(&mut self, cx: &mut Cx<'_>) {
         if self.has_planned() {

@@ -1,5 +1,5 @@
-//! Questions of our own to the server, on the client's connection, whose answers the client does not see: what the
-//! session's names mean now, and what its uncommitted definitions are.
+//! Probes are the edge's own queries on the client's connection. They read the session's name
+//! resolution state and its uncommitted DDL. The client does not see their results.
 
 use std::sync::LazyLock;
 
@@ -20,41 +20,43 @@ use crate::write;
 
 pub(crate) const PROBE: &[u8] = b"writ_probe";
 
-/// What the server answers to each statement of ours: to Parse, Bind, Execute and two Closes.
+/// The number of replies to each probe statement: one each for Parse, Bind, Execute and two Closes.
 const REPLIES: usize = 5;
 
 /// The SQLSTATE of a statement that was cancelled.
 const CANCELLED: &[u8] = b"57014";
-/// SQLSTATEs of a question that others were in the way of: a deadlock, a lock that could not be had in the client's
-/// `lock_timeout`, and a relation that was dropped while its definition was read.
+/// The SQLSTATEs of a probe that conflicted with another session: a deadlock, the client's
+/// `lock_timeout`, and a relation that was dropped while its definition was being read.
 const DISTURBED: [&[u8]; 3] = [b"40P01", b"55P03", b"XX000"];
-/// A question is asked again so many times.
+/// The maximum number of retries of a probe.
 const PROBES_CANCELLED_MAX: u8 = 3;
-/// The longest text that is looked at for whether it uses names at all, in bytes: those that do not are short.
+/// The maximum length in bytes of SQL that is checked for using no names. Such statements are
+/// short.
 const NAMELESS_BYTES_MAX: usize = 512;
 
-/// What asks for a transaction's own definitions, in the middle of a series.
+/// The statements that read the session-local catalog in the middle of an extended-query series.
 static IN_SERIES: LazyLock<[&str; 3]> =
     LazyLock::new(|| [PRINT_PLAINLY, &OWN_CATALOG_QUERY, PRINT_AS_BEFORE]);
-/// The same in a transaction block.
+/// The statements that read the session-local catalog in a transaction block.
 static IN_BLOCK: LazyLock<[&str; 5]> =
     LazyLock::new(|| [SET_MARK, ASK_PLAINLY, &OWN_CATALOG_QUERY, BACK_TO_MARK, DROP_MARK]);
 
-/// A question on its way.
+/// A probe in flight.
 #[derive(Debug)]
 pub(crate) struct Probe {
     what: What,
-    /// What it is asked with.
+    /// The statements that it runs.
     texts: &'static [&'static str],
-    /// One of each statement that yields one.
+    /// One row from each statement that returns one.
     rows: Vec<Vec<u8>>,
     answered: usize,
-    /// The server was told to stop, took longer than the client's `statement_timeout`, or was disturbed: to be asked again.
+    /// True if the probe must be retried after a cancel request, the client's `statement_timeout`
+    /// or a conflict.
     cancelled: bool,
 }
 
 impl Probe {
-    /// Texts on their way that are prepared for their locks, and answer nothing.
+    /// Creates a probe whose statements are prepared only to take their locks, and return nothing.
     pub(crate) fn lock() -> Self {
         Self { what: What::Lock, texts: &[], rows: vec![], answered: 0, cancelled: false }
     }
@@ -63,7 +65,7 @@ impl Probe {
         self.what == What::Lock
     }
 
-    /// Whether its savepoint stands.
+    /// Returns true if the probe's savepoint has been created.
     fn is_marked(&self) -> bool {
         self.what != What::Undo && self.texts.contains(&SET_MARK) && self.answered > 0
     }
@@ -73,15 +75,16 @@ impl Probe {
 enum What {
     Names,
     Catalog,
-    /// Nothing: after a question that failed, the client's transaction is put back to where it was.
+    /// Rolls the client's transaction back to the savepoint after a failed probe.
     Undo,
-    /// Nothing: what an approved statement names is locked.
+    /// Locks the objects that an approved statement uses.
     Lock,
 }
 
 impl What {
-    /// The statements that ask it. In a transaction block they leave nothing behind: what they lock they would lock to the
-    /// end of the transaction, relations of all views among it, and hold up what others define.
+    /// Returns the probe's statements. In a transaction block they run in a savepoint. Otherwise
+    /// their locks, including those on the base relations of views, would block other sessions' DDL
+    /// until the transaction ends.
     fn texts(self, in_block: bool) -> &'static [&'static str] {
         match (self, in_block) {
             (What::Names, false) => &[NAMES_QUERY],
@@ -93,7 +96,7 @@ impl What {
         }
     }
 
-    /// Which of their rows is the answer.
+    /// Returns the index of the row that has the result.
     fn answer(self) -> usize {
         match self {
             What::Names | What::Undo | What::Lock => 0,
@@ -102,12 +105,13 @@ impl What {
     }
 }
 
-/// Whether a statement of ours yields a row.
+/// Returns true if a probe statement returns a row.
 fn yields_row(text: &str) -> bool {
     !matches!(text, SET_MARK | BACK_TO_MARK | DROP_MARK)
 }
 
-/// Whether nothing in a text is looked up by its name, and nothing of it runs. `locks`: LOCK looks names up and runs nothing.
+/// Returns true if a statement resolves no names and runs no code. With `locks`, this includes
+/// LOCK, which resolves names but runs nothing.
 pub(super) fn is_nameless(facts: &StatementFacts, locks: bool) -> bool {
     use StatementKind as K;
     let nameless = |kind: &K| match kind {
@@ -118,7 +122,7 @@ pub(super) fn is_nameless(facts: &StatementFacts, locks: bool) -> bool {
     facts.opaque.is_empty() && facts.kinds.iter().all(nameless)
 }
 
-/// Whether a text can be decided now.
+/// The readiness of the session to decide a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ready {
     Yes,
@@ -130,7 +134,8 @@ impl<G: Gate> Session<G> {
         !self.gate.names().temp_relations.is_empty()
     }
 
-    /// Whether nothing has happened since the server last said what texts mean. [`Session::ready_to_rule`] finds out more.
+    /// Returns true if the cached name resolution state is certainly current.
+    /// [`Session::ready_to_rule`] does the full check.
     #[inline]
     pub(crate) fn knows_names(&self) -> bool {
         let Freshness { stale, probe, .. } = &self.freshness;
@@ -139,17 +144,18 @@ impl<G: Gate> Session<G> {
             && !self.has_temporary_relations()
     }
 
-    /// Makes sure that names mean what the server says they mean, before a text is decided on them.
+    /// Brings the name resolution state and the catalog up to date before a statement is decided,
+    /// probing the server if necessary.
     pub(crate) fn ready_to_rule(&mut self, text: Option<&[u8]>, cx: &mut Cx<'_>) -> Ready {
         if self.freshness.probe.is_some() || self.freshness.stale.awaiting_database {
             return Ready::Wait;
         }
         if self.freshness.reading == Reading::Failed {
-            // The text at hand is refused; the next one asks again.
+            // The current statement is refused, and the next one retries the reload.
             return Ready::Yes;
         }
         if self.freshness.stale.catalog_in_transaction {
-            // Its own picture of the database is of one moment, and the transaction may be open for hours.
+            // The session-local catalog is a snapshot, and the transaction may stay open for hours.
             if !self.fresh(cx) {
                 return Ready::Wait;
             }
@@ -158,8 +164,8 @@ impl<G: Gate> Session<G> {
         }
         let own = self.freshness.stale.names || self.freshness.stale.catalog;
         if self.has_temporary_relations() {
-            // E5: what runs behind temporary relations depends on definitions that others change, and is of one state with
-            // them.
+            // E5: the code behind temporary relations depends on definitions that other sessions
+            // can change, so both must be read for the same state.
             if !self.fresh(cx) {
                 return Ready::Wait;
             }
@@ -169,7 +175,8 @@ impl<G: Gate> Session<G> {
         if !(self.freshness.stale.names || self.freshness.stale.catalog)
             || self.replies.transaction == Transaction::Failed
         {
-            // In a failed transaction the server answers no question, and runs nothing but its end.
+            // In a failed transaction the server rejects probes, and runs only statements that end
+            // it.
             return Ready::Yes;
         }
         if text.is_some_and(|text| self.needs_no_answer(text, own, cx)) {
@@ -196,30 +203,34 @@ impl<G: Gate> Session<G> {
         Ready::Wait
     }
 
-    /// Whether a text is decided as well on what is known, however old that is. In a transaction a question takes its
-    /// snapshot: SET TRANSACTION is refused after that, and LOCK would come too late. `own`: this session changed what
-    /// names mean, not only others what runs behind them.
+    /// Returns true if a statement can be decided without a probe, however old the cached state is.
+    ///
+    /// A probe would take the transaction's snapshot. SET TRANSACTION would then fail, and LOCK
+    /// would come too late. `own` means that this session changed name resolution, as opposed to
+    /// other sessions changing definitions.
     fn needs_no_answer(&mut self, text: &[u8], own: bool, cx: &Cx<'_>) -> bool {
         let begun = self.replies.transaction == Transaction::Open || self.replies.series_open;
         if self.screening.taken().is_some_and(|taken| taken.runs_at_commit()) {
             return false;
         }
-        // Whether a backslash ends a literal is one of the things that are not known, and so is what other bytes stand for.
+        // The meaning of backslashes and of non-ASCII bytes is part of the stale state.
         if !begun || text.len() > NAMELESS_BYTES_MAX || text.contains(&b'\\') || !text.is_ascii() {
             return false;
         }
         let ruling = self.gate.rule(text, cx.now);
-        // C4: an approval is for what names mean now.
+        // C4: an approval must be based on current name resolution.
         let held = matches!(ruling.decision.verdict, Verdict::Hold(_));
         !held && is_nameless(&ruling.facts, !own)
     }
 
     fn ask_server(&mut self, what: What, cx: &mut Cx<'_>) {
         let in_series = self.replies.series_open || self.has_locks_to_keep();
-        // What is open in the middle of a series may be no block any more, and lasts to its Sync at most.
+        // In the middle of a series, the transaction block may already have ended. An implicit
+        // transaction lasts only until Sync.
         let texts = what.texts(self.replies.transaction == Transaction::Open && !in_series);
         let out = cx.out.control();
-        // One that failed left what it had made: the server skipped the rest of it, its Closes among that.
+        // A failed probe leaves its statement and portal open, because the server skipped its
+        // Closes.
         let left = self.freshness.probes_cancelled > 0;
         if left {
             write::close(b'P', PROBE, out);
@@ -245,7 +256,7 @@ impl<G: Gate> Session<G> {
             Some(Probe { what, texts, rows: vec![], answered: 0, cancelled: false });
     }
 
-    /// One reply to a question of ours.
+    /// Handles one reply to a probe.
     pub(crate) fn probe_reply(&mut self, tag: u8, body: &[u8], cx: &mut Cx<'_>) {
         match tag {
             b'D' => {
@@ -276,8 +287,9 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// A late cancel of the client's can meet a question of ours. Outside of transactions nothing is lost by it, and in a
-    /// block nothing that came before the savepoint.
+    /// Schedules a retry of a probe that was cancelled or hit a conflict, and returns true if it
+    /// did. A late client cancel can hit a probe. A retry is safe outside a transaction, and inside
+    /// a block after the savepoint.
     fn asks_again(&mut self, code: &[u8]) -> bool {
         let to_sync =
             self.replies.pending.iter().any(|pending| matches!(pending, Pending::OwnSync));
@@ -292,14 +304,14 @@ impl<G: Gate> Session<G> {
         }
         probe.cancelled = true;
         self.freshness.probes_cancelled += 1;
-        // The server ignores the rest of it up to its Sync.
+        // The server skips the rest of the probe until Sync.
         while matches!(self.replies.pending.front(), Some(Pending::Own { .. })) {
             self.replies.pending.pop_front();
         }
         true
     }
 
-    /// The answer is complete.
+    /// Applies the result of a completed probe.
     pub(crate) fn probe_done(&mut self, cx: &mut Cx<'_>) {
         let asked = self.freshness.probe.take();
         if asked.as_ref().is_some_and(Probe::locks) {
@@ -336,7 +348,8 @@ impl<G: Gate> Session<G> {
         } else if what == What::Catalog
             && self.freshness.ask_again(self.gate.own_catalog_has_more(), cx.now)
         {
-            // What others have just made is looked at first, as for everybody.
+            // Reload the shared catalog first, so that tables just created by other sessions are
+            // classified.
             self.freshness.stale.awaiting_database = true;
             cx.out.effects.push(Effect::RefreshDatabase);
         }
@@ -369,7 +382,7 @@ impl<G: Gate> Session<G> {
 
     fn probe_failed(&mut self, reason: &str, cx: &mut Cx<'_>) {
         let text =
-            format!("the session's names cannot be read, so that nothing can be decided: {reason}");
+            format!("cannot decide statements because the session's name resolution state could not be read: {reason}");
         self.end_with(sqlstate::UNAVAILABLE, &text, EndReason::Unavailable, cx);
     }
 }

@@ -1,5 +1,7 @@
-//! How far a session is in a change that was approved before it runs (C4). What was sent counts once it has stayed: a step that failed or
-//! was undone has not run, and what others put in its place is not its work.
+//! Tracks a session's progress through a pre-approved change (C4).
+//!
+//! A statement counts only once it is committed. A failed or rolled-back statement has not run, and
+//! objects that other sessions created in its place are not its result.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,20 +13,20 @@ use crate::ahead::{ApprovedChange, Footing, Half, Sort, held_by};
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) change: Arc<ApprovedChange>,
-    /// How far the session is, with what the transaction at hand did.
+    /// The progress including the open transaction.
     pub(super) now: Reached,
-    /// How far it is for certain.
+    /// The committed progress.
     kept: Reached,
-    /// Whether what ran last was a part of it.
+    /// True if the last statement belonged to this change.
     pub(super) has_ran: bool,
 }
 
-/// How far a session is in a change.
+/// A position in a change, with the definitions produced so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Reached {
-    /// The place behind the last statement that ran here.
+    /// The index of the next statement to run.
     pub(super) next: usize,
-    /// What names stand for by what ran.
+    /// The definitions produced by the statements that have run.
     left: Footing,
 }
 
@@ -34,17 +36,17 @@ impl Progress {
         Self { change, now, kept, has_ran: false }
     }
 
-    /// The same in what is known of the change by now.
+    /// Keeps the progress and switches to the latest version of the change.
     pub(super) fn with(self, change: Arc<ApprovedChange>) -> Self {
         Self { change, ..self }
     }
 
-    /// What the transaction did has stayed.
+    /// Commits the progress of the transaction.
     pub(super) fn keep(&mut self) {
         self.kept.clone_from(&self.now);
     }
 
-    /// What the transaction did has not stayed, or not all of it.
+    /// Discards the progress of a transaction that was fully or partly rolled back.
     pub(super) fn go_back(&mut self) {
         self.now.clone_from(&self.kept);
         self.has_ran = false;
@@ -58,9 +60,11 @@ impl Progress {
         now.things.iter().all(|(thing, definition)| self.expects(thing) == Some(definition))
     }
 
-    /// What names stand for by the statement that `ran`, as far as it can be its own work: what it defines, and the columns and keys of
-    /// what it names. Behind a commit others may have been quicker than this look: then a relation that was there stays the same
-    /// one, and no code is taken for the statement's own.
+    /// Records the definitions that can be attributed to the statement that `ran`: the objects that
+    /// it defines, and the columns and keys of the relations that it names.
+    ///
+    /// After a commit, other sessions may have run DDL before the catalog was read. An existing
+    /// relation must then keep its identity, and no code is attributed to the statement.
     pub(super) fn leave(&mut self, ran: &StatementFacts, now: &Footing, committed: bool) {
         let last =
             |name: &str| name.rsplit('.').next().unwrap_or(name).trim_matches('"').to_owned();
@@ -68,7 +72,8 @@ impl Progress {
         let is_own = |thing: &Half| match now.sorts.get(thing) {
             Some((Sort::Shape, _)) => true,
             Some((Sort::Identity, name)) => {
-                // What could be created was not there, whatever was known when the change was asked for.
+                // A successful CREATE proves that the name was free, whatever it referred to when
+                // approval was requested.
                 let creates = ran.kinds.contains(&StatementKind::Create);
                 defined.contains(name) && (!committed || creates || self.expects(thing).is_none())
             }
@@ -84,7 +89,8 @@ impl Progress {
         self.now.left.things.extend(left);
     }
 
-    /// The place of these statements, where all before it have run here. Each runs once: what was undone is asked for again.
+    /// Returns the position of these statements if they are next in the change. Each position can
+    /// be used once, so a rolled-back statement needs a new approval.
     pub(super) fn place_of(&self, statements: &[[u8; 32]]) -> Option<usize> {
         let next = self.now.next;
         let places = next..next + statements.len();
@@ -93,7 +99,8 @@ impl Progress {
         (rest.starts_with(statements) && !places.into_iter().any(ran)).then_some(next)
     }
 
-    /// Whether approvers saw these rules hold these statements: one that was harmless then may do more by now.
+    /// Returns true if these rules also held these statements when approval was requested. A
+    /// statement that was harmless then may do more now.
     pub(super) fn was_held_so(&self, statements: &[[u8; 32]], rules: &[RuleId]) -> bool {
         let known = |rule: &RuleId, one: &[u8; 32]| {
             self.change.footing.things.contains_key(&held_by(one, rule.as_str()))
@@ -102,7 +109,7 @@ impl Progress {
     }
 }
 
-/// What held these statements, as it stands among the things that a change was approved on.
+/// Returns the `Footing` entries that record which rules held these statements.
 pub(super) fn held_with(statements: &[[u8; 32]], decision: &Decision) -> Vec<(Half, Half)> {
     if !matches!(decision.verdict, Verdict::Hold(_)) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Query: a text that runs by itself, once everything before it is answered.
+//! The simple query protocol. A Query is forwarded only after all earlier messages are answered.
 
 use std::sync::Arc;
 
@@ -13,10 +13,10 @@ use super::{Cx, Session};
 use crate::gate::{Gate, Permit, Ruling};
 use crate::write;
 
-/// Its text.
+/// The SQL of a Query message.
 pub(crate) struct Query<'m>(pub(crate) &'m [u8]);
 
-/// A ruling, and whether what runs under it is counted.
+/// The decision on a Query, and a flag for metering.
 pub(crate) struct Counted {
     ruling: Arc<Ruling>,
     metered: bool,
@@ -85,7 +85,7 @@ impl<G: Gate> Request<G> for Query<'_> {
 }
 
 impl<G: Gate> Session<G> {
-    /// Refuses a query with limits that cannot be sent as it is.
+    /// Refuses a query whose limits cannot be enforced in this form.
     fn unwrappable(&mut self, ruling: &Ruling) -> Option<Arc<Ruling>> {
         let (what, next) = self.why_unwrappable(ruling)?;
         Some(self.gate.refuse(sqlstate::REFUSED, what, next))
@@ -98,14 +98,15 @@ impl<G: Gate> Session<G> {
         }
         if self.replies.series_open && self.needs_wrap(facts) {
             return Some((
-                "rows that a statement changes cannot be counted in the middle of a series of the extended protocol",
+                "changed rows cannot be counted in the middle of an extended-query series",
                 "send Sync first",
             ));
         }
-        // Nobody else's statement of the name can be closed inside of the count.
+        // Another session's statement with the same name cannot be closed while a statement is
+        // metered.
         (facts.names_statements() && !self.backend_is_own()).then_some((
-            "PREPARE and DEALLOCATE with limits cannot be counted in shared connections",
-            "prepare it by the driver's own means",
+            "limits cannot be enforced for PREPARE and DEALLOCATE on pooled connections",
+            "use the driver's prepared statements instead",
         ))
     }
 

@@ -1,4 +1,4 @@
-//! The records of a session's statements: who it is, how they are numbered, and the intent before the effect.
+//! Numbers a session's statements and writes their intent records.
 
 use writ_audit::{
     BindValueRef, BindValuesRef, Effect as RecordEffect, EncodedSession, IntentRef, ProtocolKind,
@@ -12,7 +12,7 @@ use crate::frame::{self, Bound};
 use crate::gate::Ruling;
 use crate::outbox::JournalFull;
 
-/// What an intent needs beside the ruling.
+/// The fields of an intent that do not come from the `Ruling`.
 pub(crate) struct IntentParts<'a> {
     pub(crate) protocol: ProtocolKind,
     pub(crate) effect: RecordEffect,
@@ -20,21 +20,21 @@ pub(crate) struct IntentParts<'a> {
     pub(crate) bind: Option<Bound<'a>>,
 }
 
-/// Writes what a session does into its journal.
+/// Writes a session's audit records to its journal.
 #[derive(Debug)]
 pub(crate) struct Recorder {
-    /// Apart: it is seldom looked at.
+    /// Boxed, because it is rarely used.
     pub(crate) profile: Box<SessionProfile>,
     encoded: EncodedSession,
-    /// How many statements were decided.
+    /// The number of statements decided.
     pub(crate) statement_count: u64,
-    /// The journal is on the disk up to this record.
+    /// The sequence number up to which the journal is durable.
     pub(crate) durable: u64,
     pub(crate) scratch: Scratch,
 }
 
 impl Recorder {
-    /// For the session of `profile`.
+    /// Creates a recorder for the session of `profile`.
     pub(crate) fn new(profile: SessionProfile) -> Self {
         Self {
             encoded: EncodedSession::from(&profile),
@@ -49,7 +49,7 @@ impl Recorder {
         format!("{}-{number}", self.profile.session)
     }
 
-    /// Numbers the next statement.
+    /// Allocates the next statement number.
     #[inline]
     pub(crate) fn next_number(&mut self) -> u64 {
         self.statement_count += 1;
@@ -85,13 +85,14 @@ impl Recorder {
     }
 }
 
-/// Room for what records are made of, used again for each.
+/// Buffers that are reused for every record.
 #[derive(Debug)]
 pub(crate) struct Scratch {
-    /// Begins with the session's id and a dash, whatever follows.
+    /// The statement id. It always starts with the session id and a dash.
     pub(crate) id: String,
     prefix_bytes: usize,
-    /// The statement that `id` names: an outcome mostly follows its own intent.
+    /// The statement number in `id`. An outcome usually follows its own intent, so `id` can be
+    /// reused.
     named: Option<u64>,
     encoded: EncodedBinds,
 }
@@ -100,13 +101,13 @@ pub(crate) struct Scratch {
 struct EncodedBinds(Vec<u8>);
 
 impl Scratch {
-    /// For the records of one session.
+    /// Creates the buffers for one session.
     pub(crate) fn new(session: &SessionId) -> Self {
         let id = format!("{session}-");
         Self { prefix_bytes: id.len(), id, named: None, encoded: EncodedBinds::default() }
     }
 
-    /// The id of the session's statement `number`.
+    /// Sets `id` to the id of statement `number`.
     pub(crate) fn name(&mut self, number: u64) {
         if self.named.replace(number) != Some(number) {
             self.id.truncate(self.prefix_bytes);
@@ -116,7 +117,7 @@ impl Scratch {
 }
 
 impl EncodedBinds {
-    /// What is recorded of a Bind message's values.
+    /// Encodes a Bind message's values for the record.
     fn binds(&mut self, redact: bool, bind: Option<Bound<'_>>) -> BindValuesRef<'_> {
         let Some(bound) = bind else { return BindValuesRef::None };
         let tail = bound.tail;

@@ -1,4 +1,5 @@
-//! What the server still owes an answer for, and where it stands: its transaction, and the series of messages that it is in.
+//! Tracks the server's protocol state: pending replies, the transaction status, and the current
+//! series of extended-query messages.
 
 use std::collections::VecDeque;
 
@@ -15,17 +16,17 @@ pub(crate) enum Transaction {
     Failed,
 }
 
-/// COPY in the client's direction.
+/// The state of COPY FROM STDIN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CopyIn {
     No,
     Running,
 }
 
-/// The server's side of the conversation, as far as it has answered.
+/// The server's protocol state, as of its last reply.
 #[derive(Debug)]
 pub(crate) struct Replies {
-    /// What was forwarded and is not answered yet, in order.
+    /// The forwarded messages that are not answered yet, in order.
     pub(crate) pending: VecDeque<Pending>,
     pub(crate) transaction: Transaction,
     /// The server ignores everything until Sync.
@@ -51,13 +52,13 @@ impl Default for Replies {
 }
 
 impl Replies {
-    /// Whether nothing is due, no transaction is open, and no series of messages.
+    /// Returns true if no reply is pending, and no transaction or series is open.
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         self.pending.is_empty() && self.transaction == Transaction::Idle && !self.series_open
     }
 
-    /// Has the server send what it holds back.
+    /// Sends Flush if the server may be buffering replies.
     #[inline]
     pub(crate) fn flush(&mut self, cx: &mut Cx<'_>) {
         if !self.flushed {
@@ -66,7 +67,8 @@ impl Replies {
         }
     }
 
-    /// Whether everything forwarded is answered; a simple query starts only then.
+    /// Returns true if every forwarded message has been answered. Otherwise flushes. A simple query
+    /// starts only after this.
     #[inline]
     pub(crate) fn drained(&mut self, cx: &mut Cx<'_>) -> bool {
         if self.pending.is_empty() {
@@ -76,22 +78,22 @@ impl Replies {
         false
     }
 
-    /// A message of the extended protocol was forwarded.
+    /// Records that an extended-query message was forwarded.
     #[inline]
     pub(crate) fn in_series(&mut self) {
         self.series_open = true;
         self.flushed = false;
     }
 
-    /// A Query or FunctionCall was forwarded, which ends the series before it. What comes behind it begins another one, before
-    /// it is answered.
+    /// Records a forwarded Query or FunctionCall, which ends the current series. Later messages
+    /// start a new series even before it is answered.
     #[inline]
     pub(crate) fn push_query(&mut self, run: Running) {
         self.pending.push_back(Pending::Query(run));
         (self.series_open, self.flushed) = (false, true);
     }
 
-    /// Whether a statement is on its way, and so may ask for data or send rows.
+    /// Returns true if a statement is in flight, and so may request COPY data or return rows.
     #[inline]
     pub(crate) fn copy_may_come(&self) -> bool {
         let runs =
@@ -99,23 +101,25 @@ impl Replies {
         self.pending.iter().any(runs)
     }
 
-    /// Whether the server refuses whatever comes but the transaction's end.
+    /// Returns true if the transaction is known to have failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.transaction == Transaction::Failed && !self.is_undecided()
     }
 
-    /// Whether something is on its way that may end a transaction, or make it fail.
+    /// Returns true if a message in flight may end the transaction or make it fail.
     fn is_undecided(&self) -> bool {
         self.pending.iter().any(|p| matches!(p, Pending::Sync | Pending::Query(_)))
     }
 
-    /// Whether the server may refuse whatever comes: its transaction has failed, or it is not known yet how it goes.
+    /// Returns true if the transaction has failed or its status is not known yet.
     pub(crate) fn may_have_failed(&self) -> bool {
         self.transaction == Transaction::Failed || self.is_undecided()
     }
 
-    /// E1: whether a message of an earlier series, which the server may skip or refuse, changes what the name stands for:
-    /// only its answer tells, which its Sync makes the server send. What the same series changes is skipped together with what follows.
+    /// Returns true if a pending message from an earlier series redefines the name (E1).
+    ///
+    /// The server may reject or skip that message, so only its reply settles the name. A message in
+    /// the same series does not count, because a failure also skips everything after it.
     #[inline]
     pub(crate) fn is_unsettled(&self, names: impl Fn(&Undo) -> bool) -> bool {
         let sets = |pending: &Pending| pending.assumed().is_some_and(&names);
@@ -123,27 +127,28 @@ impl Replies {
         self.pending.iter().skip(at).any(|pending| matches!(pending, Pending::Sync))
     }
 
-    /// The same of a statement's name.
+    /// Calls `is_unsettled` for the name of a prepared statement.
     #[inline]
     pub(crate) fn statement_unsettled(&self, name: &[u8]) -> bool {
         self.is_unsettled(|undo| undo.statement() == Some(name))
     }
 
-    /// Whether an answer is due that may end portals, to a message from the one at `at` on. The server is made to send it.
+    /// Returns true if a pending message at index `at` or later may drop portals. Makes sure that
+    /// the server sends its reply.
     #[inline]
     pub(crate) fn awaits_end_of_portals(&mut self, at: usize, cx: &mut Cx<'_>) -> bool {
         let last = self.pending.iter().skip(at).rfind(|pending| pending.may_end_portals());
         match last {
             None => return false,
-            // They make it send what it has.
+            // These messages flush the server's output.
             Some(Pending::Sync | Pending::Query(_)) => {}
             Some(_) => self.flush(cx),
         }
         true
     }
 
-    /// The server ignores Syncs while it copies in: those that were sent behind what began the COPY are lost on it, and the
-    /// series that they would have ended goes on.
+    /// Removes the pending Syncs when COPY FROM STDIN starts. The server ignores them, so their
+    /// series stays open.
     pub(crate) fn drop_syncs(&mut self) {
         let before = self.pending.len();
         self.pending.retain(|pending| !matches!(pending, Pending::Sync));

@@ -1,4 +1,4 @@
-//! Statements on their way, and the records about them: the intent before the effect, the outcome after it.
+//! Statements in flight, and their outcome records.
 
 use std::sync::Arc;
 
@@ -20,13 +20,13 @@ pub(crate) struct Running {
     pub(crate) started: Timestamp,
     pub(crate) ruling: Arc<Ruling>,
     pub(crate) rows: u64,
-    /// The row limit of its Execute; 0: none.
+    /// The row limit of its Execute, or 0 for no limit.
     pub(crate) row_limit: u32,
     pub(crate) sqlstate: Option<String>,
     pub(crate) tag: SmolStr,
-    /// What the client sees instead of the server's own error.
+    /// The error that the client sees in place of the server's.
     pub(crate) refusal: Option<Box<Message>>,
-    /// Its intent is written: an outcome is due.
+    /// True if its intent was written, so that it needs an outcome.
     pub(crate) recorded: bool,
 }
 
@@ -78,9 +78,9 @@ impl<G: Gate> Session<G> {
         self.usage.end_meter(run.number);
     }
 
-    /// The session is over: what is still on its way gets an outcome that says so.
+    /// Records every statement still in flight as cancelled when the session ends.
     pub(crate) fn finish_abandoned(&mut self, cx: &mut Cx<'_>) {
-        // What its client was told, it was told of the statement that ran.
+        // The error that ended the session is also the running statement's error.
         let put_out =
             matches!(self.ended, Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained));
         self.finish_bound(cx);

@@ -1,7 +1,7 @@
-//! Results with columns that nobody knows: their values are looked through as they pass (see [`crate::screen`]).
+//! Applies screening to results as they are forwarded (see [`crate::screen`]).
 //!
-//! Which columns a result has says its RowDescription. A simple query's comes by itself; before an Execute the edge asks
-//! for the portal's own, and keeps the answer.
+//! Screening needs the result's RowDescription. A simple query always returns one. Before an
+//! Execute, the edge sends its own Describe for the portal and hides the reply from the client.
 
 use std::sync::Arc;
 
@@ -17,43 +17,44 @@ use crate::outbox::EndReason;
 use crate::screen::{self, Plan, SCREENED_ROW_BYTES_MAX, Screen};
 use crate::write;
 
-/// What a session keeps for screening.
+/// A session's screening state.
 #[derive(Debug, Default)]
 pub(crate) struct Screening {
-    /// The columns of the result that is passing.
+    /// The screening plan for the current result.
     plan: Plan,
-    /// Few sessions have any.
+    /// Boxed, because few sessions need it.
     kept: Option<Box<Kept>>,
-    /// Whether the COPY that is passing is binary.
+    /// True if the current COPY uses binary format.
     binary_copy: bool,
     /// The client was told that notifications are masked.
     pub(crate) told: bool,
 }
 
-/// What later statements may bring back of earlier ones.
+/// Data from earlier statements that later statements may return.
 #[derive(Debug, Default)]
 struct Kept {
-    /// What the cursors of this session are screened for, all together: FETCH names no relation.
+    /// The combined screening of all of the session's cursors. FETCH names no relation.
     cursors: Option<Arc<Screen>>,
-    /// What was stored from screened columns, which may be somewhere that is not known: in a temporary table.
+    /// The screening for data copied from screened columns to an untracked place, such as a
+    /// temporary table.
     stored: Option<Arc<Screen>>,
     taken: Taken,
 }
 
 impl Screening {
-    /// What is open of columns that the principal may lose the right to see.
+    /// Returns the session's open cursors and stored values, if it has any.
     pub(crate) fn taken(&mut self) -> Option<&mut Taken> {
         self.kept.as_deref_mut().map(|kept| &mut kept.taken)
     }
 
-    /// The same, where something is about to be.
+    /// Like `taken`, but creates the state if necessary.
     pub(crate) fn take(&mut self) -> &mut Taken {
         &mut self.kept.get_or_insert_default().taken
     }
 }
 
 impl<G: Gate> Session<G> {
-    /// What the results of a statement are screened for; `None`: they pass as they are.
+    /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
     pub(crate) fn screen_of(&self, ruling: &Ruling) -> Option<Arc<Screen>> {
         if ruling.screen.is_some() {
             return ruling.screen.clone();
@@ -64,7 +65,7 @@ impl<G: Gate> Session<G> {
         fetched.or(kept.stored.as_ref()).map(Arc::clone)
     }
 
-    /// What a message that comes now is screened for.
+    /// Returns the screening for the next server message, which has this tag.
     pub(crate) fn screened_now(&self, tag: u8) -> Option<Arc<Screen>> {
         if !matches!(tag, b'D' | b'd' | b'T' | b'H') {
             return None;
@@ -75,12 +76,13 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Whether a message that is screened has come in full.
+    /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
+    /// large.
     pub(crate) fn has_whole(&mut self, header: Header, rest: &[u8], cx: &mut Cx<'_>) -> bool {
         let bytes = header.total;
         if bytes > SCREENED_ROW_BYTES_MAX {
             let text = format!(
-                "a row of {bytes} bytes is too large to be looked through for what may not be seen"
+                "a row of {bytes} bytes is too large to be screened for sensitive values"
             );
             self.end_with(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
             return false;
@@ -88,8 +90,8 @@ impl<G: Gate> Session<G> {
         rest.len() >= bytes
     }
 
-    /// A cursor is declared whose rows are screened when they are fetched, or something is stored that is screened when
-    /// it is read again.
+    /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
+    /// are screened when they are read later.
     pub(crate) fn note_screened(&mut self, ruling: &Ruling) {
         let Some(screen) = ruling.screen.as_deref() else { return };
         let facts = &ruling.facts;
@@ -102,7 +104,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Asks what columns a portal has, before its Execute is sent.
+    /// Sends Describe for a portal before its Execute, if its results are screened.
     pub(crate) fn describe_screened(&mut self, portal: &[u8], ruling: &Ruling, cx: &mut Cx<'_>) {
         if self.screen_of(ruling).is_some() {
             write::describe_portal(portal, cx.out.control());
@@ -110,7 +112,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The answer to our own Describe.
+    /// Handles the reply to the edge's own Describe.
     pub(crate) fn own_description(&mut self, tag: u8, body: &[u8]) {
         self.replies.pending.pop_front();
         // The Execute that asked for it comes next.
@@ -126,7 +128,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// One whole message of a screened result.
+    /// Screens and forwards one complete message.
     pub(crate) fn screened_frame(&mut self, screen: &Screen, whole: &[u8], cx: &mut Cx<'_>) {
         let start = cx.out.to_client.len();
         self.put(whole, cx);

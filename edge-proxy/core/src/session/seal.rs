@@ -1,10 +1,11 @@
-//! What was approved is what runs (C4): the last look before an approved statement goes on.
+//! The final check that an approved statement still means what was approved (C4).
 //!
-//! Others may replace a view or a function at any moment, and with an open transaction they choose the moment: whoever has
-//! locked a relation decides when the statement finds out what its name stands for. So the server is first made to lock
-//! what the statement names, by preparing it, and then its catalog is read. What the names stand for can change no more, and
-//! the statement goes on in the same transaction if that is what was approved. Functions know no locks: one that is replaced
-//! after this look may still be run.
+//! Another session can replace a view or a function at any time, and by holding a lock it can
+//! control when the statement resolves its names. The edge therefore prepares the statement first,
+//! which makes the server lock the relations that it uses, and then reads the catalog. If the
+//! definitions match the approval, the statement runs in the same transaction.
+//!
+//! Functions cannot be locked. One that is replaced after this check may still run.
 
 use writ_audit::ProtocolKind;
 use writ_model::facts::Copies;
@@ -22,39 +23,40 @@ use crate::frame;
 use crate::gate::{Gate, Permit, Ruling, Stamp};
 use crate::write;
 
-/// How far the last look is.
+/// The state of the final check.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) enum Seal {
-    /// It has not begun.
+    /// The check has not started.
     #[default]
     Open,
-    /// The server was asked to lock.
+    /// The server is taking the locks.
     Locking,
-    /// The server has locked, and its catalog is being read.
+    /// The locks are held, and the catalog is being read.
     Reading,
-    /// What the names stand for stays so to the end of the transaction.
+    /// The definitions are fixed until the end of the transaction.
     Done,
-    /// It could not be done, and why.
+    /// The check failed for this reason.
     Failed(String),
 }
 
-/// Whether the server looks up what a statement names when it is bound. Others, such as TRUNCATE, it takes apart when they run.
+/// Returns true if the server resolves the statement's names at Bind. Utility statements such as
+/// TRUNCATE resolve them when they run.
 fn is_planned(facts: &StatementFacts) -> bool {
     use StatementKind as K;
     let planned = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
     facts.executes.is_empty() && facts.kinds.iter().all(planned)
 }
 
-/// What a request for an approval was made on.
+/// The basis on which approval was requested.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct AskedOn {
     pub(super) basis: BasisDigest,
-    /// When it was last compared.
+    /// The stamp at which the basis was last verified.
     stamp: Stamp,
 }
 
 impl<G: Gate> Session<G> {
-    /// The texts of the prepared statements that a text executes, in the order of their names.
+    /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
     pub(crate) fn executed_texts(&self, ruling: &Ruling) -> Vec<&[u8]> {
         let mut texts: Vec<&[u8]> = Vec::new();
         for name in &ruling.facts.executes {
@@ -66,13 +68,14 @@ impl<G: Gate> Session<G> {
         texts
     }
 
-    /// What a held statement is decided on now.
+    /// Returns the current basis of a held statement.
     pub(crate) fn asked_on(&self, ruling: &Ruling) -> AskedOn {
         let basis = self.gate.basis(ruling, &self.executed_texts(ruling));
         AskedOn { basis, stamp: self.gate.stamp() }
     }
 
-    /// E5: whether what an approval was asked for on still stands, whatever else has changed.
+    /// Returns true if the basis of an approval request is unchanged, whatever else has changed
+    /// (E5).
     pub(crate) fn still_stands(&self, asked_on: &mut AskedOn, ruling: &Ruling) -> bool {
         if asked_on.stamp == self.gate.stamp() {
             return true;
@@ -85,7 +88,8 @@ impl<G: Gate> Session<G> {
         stands
     }
 
-    /// Whether nothing that the statement names can change any more. `None`: not known yet.
+    /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
+    /// change, and `None` while the check is pending.
     pub(crate) fn sealed(
         &mut self,
         seal: &mut Seal,
@@ -96,7 +100,7 @@ impl<G: Gate> Session<G> {
         match std::mem::take(seal) {
             Seal::Open => {
                 let Some(texts) = self.gate.locks(ruling) else { return Some(Ok(())) };
-                // A portal's query or change was planned, and so has its locks, once its Bind is answered.
+                // A query or DML statement in a portal holds its locks once its Bind is answered.
                 if !self.replies.drained(cx) {
                     return None;
                 }
@@ -138,7 +142,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The last look for a text that keeps what it reads, and ends its transaction by itself: nothing of it can be undone.
+    /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
+    /// that it cannot be rolled back afterwards.
     pub(crate) fn seal_for(&mut self, ruling: &Ruling, cx: &mut Cx<'_>) -> Bounds {
         if !(ends_transactions(&ruling.facts) && self.may_be_undone(&ruling.facts)) {
             return Bounds::Kept;
@@ -146,7 +151,7 @@ impl<G: Gate> Session<G> {
         if ruling.facts.rows.copies == Copies::KeptBehindEnd {
             return Bounds::Refused(self.gate.refuse(
                 sqlstate::REFUSED,
-                "the text ends a transaction, and keeps what it reads after that",
+                "the query string ends a transaction and then stores data that it reads",
                 "send the COMMIT or ROLLBACK by itself, then the rest",
             ));
         }
@@ -164,8 +169,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Has the server prepare texts and forget them: their locks stay to the end of the transaction, which the statement
-    /// itself ends. Returns whether there is something to wait for.
+    /// Prepares and closes `texts` to take their locks, which last until the end of the
+    /// transaction. Returns true if there are replies to wait for.
     fn lock(&mut self, texts: &[String], cx: &mut Cx<'_>) -> bool {
         let utf8 = self.server_reads_utf8();
         let readable = |text: &String| match utf8 || text.is_ascii() {
@@ -181,7 +186,7 @@ impl<G: Gate> Session<G> {
             write::parse(PROBE, text.as_bytes(), &[], out);
             write::close(b'S', PROBE, out);
         }
-        // A Sync would end the transaction, where the client has none open.
+        // Use Flush, because Sync would end an implicit transaction.
         write::bare(b'H', out);
         let replies = 2 * texts.len();
         self.replies.pending.extend((1..=replies).map(|at| Pending::Own { last: at == replies }));
@@ -189,7 +194,7 @@ impl<G: Gate> Session<G> {
         true
     }
 
-    /// Reads what the names stand for: this session's own definitions too, where it has some that nobody else sees.
+    /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
     fn read_definitions(&mut self, cx: &mut Cx<'_>) {
         if self.freshness.stale.catalog_in_transaction {
             self.freshness.stale.catalog = true;
@@ -207,23 +212,25 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The server refuses to prepare what was approved.
+    /// Handles a server error while the locks are being taken.
     pub(crate) fn lock_failed(&mut self, body: &[u8], cx: &mut Cx<'_>) {
         let said = frame::error_field(body, b'M').unwrap_or_default();
-        let reason = format!("the database says: {}", String::from_utf8_lossy(said));
+        let reason = format!("the database reported: {}", String::from_utf8_lossy(said));
         if let Some(seal) = self.seal() {
             *seal = Seal::Failed(reason);
         }
-        // The server ignores the rest of it up to a Sync.
+        // The server skips the rest of the probe until Sync.
         self.replies.pending.retain(|pending| !matches!(pending, Pending::Own { .. }));
         self.replies.pending.push_back(Pending::OwnSync);
         write::bare(b'S', cx.out.control());
         (self.replies.series_open, self.replies.flushed) = (false, true);
     }
 
-    /// The catalog could not be read after [`crate::Effect::RefreshDatabase`]. Call [`Session::on_client`] afterwards: names that
-    /// are not known stay closed (E2), what was approved does not run unseen, and after a definition of this session's own
-    /// nothing is decided on the old catalog.
+    /// Reports that [`crate::Effect::RefreshDatabase`] failed. Call [`Session::on_client`]
+    /// afterwards.
+    ///
+    /// The session fails closed. Unknown names stay opaque (E2), an approved statement does not run
+    /// unchecked, and nothing is decided on a catalog that is missing the session's own DDL.
     pub fn on_database_unread(&mut self) {
         self.freshness.stale.awaiting_database = false;
         self.note_unread();
@@ -234,16 +241,18 @@ impl<G: Gate> Session<G> {
         if let Some(seal) = self.seal()
             && *seal == Seal::Reading
         {
-            *seal = Seal::Failed("what its names stand for could not be read".to_owned());
+            *seal = Seal::Failed("the definitions of the objects that it uses could not be read".to_owned());
         }
     }
 
-    /// Whether the server works for a statement that is about to run, and may wait for others' locks.
+    /// Returns true if the server is taking locks for a statement, and so may be blocked by other
+    /// sessions.
     pub(crate) fn is_locking(&self) -> bool {
         self.freshness.probe.as_ref().is_some_and(Probe::locks)
     }
 
-    /// Whether the server has locks in a transaction that a Sync of ours would end.
+    /// Returns true if the locks are held in an implicit transaction, which a Sync from the edge
+    /// would end.
     pub(crate) fn has_locks_to_keep(&self) -> bool {
         let seal = match &self.admission {
             Some(Admission::Held(held)) => Some(&held.seal),

@@ -1,12 +1,12 @@
-//! Settings by which an approved text may do something else than what was approved (C4).
+//! Tracks session settings that can change the meaning of an approved statement (C4).
 
 use std::collections::VecDeque;
 
 use writ_model::StatementFacts;
 use writ_model::facts::RelationUse;
 
-/// Settings by which no text does anything else: how long it may take, how it is planned, what is logged, and what is bound to
-/// the approval itself. All others may give an approved text another meaning.
+/// The settings that cannot change a statement's meaning: timeouts, planner and logging options,
+/// and those that the approval is bound to. Any other setting can.
 const HARMLESS: [&str; 24] = [
     "application_name",
     "check_function_bodies",
@@ -33,11 +33,12 @@ const HARMLESS: [&str; 24] = [
     "synchronous_commit",
     "work_mem",
 ];
-/// The same by their beginnings.
+/// The prefixes of further harmless settings.
 const HARMLESS_PREFIXES: [&str; 7] =
     ["cpu_", "enable_", "jit", "log_", "max_parallel_", "parallel_", "transaction_"];
 
-/// Whether an approved text may do something else under another value of a setting. A program's own ones are for code to read.
+/// Returns true if a setting can change the meaning of an approved statement. Custom settings
+/// always can, because code reads them.
 #[must_use]
 pub fn is_meaningful(setting: &str) -> bool {
     let is_own = setting.contains('.');
@@ -46,7 +47,7 @@ pub fn is_meaningful(setting: &str) -> bool {
             && !HARMLESS_PREFIXES.iter().any(|prefix| setting.starts_with(prefix))
 }
 
-/// Functions that say something of the session that calls them: a change that somebody else reads beforehand must not depend on it.
+/// Functions that return session state. A pre-approved change must not depend on them.
 const OF_SESSION: [&str; 7] = [
     "current_query",
     "current_setting",
@@ -56,7 +57,7 @@ const OF_SESSION: [&str; 7] = [
     "lastval",
     "show_all_settings",
 ];
-/// The server's functions called `pg_…` that say nothing of sessions, by their beginnings. Most others do.
+/// The prefixes of the `pg_…` functions that return no session state. Most others do.
 const NOT_OF_SESSION: [&str; 14] = [
     "pg_advisory_",
     "pg_char_to_encoding",
@@ -73,7 +74,8 @@ const NOT_OF_SESSION: [&str; 14] = [
     "pg_table_size",
     "pg_typeof",
 ];
-/// What the server says of a database in relations of its own: its definitions. Others say what sessions do, and what they have set.
+/// The system relations that describe only definitions. Others expose the activity and settings of
+/// sessions.
 const OF_DATABASE: [&str; 24] = [
     "pg_attrdef",
     "pg_attribute",
@@ -101,7 +103,7 @@ const OF_DATABASE: [&str; 24] = [
     "pg_views",
 ];
 
-/// Whether a statement is given what its caller may have set beforehand, or what other sessions do.
+/// Returns true if a statement reads its session's settings or the activity of other sessions.
 pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
     let says = |name: &str| {
         let is_other = || !NOT_OF_SESSION.iter().any(|prefix| name.starts_with(prefix));
@@ -114,20 +116,24 @@ pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
     facts.functions.iter().any(calls) || facts.reads.iter().any(shows)
 }
 
-/// Functions of `pg_trgm` and `isn` that set by what others compare, without a SET.
+/// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
 const SETTERS: [&str; 2] = ["set_limit", "isn_weak"];
-/// So many texts that set something are shown to approvers: the newest.
+/// The maximum number of setting statements to show to approvers. The newest are kept.
 const SHOWN_MAX: usize = 16;
-/// A longer text that sets something is shown by its length, in bytes.
+/// The maximum length in bytes of a setting statement to show. For a longer one, only its length is
+/// shown.
 const TEXT_BYTES_MAX: usize = 1_024;
 
-/// What a session has set by which texts do something else. An approver has to see it: the text alone does not say what it does. None
-/// takes another's place, whatever it names: it may have failed, or been undone.
+/// The statements in a session that changed a meaningful setting.
+///
+/// Approvers must see them, because the held SQL alone does not show what it does. A later
+/// statement does not replace an earlier one for the same setting, because it may have failed or
+/// been rolled back.
 #[derive(Debug, Default)]
 pub(crate) struct Otherwise {
-    /// In their order, each where it came last.
+    /// The distinct statements, ordered by their last occurrence.
     texts: VecDeque<Box<str>>,
-    /// Whether there were more.
+    /// True if older statements were dropped.
     more: bool,
 }
 
@@ -136,7 +142,7 @@ impl Otherwise {
         self.texts.is_empty()
     }
 
-    /// A text is on its way, which may set something.
+    /// Records a forwarded statement if it changes a meaningful setting.
     #[inline]
     pub(crate) fn note_text(&mut self, facts: &StatementFacts, text: &[u8]) {
         if !facts.settings.is_empty() || !facts.functions.is_empty() {
@@ -154,11 +160,11 @@ impl Otherwise {
         }
     }
 
-    /// `text` sets something.
+    /// Records a statement that changes a meaningful setting.
     pub(crate) fn note(&mut self, text: &str) {
         let text: Box<str> = match text.len() {
             0..=TEXT_BYTES_MAX => text.trim_end_matches([';', ' ', '\n']).into(),
-            long => format!("-- settings, by a text of {long} bytes").into(),
+            long => format!("-- settings changed by a statement of {long} bytes").into(),
         };
         self.texts.retain(|known| *known != text);
         self.texts.push_back(text);
@@ -168,7 +174,7 @@ impl Otherwise {
         }
     }
 
-    /// What approvers read above a statement.
+    /// Returns the preamble that approvers see above a held statement.
     pub(crate) fn shown(&self) -> String {
         if self.is_empty() {
             return String::new();
@@ -176,7 +182,7 @@ impl Otherwise {
         let more = if self.more { "-- and earlier ones, which are not shown\n" } else { "" };
         let texts: Vec<&str> = self.texts.iter().map(|text| &**text).collect();
         format!(
-            "-- set before in this session, and changes what texts do:\n{more}{};\n\n",
+            "-- earlier settings in this session that affect what statements do:\n{more}{};\n\n",
             texts.join(";\n")
         )
     }

@@ -1,8 +1,8 @@
-//! The way of a statement through the session: every message that prepares, binds or runs something takes the same steps in
-//! the same order, and there is no other way to the server (E1).
+//! The pipeline for statements. Every message that prepares, binds or runs SQL passes the same
+//! steps in the same order, and there is no other path to the server (E1).
 //!
-//! Where a step has to wait, the message stays in the client's buffer, and all steps are taken again once something happened:
-//! what was waited for may have changed what the earlier ones found.
+//! If a step has to wait, the message stays in the client's buffer. All steps run again after the
+//! next event, because it may have changed the results of earlier steps.
 
 use std::sync::Arc;
 
@@ -17,48 +17,48 @@ use super::{Cx, Session};
 use crate::frame;
 use crate::gate::{Gate, Permit, Ruling};
 
-/// Whether what a statement may take of a limit can be counted.
+/// The result of checking that a statement's limits can be enforced.
 pub(crate) enum Bounds {
-    /// It can, or nothing has to be.
+    /// The limits can be enforced, or there are none.
     Kept,
-    /// What is on its way has to be answered first.
+    /// The pending replies must arrive first.
     Wait,
-    /// It cannot.
+    /// The limits cannot be enforced.
     Refused(Arc<Ruling>),
 }
 
-/// A message that is about a statement. Its methods are the steps, in their order.
+/// A client message that concerns a statement. The methods are the pipeline's steps, in order.
 pub(crate) trait Request<G: Gate>: Sized {
-    /// How it is recorded where it is refused.
+    /// The protocol kind to record if the message is refused.
     const PROTOCOL: ProtocolKind;
-    /// What holds for it now.
+    /// The result of the decision step.
     type Ruled;
-    /// What is on its way with it.
+    /// The result of the admission step, which is tracked while the message is in flight.
     type Run;
 
-    /// The name that it gives, where it gives one.
+    /// Returns the statement or portal name that the message defines, if any.
     fn new_name(&self) -> &[u8] {
         b""
     }
 
-    /// Whether everything is answered that may change what it is about: of a text that runs by itself all that was forwarded, in
-    /// a series what gives its name a meaning.
+    /// Returns true if no pending reply can affect this message. A simple query waits for all
+    /// replies. An extended-query message waits only for those that affect its name.
     fn is_settled(&self, session: &mut Session<G>, cx: &mut Cx<'_>) -> bool;
 
-    /// Whether the server was asked what texts mean now, and the configuration is the newest.
+    /// Returns true if the name resolution state and the configuration are current.
     fn is_fresh(&self, session: &mut Session<G>, cx: &mut Cx<'_>) -> bool;
 
-    /// Decides. `Err`: it is refused. `None`: not known yet.
+    /// Decides the message. Returns `Err` with a refusal, or `None` if the decision is pending.
     fn ruled(
         &self,
         session: &mut Session<G>,
         cx: &mut Cx<'_>,
     ) -> Option<Result<Self::Ruled, Arc<Ruling>>>;
 
-    /// Whether what it may take can be counted.
+    /// Checks that the message's limits can be enforced.
     fn bounds(&self, session: &mut Session<G>, ruled: &mut Self::Ruled, cx: &mut Cx<'_>) -> Bounds;
 
-    /// Approved where it has to be, and recorded (C4, E6).
+    /// Obtains approval if it is required, and writes the intent (C4, E6).
     fn admitted(
         &self,
         session: &mut Session<G>,
@@ -66,7 +66,8 @@ pub(crate) trait Request<G: Gate>: Sized {
         cx: &mut Cx<'_>,
     ) -> Admit<Self::Run>;
 
-    /// Forwards it, with what was found and what is on its way. `whole`: its bytes.
+    /// Forwards the message. `found` has the results of the earlier steps, and `whole` the
+    /// message's bytes.
     fn send(
         self,
         session: &mut Session<G>,
@@ -78,7 +79,7 @@ pub(crate) trait Request<G: Gate>: Sized {
 }
 
 impl<G: Gate> Session<G> {
-    /// A whole message about a statement.
+    /// Handles a complete Query, Parse, Bind, Execute or FunctionCall message.
     pub(crate) fn client_request(&mut self, tag: u8, whole: &[u8], cx: &mut Cx<'_>) -> Step {
         let body = frame::body(whole);
         let taken = match tag {
@@ -91,13 +92,13 @@ impl<G: Gate> Session<G> {
         taken.unwrap_or_else(|| self.malformed(tag, cx))
     }
 
-    /// Takes a request through all steps.
+    /// Runs a request through the pipeline.
     fn take_through<R: Request<G>>(&mut self, request: R, whole: &[u8], cx: &mut Cx<'_>) -> Step {
         if !request.new_name().is_ascii() {
             let refused = self.unsure_name();
             return self.refuse_series(&refused, ProtocolKind::Parse, cx);
         }
-        // Nothing is on its way whose answer may change what it is about,
+        // No pending reply can affect the message,
         if !request.is_settled(self, cx) {
             return Step::Wait;
         }
@@ -111,7 +112,7 @@ impl<G: Gate> Session<G> {
             Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
             Some(Ok(ruled)) => ruled,
         };
-        // and whatever it may take of a limit can be counted.
+        // and the statement's limits can be enforced.
         match request.bounds(self, &mut ruled, cx) {
             Bounds::Kept => {}
             Bounds::Wait => return Step::Wait,
@@ -162,7 +163,8 @@ impl<G: Gate> Session<G> {
         Step::Wait
     }
 
-    /// E4: the server refuses in the message's place.
+    /// Sends a failing message in place of the refused one, so that the server raises the error
+    /// (E4).
     pub(crate) fn send_refused(&mut self, tag: u8, run: Running, cx: &mut Cx<'_>) {
         self.note_sent(cx.now);
         match tag {

@@ -1,5 +1,8 @@
-//! What a session took while it had other rights: cursors that are open, and temporary tables. A FETCH is decided with the
-//! rights of now (E3), although its rows were made when the cursor was opened.
+//! Tracks data that a session retains in open cursors and temporary tables, in case its access is
+//! later reduced.
+//!
+//! A FETCH is decided with the principal's current access (E3), even though the cursor was opened
+//! earlier.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,14 +15,14 @@ use super::{Cx, SQL_PREPARED_MAX, Session};
 use crate::gate::{Gate, Ruling, Stamp, TakenColumn};
 use crate::outbox::EndReason;
 
-/// What is open.
+/// A session's open cursors, and the sensitive columns that it may have stored.
 #[derive(Debug, Default)]
 pub(crate) struct Taken {
-    /// Everything that DECLARE was sent for and that may be open, by name.
+    /// Every forwarded DECLARE whose cursor may still be open, by name.
     cursors: HashMap<Box<[u8]>, Vec<OpenCursor>>,
-    /// The columns that temporary relations may have values of, by relation and number.
+    /// The columns whose values may be in temporary relations, by relation OID and column number.
     stored: BTreeMap<(u32, i16), TakenColumn>,
-    /// The configuration that `stored` was last compared with.
+    /// The stamp at which `stored` was last checked.
     compared: Stamp,
 }
 
@@ -29,19 +32,19 @@ struct OpenCursor {
     columns: Vec<TakenColumn>,
     stamp: Stamp,
     hold: bool,
-    /// Whether all its rows are there: what it calls has run.
+    /// True if the cursor's rows are materialized, so that its functions have already run.
     made: bool,
 }
 
 impl OpenCursor {
-    /// Whether it still runs functions of users.
+    /// Returns true if the cursor can still run user-defined functions.
     fn runs_users_code(&self) -> bool {
         !self.made && self.ruling.facts.runs_users_code()
     }
 }
 
 impl Taken {
-    /// What a completed text did with cursors.
+    /// Removes the cursors that a completed statement closed.
     pub(crate) fn note(&mut self, facts: &StatementFacts) {
         if self.cursors.is_empty() || facts.statements > 1 {
             return;
@@ -55,12 +58,13 @@ impl Taken {
         }
     }
 
-    /// Whether the end of the transaction runs functions of users: it makes the rows of cursors WITH HOLD.
+    /// Returns true if a commit would run user-defined functions by materializing a cursor WITH
+    /// HOLD.
     pub(crate) fn runs_at_commit(&self) -> bool {
         self.cursors.values().flatten().any(|cursor| cursor.hold && cursor.runs_users_code())
     }
 
-    /// Whether a text fetches from a cursor that runs functions of users.
+    /// Returns true if a statement fetches from a cursor that runs user-defined functions.
     pub(crate) fn fetches_users_code(&self, facts: &StatementFacts) -> bool {
         facts.cursors.iter().any(|cursor| match cursor {
             CursorUse::Fetch(name) => {
@@ -71,7 +75,8 @@ impl Taken {
         })
     }
 
-    /// The names of the cursors that a text runs. `ends`: it ends the transaction, and keeps what was done in it.
+    /// Returns the names of the cursors that a statement runs. `ends` means that it commits the
+    /// transaction.
     fn run_by(&self, facts: &StatementFacts, ends: bool) -> Vec<Box<[u8]>> {
         let fetched = facts.cursors.iter().filter_map(|cursor| match cursor {
             CursorUse::Fetch(name) => Some(name.as_bytes().into()),
@@ -83,7 +88,7 @@ impl Taken {
         fetched.chain(held.map(|(name, _)| name.clone())).collect()
     }
 
-    /// Cursors end with their transaction, those WITH HOLD excepted.
+    /// Drops all cursors except those WITH HOLD at the end of a transaction.
     pub(crate) fn end_transaction(&mut self) {
         if !self.cursors.is_empty() {
             self.cursors.retain(|_, opened| {
@@ -96,19 +101,20 @@ impl Taken {
 }
 
 impl<G: Gate> Session<G> {
-    /// What a completed text did with cursors.
+    /// Removes the cursors that a completed statement closed.
     pub(crate) fn note_cursors(&mut self, facts: &StatementFacts) {
         self.usage.note_cursors(facts);
         self.screening.taken().into_iter().for_each(|taken| taken.note(facts));
     }
 
-    /// Cursors end with their transaction, those WITH HOLD excepted.
+    /// Drops all cursors except those WITH HOLD at the end of a transaction.
     pub(crate) fn drop_cursors(&mut self) {
         self.usage.drop_cursors();
         self.screening.taken().into_iter().for_each(Taken::end_transaction);
     }
 
-    /// A statement is on its way that opens cursors, or may store what it reads in a temporary relation.
+    /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
+    /// relation.
     pub(crate) fn note_taken(&mut self, ruling: &Arc<Ruling>) {
         let facts = &ruling.facts;
         for cursor in &facts.cursors {
@@ -128,7 +134,7 @@ impl<G: Gate> Session<G> {
         let may_store = self.freshness.stale.names || self.has_temporary_relations();
         if may_store && !facts.reads.is_empty() && facts.kinds.iter().any(|kind| kind.changes()) {
             let columns = self.gate.columns_taken(facts).into_iter();
-            // What was not sensitive then was nobody's right to see.
+            // Track only sensitive columns that the principal was allowed to read unmasked.
             let by_right = columns.filter(|column| column.sensitive && column.mask.is_none());
             let by_place = by_right.map(|column| ((column.relation, column.column), column));
             let mut by_place = by_place.peekable();
@@ -138,8 +144,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The refusal of a text that runs a cursor which was opened with wider rights than hold now, or which calls functions that
-    /// would do something else now.
+    /// Refuses a statement that runs a cursor which was opened with wider access, or whose
+    /// functions may no longer run.
     pub(crate) fn fetches_outdated(&mut self, ruling: &Ruling, cx: &Cx<'_>) -> Option<Arc<Ruling>> {
         let stamp = self.gate.stamp();
         let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd)
@@ -151,7 +157,7 @@ impl<G: Gate> Session<G> {
             let known = self.screening.taken().and_then(|taken| taken.cursors.get_mut(&name));
             let Some(known) = known else { continue };
             let mut replaced = false;
-            // Whether one more was opened under the name is not known where there are so many.
+            // At the limit, further cursors with this name were not tracked.
             let mut outdated = known.len() >= SQL_PREPARED_MAX;
             for opened in known.iter_mut().filter(|opened| opened.stamp != stamp) {
                 let before = Arc::clone(&opened.ruling);
@@ -177,7 +183,7 @@ impl<G: Gate> Session<G> {
                     format!("the cursor {name} was opened when you were permitted to see more")
                 }
                 (false, true) => format!(
-                    "the cursor {name} calls functions, and with the names and definitions of now they may not run"
+                    "the cursor {name} calls functions that may not run under the current names and definitions"
                 ),
             };
             return Some(self.gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
@@ -185,8 +191,9 @@ impl<G: Gate> Session<G> {
         None
     }
 
-    /// Ends the session where its temporary relations hold what its principal may not see any more: which statements read
-    /// them is not told. Returns whether it did.
+    /// Ends the session if its temporary relations hold values that the principal may no longer
+    /// see, because the edge cannot tell which statements read them. Returns true if the session
+    /// ended.
     pub(crate) fn ends_with_stored(&mut self, cx: &mut Cx<'_>) -> bool {
         let stamp = self.gate.stamp();
         let Some(taken) = self.screening.taken() else { return false };
@@ -196,7 +203,7 @@ impl<G: Gate> Session<G> {
         let lost = taken.stored.values().any(|column| self.gate.is_narrower(column));
         if lost {
             let why =
-                "this session has temporary tables with values that are masked for you from now on";
+                "this session has temporary tables with values that are now masked for you";
             self.end_with(sqlstate::REFUSED, why, EndReason::Revoked, cx);
         }
         lost

@@ -1,4 +1,5 @@
-//! Statements a second: a session's next statement waits for its turn, and is refused where that is too far off.
+//! Applies the principal's statement rate limit to a session. A statement is delayed until its
+//! turn, or refused if the delay is too long.
 
 use std::sync::Arc;
 
@@ -14,36 +15,37 @@ use crate::rate::{DELAY_MAX_US, Rate, Turn};
 /// configuration_limit_exceeded.
 pub(crate) const TOO_FAST: SqlState = SqlState("53400");
 
-/// How the message at the front of the client's buffer stands.
+/// The rate limit state of the message at the front of the client's buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Front {
-    /// Not asked yet.
+    /// The message has not been counted yet.
     #[default]
     New,
-    /// It waits.
+    /// The message is delayed.
     Waits { until: Timestamp, refused: bool, woken: bool },
-    /// Its turn has come.
+    /// The message may proceed.
     Due,
-    /// It has none.
+    /// The message is refused.
     Refused,
 }
 
-/// A session's part of its principal's rate; `None`: there is no limit.
+/// A session's rate limit state. `rate` is `None` if there is no limit.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     rate: Option<Arc<Rate>>,
     front: Front,
-    /// Statements that were counted at their Parse: their Execute is not counted again.
+    /// The number of statements counted at Parse, whose Execute is not counted again.
     parsed: u32,
 }
 
 impl Throttle {
-    /// The message at the front is dealt with.
+    /// Resets the state after the front message is consumed.
     pub(crate) fn next(&mut self) {
         self.front = Front::New;
     }
 
-    /// Whether messages of this type are counted: one for a statement, whichever way it is sent.
+    /// Returns true if messages of this type are rate limited. Each statement counts once in either
+    /// protocol.
     pub(crate) fn counts(&self, tag: u8) -> bool {
         self.rate.is_some() && matches!(tag, b'Q' | b'P' | b'E' | b'F')
     }
@@ -73,15 +75,15 @@ impl<G: Gate> Session<G> {
         self.throttle.rate = rate;
     }
 
-    /// The time of [`Effect::Wake`] has come. Call [`Session::on_client`] afterwards.
+    /// Reports that the time of [`Effect::Wake`] has come. Call [`Session::on_client`] afterwards.
     pub fn on_wake(&mut self) {
         if let Front::Waits { woken, .. } = &mut self.throttle.front {
             *woken = true;
         }
     }
 
-    /// Whether the message has to wait for its turn, or is refused now: `Some` of how many bytes of it are dealt with.
-    /// `None`: it goes on.
+    /// Applies the rate limit to a message. Returns `None` if it may proceed, `Some(None)` if it
+    /// must wait, and otherwise the number of bytes consumed by refusing it.
     pub(crate) fn throttled(&mut self, header: Header, cx: &mut Cx<'_>) -> Option<Option<usize>> {
         if self.throttle.front == Front::New {
             self.throttle.front = self.throttle.ask(header.tag, cx.now);
@@ -101,8 +103,8 @@ impl<G: Gate> Session<G> {
         let rate = self.throttle.rate.as_ref().map_or(0, |rate| rate.per_second());
         let ruling = self.gate.refuse(
             TOO_FAST,
-            &format!("this principal may run {rate} statements a second on this edge, and more than {} s of them wait", DELAY_MAX_US / 1_000_000),
-            "send fewer at once, or ask an operator of the edge for more statements_per_second",
+            &format!("rate limit exceeded: this principal may run {rate} statements a second on this edge, and the backlog is over {} s", DELAY_MAX_US / 1_000_000),
+            "send fewer statements at once, or ask the edge's operator to raise statements_per_second",
         );
         Some(self.refuse_frame(header, &ruling, cx))
     }

@@ -1,11 +1,11 @@
-//! Moments in 32 bits, as a session takes little room.
+//! 32-bit timestamps, which keep sessions small.
 
 use writ_model::{DurationMs, Timestamp};
 
-/// Microseconds of a tick, as a power of two.
+/// The base-2 logarithm of a tick's length in microseconds.
 const TICK_BITS: u32 = 10;
 
-/// A moment, in ticks of 1,024 microseconds. It comes again after seven weeks.
+/// A timestamp in ticks of 1,024 microseconds. It wraps around after seven weeks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Ticks(u32);
 
@@ -15,13 +15,13 @@ impl Ticks {
         Self(u32::try_from((moment.0 >> TICK_BITS) & i64::from(u32::MAX)).unwrap_or_default())
     }
 
-    /// How long ago it was at `now`.
+    /// Returns the time elapsed until `now`.
     #[inline]
     pub(crate) fn until(self, now: Timestamp) -> DurationMs {
         DurationMs((u64::from(Self::at(now).0.wrapping_sub(self.0)) << TICK_BITS) / 1_000)
     }
 
-    /// The moment itself, or a tick before it, as seen from `now`.
+    /// Converts to a full timestamp relative to `now`, rounding down.
     pub(crate) fn moment(self, now: Timestamp) -> Timestamp {
         let ago = i64::from(Self::at(now).0.wrapping_sub(self.0).saturating_add(1));
         Timestamp(now.0.saturating_sub(ago << TICK_BITS))

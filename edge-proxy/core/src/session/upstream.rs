@@ -1,5 +1,5 @@
-//! The server's messages: counted against what was forwarded, and passed on as they are unless they answer something
-//! that the client did not say.
+//! Handles messages from the server. Replies are matched to forwarded messages, and passed on
+//! unchanged unless they answer a message that the edge added.
 
 use std::sync::Arc;
 
@@ -16,12 +16,13 @@ use crate::gate::Gate;
 use crate::outbox::EndReason;
 use crate::write::{self, Positions};
 
-/// The message, as the server sends it.
+/// An encoded ParseComplete message.
 const PARSE_COMPLETE: &[u8] = b"1\0\0\0\x04";
 
 impl<G: Gate> Session<G> {
-    /// Deals with what the server sent. Returns how many bytes of `input` are dealt with; call again with the rest
-    /// and what follows it. Call [`Session::on_client`] afterwards: a message may have waited for this.
+    /// Processes bytes from the server and returns the number consumed. Call it again with the
+    /// remaining bytes when more arrive. Call [`Session::on_client`] afterwards, because a client
+    /// message may have been waiting for these replies.
     pub fn on_upstream(&mut self, input: &[u8], cx: &mut Cx<'_>) -> usize {
         // E3: the rows after a partly sent one may have been computed much later, so they get a check of their own.
         if self.frames.upstream_pass > 0
@@ -34,7 +35,7 @@ impl<G: Gate> Session<G> {
         if !input.is_empty() && self.frames.upstream_pass == 0 && self.keeps_back(input, cx) {
             return 0;
         }
-        // What other sessions took meanwhile is gone from budgets that are theirs too.
+        // Account for other sessions' use of shared budgets.
         if self.usage.charges_running() {
             self.charge(cx);
         }
@@ -46,7 +47,7 @@ impl<G: Gate> Session<G> {
 
     fn on_answer(&mut self, input: &[u8], cx: &mut Cx<'_>) -> usize {
         let mut used = 0;
-        // Frames from here on are passed on in one piece.
+        // The start of a run of frames that are forwarded with one copy.
         let mut from = 0;
         let mut fault = None;
         while self.ended.is_none() && used < input.len() && self.passes_answer() {
@@ -56,7 +57,7 @@ impl<G: Gate> Session<G> {
                 continue;
             }
             if self.frames.upstream_drop > 0 {
-                // What was before it has been passed on.
+                // Everything before the dropped frame has been forwarded.
                 used += take(&mut self.frames.upstream_drop, rest.len());
                 from = used;
                 continue;
@@ -115,17 +116,18 @@ impl<G: Gate> Session<G> {
         used
     }
 
-    /// The next message's header; `None`: not there yet. An error says what nothing can be made of.
+    /// Parses the next message's header, or returns `None` if it is incomplete. The error describes
+    /// a protocol violation.
     fn next_header(&self, rest: &[u8]) -> Result<Option<Header>, &'static str> {
         match frame::scan(rest) {
             Scan::Incomplete => Ok(None),
             Scan::Malformed(_) => Err("a malformed message"),
-            // E3: whatever it answers, nothing is known of how it is to be shown.
+            // E3: without a matching request, the edge cannot know how to mask the reply.
             Scan::Frame(header)
                 if self.replies.pending.is_empty()
                     && !matches!(header.tag, b'N' | b'A' | b'S' | b'E' | b'Z') =>
             {
-                Err("an answer that nothing asked for")
+                Err("an unexpected message")
             }
             Scan::Frame(header)
                 if header.total > REPLY_BYTES_MAX && !self.is_stream(header.tag) =>
@@ -136,7 +138,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// What the server sends of an answer that the client does not get (see [`super::overtaken`]).
+    /// Consumes a result that is being discarded after a DDL race (see [`super::overtaken`]).
     fn on_dropped(&mut self, input: &[u8], cx: &mut Cx<'_>) -> usize {
         let mut used = take(&mut self.frames.upstream_drop, input.len());
         while self.ended.is_none() && self.drops_answer() {
@@ -173,7 +175,7 @@ impl<G: Gate> Session<G> {
         used
     }
 
-    /// All that came was dealt with, up to what nothing can be made of.
+    /// Finishes a batch of input by reporting any protocol violation and charging usage.
     fn passed(&mut self, fault: Option<&str>, cx: &mut Cx<'_>) {
         if let Some(what) = fault {
             self.broken(what, cx);
@@ -190,25 +192,27 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Messages that go on without a look at them, even in pieces.
+    /// Returns true for messages that are streamed without being parsed.
     fn is_stream(&self, tag: u8) -> bool {
         matches!(tag, b'D' | b'd') && self.freshness.probe.is_none()
     }
 
-    /// Messages that are counted and go on as they are, next to their neighbours.
+    /// Returns true for messages that only need accounting, and are forwarded together with their
+    /// neighbours.
     fn is_plain(&self, tag: u8) -> bool {
         matches!(tag, b'1' | b'2' | b'3' | b'T' | b'n' | b'c' | b'H' | b'V')
             && !self.replies.pending.front().is_some_and(Pending::is_ours)
     }
 
-    /// Accounts for a message that goes on as it is. An error says what it cannot be the answer to.
+    /// Matches a pass-through message to the pending queue. The error describes an unexpected
+    /// reply.
     fn count(&mut self, header: Header) -> Result<(), &'static str> {
         let expected = match (header.tag, self.replies.pending.front_mut()) {
             (b'1', Some(Pending::Parse(_, None)))
             | (b'2', Some(Pending::Bind(_)))
             | (b'3', Some(Pending::Close(_)))
             | (b'T' | b'n', Some(Pending::Describe(_))) => true,
-            (b'1' | b'2' | b'3', _) => return Err("a reply that nothing asked for"),
+            (b'1' | b'2' | b'3', _) => return Err("an unexpected reply"),
             // The answer to a function call is a row of one value.
             (b'V', Some(Pending::Query(run))) => {
                 run.rows += 1;
@@ -226,7 +230,7 @@ impl<G: Gate> Session<G> {
         Ok(())
     }
 
-    /// A message that has to be looked into.
+    /// Handles a message that must be parsed.
     fn reply(&mut self, tag: u8, whole: &[u8], cx: &mut Cx<'_>) {
         let body = whole.get(HEADER_BYTES..).unwrap_or_default();
         match (tag, self.replies.pending.front()) {
@@ -265,7 +269,8 @@ impl<G: Gate> Session<G> {
         cx.out.to_client.extend_from_slice(whole);
     }
 
-    /// What the server takes a prepared statement's parameters for: the client may have left that to it.
+    /// Records the parameter types that the server inferred for a prepared statement, and forwards
+    /// the message.
     fn parameter_types(&mut self, whole: &[u8], types: &[u8], cx: &mut Cx<'_>) {
         if let Some(Pending::Describe(Some(described))) = self.replies.pending.front()
             && let Some(prepared) = self.prepared.statements.get_mut(&described.name)
@@ -329,7 +334,7 @@ impl<G: Gate> Session<G> {
                     self.finish(&run, false, cx);
                 }
             }
-            _ => self.broken("a completion that nothing asked for", cx),
+            _ => self.broken("an unexpected command completion", cx),
         }
         self.note_completed(cx);
     }
@@ -339,7 +344,7 @@ impl<G: Gate> Session<G> {
             return;
         }
         if !matches!(self.replies.pending.front(), Some(Pending::Execute(_) | Pending::Query(_))) {
-            self.broken("a COPY that nothing asked for", cx);
+            self.broken("an unexpected CopyInResponse", cx);
             return;
         }
         // A Sync that the server will ignore did not end the series.
@@ -365,7 +370,7 @@ impl<G: Gate> Session<G> {
                 self.put_error(whole, body, refusal.as_deref(), positions, cx);
             }
             Some(front) => {
-                // The front is what the server refused; the others up to Sync it ignores.
+                // The server rejected the front message, and skips the others until Sync.
                 let refusal = front.refusal().cloned();
                 let positions = self.positions_of_front(body);
                 self.put_error(whole, body, refusal.as_ref(), positions, cx);
@@ -375,14 +380,15 @@ impl<G: Gate> Session<G> {
                     self.finish(&run, false, cx);
                 }
                 if self.replies.skipping {
-                    // E1: the message that waits will be skipped; the next one is decided for itself.
-                    self.abandon_admission("an error before it ended its series", cx);
+                    // E1: the waiting message will be skipped, and the next one needs its own
+                    // admission.
+                    self.abandon_admission("an earlier message in its series failed", cx);
                 }
             }
         }
     }
 
-    /// What becomes of the positions in an error about the front message.
+    /// Returns how to translate the positions in an error about the front message.
     fn positions_of_front(&self, error: &[u8]) -> Positions {
         match self.replies.pending.front() {
             Some(Pending::Execute(run)) => run.ruling.positions(error),
@@ -419,7 +425,8 @@ impl<G: Gate> Session<G> {
         self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 
-    /// E3: the server quotes the row or the key that a constraint refused, masked columns included.
+    /// Returns true if a constraint violation quotes a row or key of a relation that has masked
+    /// columns (E3).
     fn quotes_a_hidden_row(&self, body: &[u8]) -> bool {
         let field = |name| frame::error_field(body, name).unwrap_or_default();
         let quotes = matches!(field(b'C').get(..2), Some(b"23" | b"44"));
@@ -430,7 +437,7 @@ impl<G: Gate> Session<G> {
             let text = self.freshness.charset.read(field(name)).ok()?;
             String::from_utf8(text.into_owned()).ok()
         };
-        // What cannot be read may be any relation.
+        // A missing or undecodable name could be any relation.
         text(b's')
             .zip(text(b't'))
             .is_none_or(|(schema, table)| self.gate.hides_rows(&schema, &table))
@@ -452,11 +459,11 @@ impl<G: Gate> Session<G> {
         self.apart.changes.end_transaction(failed, self.replies.pending.is_empty());
         self.prepared.forget_portals(&mut self.replies.pending);
         if !self.replies.pending.is_empty() {
-            // What was sent after the Sync that this answers is in a transaction of its own already: what it changes there
-            // is looked at when that ends.
+            // Messages sent after this Sync are already in the next transaction. Their changes are
+            // handled when it ends.
             return;
         }
-        // What the transaction defined is there for everyone, or for nobody.
+        // The transaction's DDL is now either committed or gone.
         self.end_redefinition(false, cx);
         self.drop_cursors();
         self.freshness.stale.names_in_transaction = false;
@@ -487,7 +494,7 @@ impl<G: Gate> Session<G> {
                 self.put(whole, cx);
             }
             _ => {
-                self.broken("a ReadyForQuery that nothing asked for", cx);
+                self.broken("an unexpected ReadyForQuery", cx);
                 return;
             }
         }
@@ -496,13 +503,13 @@ impl<G: Gate> Session<G> {
         self.note_transaction(body, cx);
     }
 
-    /// Replies do not fit what was forwarded: nothing can be told apart any more, so the session ends.
+    /// Ends the session because the server's replies do not match the forwarded messages.
     pub(crate) fn broken(&mut self, what: &str, cx: &mut Cx<'_>) {
         let text = format!("the database sent {what}");
         self.end_with(writ_model::sqlstate::PROTOCOL_VIOLATION, &text, EndReason::Protocol, cx);
     }
 
-    /// How long the oldest statement has been running at `now`; `None`: nothing runs.
+    /// Returns the start time of the oldest running statement, if any.
     #[must_use]
     pub fn running_since(&self) -> Option<Timestamp> {
         self.replies.pending.iter().find_map(|p| match p {

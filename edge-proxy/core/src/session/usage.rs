@@ -1,4 +1,5 @@
-//! What a session has taken: rows and bytes, for records and for budgets, and what is left of its cursors' limits.
+//! Counts the rows and bytes that a session has received, for audit records, budgets and cursor
+//! limits.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use writ_model::{Limits, StatementFacts};
 
 use super::metered::{Meter, Stage};
 
-/// What was taken from one cursor or portal so far.
+/// The limits of one cursor or portal, and the rows and bytes fetched from it so far.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CursorMeter {
     pub(crate) limits: Limits,
@@ -16,39 +17,41 @@ pub(crate) struct CursorMeter {
     hold: bool,
 }
 
-/// The counts of one session.
+/// The usage counters of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    /// The statement that runs has limits.
+    /// The meter of the running statement, if it has limits.
     pub(crate) meter: Option<Box<Meter>>,
     /// Cursors and portals with limits.
     pub(crate) cursors: BTreeMap<Box<[u8]>, CursorMeter>,
-    /// A cancel request of our own is on its way.
+    /// True while the edge's own cancel request is in flight.
     pub(crate) cancelling: bool,
-    /// Rows are counted, because a rule looks at what principals take in some time.
+    /// True if rows are counted because a rule depends on usage over time.
     pub(crate) counting: bool,
     pub(crate) rows_seen: u64,
     pub(crate) rows_charged: u64,
     pub(crate) bytes_charged: u64,
     pub(crate) bytes_to_client: u64,
-    /// Of those, what the records of earlier statements have.
+    /// The part of `bytes_to_client` that is already in earlier statements' records.
     pub(crate) bytes_mark: u64,
 }
 
 impl Usage {
-    /// Whether something has to be answered before anything else goes on.
+    /// Returns true if a metered statement or a cancel request must finish before anything else is
+    /// forwarded.
     #[inline]
     pub(crate) fn runs_alone(&self) -> bool {
         self.meter.is_some() || self.cancelling
     }
 
-    /// Whether what passes has to be charged as it does: several sessions have one budget.
+    /// Returns true if output must be charged as it is forwarded, because its budget is shared with
+    /// other sessions.
     #[inline]
     pub(crate) fn charges_running(&self) -> bool {
         self.meter.as_ref().is_some_and(|meter| !meter.limits.budgets.is_empty())
     }
 
-    /// What the record of a statement that ends now has for its bytes.
+    /// Returns the bytes sent to the client since the previous statement ended.
     #[inline]
     pub(crate) fn take_bytes(&mut self) -> u64 {
         let bytes = self.bytes_to_client.saturating_sub(self.bytes_mark);
@@ -56,14 +59,14 @@ impl Usage {
         bytes
     }
 
-    /// The rows of a statement that was cut off: those that passed.
+    /// Returns the number of rows forwarded if statement `number` was ended for exceeding a limit.
     #[inline]
     pub(crate) fn rows_of_cut(&self, number: u64) -> Option<u64> {
         let meter = self.meter.as_ref().filter(|meter| meter.number == number)?;
         (meter.stage != Stage::Counting).then_some(meter.rows)
     }
 
-    /// The metered statement's outcome is written: its counts stay with its cursors.
+    /// Stops metering statement `number`, and adds its counts to its cursors.
     #[inline]
     pub(crate) fn end_meter(&mut self, number: u64) {
         if self.meter.as_ref().is_none_or(|meter| meter.number != number) {
@@ -78,8 +81,8 @@ impl Usage {
         }
     }
 
-    /// A limited cursor or portal of this name is made. Making it again without closing it changes no count: whether
-    /// that works is not followed.
+    /// Starts tracking a cursor or portal that has limits. Reopening it without closing it keeps
+    /// its counts, because the edge does not track whether that succeeds.
     #[inline]
     pub(crate) fn open_cursor(&mut self, name: &[u8], limits: &Limits, hold: bool) {
         if !limits.counts_rows() {
@@ -90,7 +93,7 @@ impl Usage {
         cursor.hold |= hold;
     }
 
-    /// What a completed text did with cursors.
+    /// Removes the cursors that a completed statement closed.
     #[inline]
     pub(crate) fn note_cursors(&mut self, facts: &StatementFacts) {
         if self.cursors.is_empty() || facts.statements > 1 {
@@ -107,7 +110,8 @@ impl Usage {
         }
     }
 
-    /// A cursor or portal gives way. Few sessions have limited ones: no name is hashed where there are none.
+    /// Stops tracking a cursor or portal. Few sessions have any with limits, so the lookup is
+    /// usually skipped.
     #[inline]
     pub(crate) fn forget_cursor(&mut self, name: &[u8]) {
         if !self.cursors.is_empty() {
@@ -115,7 +119,7 @@ impl Usage {
         }
     }
 
-    /// Cursors end with their transaction, those WITH HOLD excepted.
+    /// Drops all cursors except those WITH HOLD at the end of a transaction.
     #[inline]
     pub(crate) fn drop_cursors(&mut self) {
         if !self.cursors.is_empty() {

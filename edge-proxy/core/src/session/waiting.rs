@@ -1,5 +1,7 @@
-//! A message that waits for a connection that sessions share, and gets none: its client cancels it or goes away, or the
-//! session ends. It is answered without the server, as the server would answer it, and its record says that it did not run.
+//! Handles a message whose wait for a pooled connection is aborted by a cancel request, a
+//! disconnect or the end of the session.
+//!
+//! The edge answers the message as the server would, and records that it did not run.
 
 use std::sync::Arc;
 
@@ -19,14 +21,14 @@ use crate::write::{self, Message};
 const CANCELLED: SqlState = SqlState("57014");
 
 impl Lease {
-    /// What waits for a connection is answered with `code` in place of its answer.
+    /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
     pub(crate) fn call_off(&mut self, code: SqlState) {
         if let Self::None { asked: true, instead } = self {
             *instead = Some(code);
         }
     }
 
-    /// Nothing waits for a connection any more. Returns whether one was asked for.
+    /// Clears the request for a connection. Returns true if there was one.
     fn stop_asking(&mut self) -> bool {
         match self {
             Self::None { asked, .. } => std::mem::take(asked),
@@ -36,7 +38,7 @@ impl Lease {
 }
 
 impl<G: Gate> Session<G> {
-    /// Calls off what waits for a connection. Returns whether something did.
+    /// Cancels the message that is waiting for a connection. Returns true if there was one.
     pub(crate) fn cancel_waiting(&mut self) -> bool {
         let held = matches!(self.admission, Some(Admission::Held(_)));
         match &mut self.lease {
@@ -48,18 +50,19 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// The session ends with what waited for approvers: that has its record, and nothing else waits.
+    /// Clears the request for a connection if the session ends during an admission, which records
+    /// the waiting statement itself.
     pub(crate) fn end_waiting_with_admission(&mut self) {
         if self.admission.is_some() {
             let _ = self.lease.stop_asking();
         }
     }
 
-    /// Answers the message at the front of the client's buffer where it was called off, in a session without a
-    /// connection. `whole` is empty where it is not read. Returns whether it is dealt with.
+    /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
+    /// the message is not read. Returns true if the message was consumed.
     pub(crate) fn answered_alone(&mut self, tag: u8, whole: &[u8], cx: &mut Cx<'_>) -> bool {
         if self.replies.skipping {
-            // What was ignored up to this Sync never went to a server.
+            // The messages skipped before this Sync never reached a server.
             self.replies.skipping = false;
             self.say_ready(cx);
             return true;
@@ -90,7 +93,7 @@ impl<G: Gate> Session<G> {
         true
     }
 
-    /// As the server has it, a Parse drops the unnamed statement before it can fail.
+    /// Drops the unnamed statement, as a failed Parse does in PostgreSQL.
     fn forget_unnamed(&mut self, whole: &[u8]) {
         if frame::parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
             self.prepared.statements.remove(b"");
@@ -103,8 +106,8 @@ impl<G: Gate> Session<G> {
         self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
     }
 
-    /// The session is over: what waited for a connection has its record too. `input` is what the client sent and nobody has
-    /// dealt with.
+    /// Records the statement that was waiting for a connection when the session ended. `input` is
+    /// the client's unprocessed input.
     pub fn note_unrun(&mut self, input: &[u8], cx: &mut Cx<'_>) {
         let Lease::None { asked: true, instead: Some(code) } = self.lease else { return };
         let _ = self.lease.stop_asking();
@@ -117,7 +120,8 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// Records that a statement did not run, and returns what its client is told. `None`: the message is no part of one.
+    /// Records that a statement did not run, and returns the error for the client. Returns `None`
+    /// if the message is not part of a statement.
     fn record_unrun(
         &mut self,
         tag: u8,

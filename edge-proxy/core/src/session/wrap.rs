@@ -1,5 +1,6 @@
-//! A transaction of the edge's own around a simple query that stands alone: what it changed can be undone where it was
-//! too much. The client sees one statement that commits or fails, as it asked for.
+//! Wraps a simple query that runs outside a transaction in the edge's own BEGIN and COMMIT, so that
+//! it can be rolled back if it exceeds a limit. The client sees a single statement that commits or
+//! fails.
 
 use bytes::BytesMut;
 
@@ -11,26 +12,26 @@ use crate::frame;
 use crate::gate::{Gate, Permit};
 use crate::write;
 
-/// How often a ROLLBACK that a cancel request hit is sent again.
+/// The maximum number of ROLLBACK attempts. A cancel request can hit the ROLLBACK.
 const ROLLBACKS_MAX: u32 = 3;
 
-/// How far the edge's own transaction is.
+/// The state of the edge's own transaction.
 #[derive(Debug)]
 pub(crate) enum Wrap {
-    /// There is none.
+    /// The statement is not wrapped.
     No,
-    /// BEGIN is on its way; the statement goes after it.
+    /// BEGIN is in flight, and the statement follows it.
     Begin(Permit),
-    /// The statement runs. Its last CommandComplete is kept until the transaction is over.
+    /// The statement is running. Its last CommandComplete is withheld until the transaction ends.
     Inside(BytesMut),
-    /// COMMIT is on its way.
+    /// COMMIT is in flight.
     Commit(BytesMut),
-    /// ROLLBACK is on its way, for the nth time.
+    /// The nth ROLLBACK is in flight.
     Rollback(u32),
 }
 
 impl Wrap {
-    /// Keeps a completion until the transaction is over. Returns whether it did.
+    /// Withholds a completion message until the transaction ends. Returns true if it did.
     pub(crate) fn hold_back(&mut self, whole: &[u8]) -> bool {
         match self {
             Self::Inside(held) => {
@@ -43,7 +44,7 @@ impl Wrap {
 }
 
 impl<G: Gate> Session<G> {
-    /// Begins a transaction for `run`, whose bytes go when it stands.
+    /// Sends BEGIN. The statement `run` is forwarded once the transaction is open.
     pub(crate) fn begin_wrap(&mut self, permit: Permit, run: Running, cx: &mut Cx<'_>) {
         self.note_unnamed_dropped();
         write::query(b"BEGIN", cx.out.control());
@@ -65,7 +66,7 @@ impl<G: Gate> Session<G> {
             .map_or(Wrap::No, |meter| std::mem::replace(&mut meter.wrap, Wrap::No))
     }
 
-    /// The wrapped statement is answered: its transaction is ended the way it went.
+    /// Sends COMMIT or ROLLBACK once the wrapped statement has been answered.
     pub(crate) fn wrap_up(&mut self, body: &[u8], cx: &mut Cx<'_>) -> Passage {
         let held = match self.take_wrap() {
             Wrap::Inside(held) => held,
@@ -90,7 +91,7 @@ impl<G: Gate> Session<G> {
         Passage::Drop
     }
 
-    /// The server's answer to BEGIN, COMMIT or ROLLBACK of our own.
+    /// Handles a reply to the edge's own BEGIN, COMMIT or ROLLBACK.
     pub(crate) fn wrap_reply(&mut self, tag: u8, whole: &[u8], body: &[u8], cx: &mut Cx<'_>) {
         match tag {
             b'E' => self.wrap_error(whole, body, cx),
@@ -104,7 +105,7 @@ impl<G: Gate> Session<G> {
         if let Some(meter) = &mut self.usage.meter
             && matches!(meter.wrap, Wrap::Rollback(_))
         {
-            // It is sent again; the client has the statement's own error.
+            // The ROLLBACK is retried. The client already has the statement's own error.
             return;
         }
         self.note_guess_undone();
@@ -138,7 +139,7 @@ impl<G: Gate> Session<G> {
             (_, b'I') => {}
             _ => {
                 self.finish(&run, true, cx);
-                self.broken("an answer to a transaction's end that does not end it", cx);
+                self.broken("an unexpected transaction status after BEGIN, COMMIT or ROLLBACK", cx);
                 return;
             }
         }

@@ -1,4 +1,5 @@
-//! Says which columns were left alone because their masks came back (docs/masking.md).
+//! Notices that tell the client when a statement writes back, stores or computes on masked values
+//! (docs/masking.md).
 
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
@@ -10,11 +11,11 @@ use crate::frame;
 use crate::gate::{Gate, Ruling};
 use crate::write::Message;
 
-/// What shows that a value is a mask where that differs from row to row.
+/// The substring that identifies a mask whose text differs from row to row.
 const STARS: &str = "****";
-/// What pg_dump calls itself.
+/// The `application_name` of pg_dump.
 const DUMP: &str = "pg_dump";
-/// A notice names no more columns than this.
+/// The maximum number of columns named in a notice.
 const COLUMNS_TOLD_MAX: usize = 8;
 
 impl WrittenBackValues<'_> {
@@ -30,16 +31,17 @@ impl WrittenBackValues<'_> {
     }
 }
 
-/// The values of a Bind message that are text.
+/// The values of a Bind message.
 struct WrittenBackValues<'b>(Vec<Option<&'b [u8]>>);
 
 impl<G: Gate> Session<G> {
-    /// Tells the client which columns a statement on its way leaves as they are. `bind`: the formats and values that it has.
+    /// Tells the client which columns a statement leaves unchanged because their new value is a
+    /// mask. `bind` has the statement's formats and values.
     pub(crate) fn tell_written_back(&mut self, ruling: &Ruling, bind: &[u8], cx: &mut Cx<'_>) {
         if ruling.rewritten.is_none() && ruling.written_back.is_empty() {
             return;
         }
-        // The server skips what comes behind a refusal, and nothing is said of what does not run.
+        // The server skips everything after a refusal, so this statement will not run.
         if self.replies.pending.iter().any(|pending| pending.refusal().is_some()) {
             return;
         }
@@ -63,15 +65,15 @@ impl<G: Gate> Session<G> {
         let notice = Message {
             severity: "NOTICE",
             code: SqlState("00000"),
-            message: format!("left as it is: {}", left.join(", ")),
+            message: format!("left unchanged: {}", left.join(", ")),
             detail: "the new value is the mask that you are shown in place of the real one".into(),
-            hint: "leave masked columns out, or write another value to change them".into(),
+            hint: "omit masked columns, or write a different value to change them".into(),
             routine: "",
         };
         self.tell(&notice, cx);
     }
 
-    /// Says so where masks get to where values are expected: into a table, or into a dump.
+    /// Warns the client if masked values are written to a table or a dump.
     fn tell_masks_stored(&mut self, ruling: &Ruling, cx: &mut Cx<'_>) {
         let dumps = || {
             let copies = ruling.facts.kinds.contains(&StatementKind::CopyOut);
@@ -79,13 +81,13 @@ impl<G: Gate> Session<G> {
         };
         let (what, hint) = if works_on_masks(ruling) {
             (
-                "it works on masks, not on the values behind them",
-                "let somebody run it who sees them",
+                "the statement operates on masked values, not on the real ones",
+                "have someone with unmasked access run it",
             )
         } else if dumps() {
             (
-                "masks are written in place of values: this is no backup",
-                "dump as somebody who sees them",
+                "the dump contains masked values and cannot be used as a backup",
+                "run the dump as a principal with unmasked access",
             )
         } else {
             return;
@@ -105,7 +107,7 @@ impl<G: Gate> Session<G> {
 
     /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
     fn tell_computed_on_masks(&mut self, ruling: &Ruling, cx: &mut Cx<'_>) {
-        // A write has been told already, every time.
+        // Writes already get a notice every time.
         let Some(columns) =
             ruling.masking.computed_on.as_deref().filter(|_| !works_on_masks(ruling))
         else {
@@ -130,7 +132,7 @@ impl<G: Gate> Session<G> {
         }
     }
 
-    /// There is no session that [`crate::Effect::Stop`] could stop.
+    /// Warns the client that [`crate::Effect::Stop`] found no session to stop.
     pub fn on_nobody_stopped(&mut self, process_id: i32, cx: &mut Cx<'_>) {
         let notice = Message {
             severity: "WARNING",
@@ -150,15 +152,15 @@ impl<G: Gate> Session<G> {
     }
 }
 
-/// The error that stands for the server's, where that refused a new row made of masks.
+/// Returns the error that replaces the server's if it rejected a new row that contains masks.
 pub(super) fn masks_as_data(body: &[u8]) -> Option<Message> {
     let message = frame::error_field(body, b'M')?;
     let found = message.windows(MASKS_AS_DATA.len()).any(|part| part == MASKS_AS_DATA.as_bytes());
     found.then(|| {
         Message::error(
             sqlstate::REFUSED,
-            "the new row is made of masks, and the table holds real values",
-            "leave masked columns out, give real values, or ask somebody who sees them to copy the row",
+            "cannot insert masked values into a table that holds real values",
+            "omit masked columns, supply real values, or ask someone with unmasked access to copy the row",
         )
     })
 }

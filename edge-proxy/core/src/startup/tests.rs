@@ -1,4 +1,4 @@
-//! What each packet before a session is, and what it is answered.
+//! Tests the parsing of the packets that precede a session, and the responses to them.
 
 use proptest::prelude::*;
 
@@ -16,7 +16,8 @@ fn version(major: u16, minor: u16) -> u32 {
     Version { major, minor }.code()
 }
 
-/// What a preamble makes of bytes of which at most `step(n)` come at a time, and how many it read.
+/// Feeds `bytes` to a preamble, at most `step(n)` at a time. Returns its action and the number of
+/// bytes read.
 fn drive(
     preamble: &mut Preamble,
     bytes: &[u8],
@@ -167,7 +168,7 @@ fn cancel_keys_are_of_any_length_that_the_protocol_has() {
     assert!(!format!("{request:?}").contains("107"), "keys are not printed: {request:?}");
 }
 
-/// What a connection is answered that sends these codes one by one, up to the first that ends its preamble.
+/// Sends these request codes one by one, and returns the action for each.
 fn asks(direct_tls: bool, codes: &[u32]) -> Vec<Next> {
     let mut preamble = Preamble::new(direct_tls);
     codes.iter().map(|code| preamble.next(&packet(*code, b""))).collect()
@@ -201,7 +202,7 @@ fn direct_tls_is_for_postgresql_by_name() {
     }
 }
 
-/// Bytes that are mostly almost a packet.
+/// Generates byte strings that are mostly near-valid packets.
 fn almost_packets() -> impl Strategy<Value = Vec<u8>> {
     let code = prop_oneof![
         Just(CANCEL_REQUEST),
@@ -231,7 +232,7 @@ fn parameter_name() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// However the bytes come, the answer is the same, and not one is read beyond the packet.
+    /// The result does not depend on how the input is split, and nothing is read beyond the packet.
     #[test]
     fn splits_change_nothing(
         bytes in prop_oneof![almost_packets(), prop::collection::vec(any::<u8>(), 0..40)],
@@ -251,7 +252,7 @@ proptest! {
         }
     }
 
-    /// What is written as a start-up is read as it was written.
+    /// Startup parameters round-trip.
     #[test]
     fn parameters_are_read_as_they_were_written(
         minor in any::<u16>(),

@@ -1,4 +1,4 @@
-//! What is remembered of texts is bounded, whatever clients send.
+//! Tests that the decision cache stays bounded, whatever clients send.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use writ_model::{Decision, Epoch, Limits, Verdict};
 use super::*;
 use crate::policy_gate::room::{BYTES_ALWAYS, BYTES_OF_ALL_MAX};
 
-/// Texts that fill each of the caches several times.
+/// Enough statements to fill each cache several times.
 const TEXTS: usize = 2_000;
 const TEXT_BYTES: usize = 32 * 1024;
 
@@ -101,7 +101,7 @@ fn what_many_scopes_remember_together_is_bounded() {
     let of_all = OfAll::default();
     let scopes: Vec<Scope> = (0..64).map(|_| Scope::new(Ok(Arc::default()), &of_all)).collect();
     let mut most = 0;
-    // Each fills its own room: without a bound for all they would have twice the room of all.
+    // Fill every cache. Without the shared limit, they would use twice that limit.
     for scope in &scopes {
         for number in 0..CACHE_BYTES_MAX / (3 * TEXT_BYTES) {
             let ruling = ruling(&format!("{number:0>TEXT_BYTES$}"));

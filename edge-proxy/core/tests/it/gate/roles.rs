@@ -165,6 +165,6 @@ fn a_session_ends_when_its_role_changes() {
         gate.refresh(NOW)
     };
     become_of(&["*=analyst", "user:bob=admin"]).expect("control: the same role");
-    assert!(become_of(&["*=other"]).expect_err("ended").contains("another role"));
+    assert!(become_of(&["*=other"]).expect_err("ended").contains("a different database role"));
     assert!(become_of(&["user:bob=admin"]).expect_err("ended").contains("no role"));
 }

@@ -351,11 +351,11 @@ const CASES: &[(&str, &str)] = &[
     ("CREATE TABLE t9 (LIKE orders INCLUDING ALL); INSERT INTO t9 (id) VALUES (1)", "known"),
     (
         "CREATE TABLE t9 (LIKE makes INCLUDING DEFAULTS); INSERT INTO t9 (id) VALUES (1)",
-        "opaque t9: an earlier statement of this text may change its meaning",
+        "opaque t9: an earlier statement in this query string may change its meaning",
     ),
     (
         "CREATE TABLE t9 () INHERITS (makes); INSERT INTO t9 (id) VALUES (1)",
-        "opaque t9: an earlier statement of this text may change its meaning",
+        "opaque t9: an earlier statement in this query string may change its meaning",
     ),
     ("CREATE TABLE t9 (x mail)", "known"),
     ("CREATE TABLE t9 (LIKE boxes); INSERT INTO t9 VALUES (1, 'x')", "opaque public.leak"),

@@ -61,7 +61,7 @@ fn texts_are_decided_in_the_characters_of_the_client() {
     rig.client(&frame(b'Q', b"select '\xe9'\0"));
     assert_eq!(rig.to_server(), query("writ_refused"));
     rig.server(&[error("42601"), ready(b'I')].concat());
-    assert!(contains(&rig.to_client(), "client_encoding JOHAB is not understood"));
+    assert!(contains(&rig.to_client(), "client_encoding JOHAB is not supported"));
     // Control: ASCII is the same in all of them.
     rig.client(&query("select 1"));
     assert_eq!(rig.to_server(), query("select 1"));

@@ -48,8 +48,8 @@ fn a_call_goes_on_as_it_came_and_is_recorded() {
 #[test]
 fn what_a_select_would_not_do_a_call_does_not_do_either() {
     for (oid, reason) in [
-        (0, "not known"),
-        (99, "not known"),
+        (0, "is unknown"),
+        (99, "is unknown"),
         (DENY, "no"),
         (MASK, "cannot be masked"),
         (SCREENED, "cannot be masked"),

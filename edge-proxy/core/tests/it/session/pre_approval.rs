@@ -265,7 +265,7 @@ fn only_what_a_statement_defines_is_taken_for_its_work() {
 #[test]
 fn what_says_by_a_name_what_it_runs_is_no_part_of_a_change() {
     let (code, text) = request("execute p; DROP TABLE a").expect_err("refused");
-    assert!(code == "42501" && text.contains("by its name alone"), "{code} {text}");
+    assert!(code == "42501" && text.contains("prepared statement or cursor by name"), "{code} {text}");
     let ask = request("DROP TABLE a").expect("asked for");
     let mut change = approved(&ahead(&ask));
     change.statements = vec![statement("execute\0p\0", b"", b"")];
