@@ -1,4 +1,5 @@
-//! The side of people and their tools: who they are is in the bearer token, what they may is in the rules.
+//! The gRPC service for users and their tools. A bearer token authenticates the caller. Reads are
+//! authorized here, and commands by the state machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,12 +36,12 @@ use crate::tokens::Caller;
 use crate::visible::Visible;
 use crate::watching::{self, Right, Stream};
 
-/// How long a join token is good for where nobody says.
+/// Default lifetime of a join token.
 const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
 pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
 pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
 
-/// What the service works with.
+/// The implementation of `AdminService`.
 pub(crate) struct Admin {
     pub(crate) leader: Arc<Leader>,
     pub(crate) keys: Arc<Keys>,
@@ -56,10 +57,11 @@ pub(crate) struct Admin {
 }
 
 pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
-    Status::not_found(format!("there is no {what} `{name}`; list what there is with `{list}`"))
+    Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
 }
 
-/// Whether `actor` may see `approval`: a reader, someone who may vote on it, or someone it is about.
+/// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
+/// approver, the requester, or involved in the request.
 fn may_see(state: &State, actor: &Actor, approval: &Approval) -> bool {
     let id = &actor.principal.id;
     let request = &approval.request;
@@ -75,7 +77,7 @@ fn is_member(state: &State, id: &PrincipalId, groups: &[&str]) -> Result<(), Sta
         return Ok(());
     }
     let needs = groups.join(" or ");
-    Err(Status::permission_denied(format!("{id} may not do this; it takes a member of {needs}")))
+    Err(Status::permission_denied(format!("{id} may not do this; it requires membership in {needs}")))
 }
 
 impl Admin {
@@ -89,7 +91,8 @@ impl Admin {
         Ok(caller)
     }
 
-    /// What lets the caller go on reading; `groups`: of which it takes one, where it takes any.
+    /// Returns the authorization that keeps the caller's stream open. Unless `groups` is empty, the
+    /// caller must remain a member of one of them.
     fn right(&self, caller: Caller, groups: &'static [&'static str]) -> Right {
         let now = self.leader.now();
         let lasts = Duration::from_millis(caller.token_expires_at().since(now).0);
@@ -110,12 +113,14 @@ impl Admin {
         let id: ApprovalId = id("id", text)?;
         let state = self.leader.state();
         let seen = state.approvals.get(&id).is_some_and(|a| may_see(&state, caller.actor(), a));
-        // The same answer for what is not there and for what is not theirs to know.
+        // The same error for a missing approval and a hidden one, so that its existence is not
+        // leaked.
         if seen { Ok((state, id)) } else { Err(unknown("approval", &id, "writ approvals list")) }
     }
 }
 
-/// Passwords that somebody may still know who was disabled: their services need others.
+/// Returns a reminder to rotate each service password that the disabled principal `id` set and may
+/// still know.
 fn passwords_left(state: &State, id: &PrincipalId) -> Vec<String> {
     let known = state.passwords_set_by(id).into_iter();
     let left = known.map(|(service, number)| {
@@ -136,7 +141,7 @@ impl AdminService for Admin {
         let caller = self.caller(request.metadata())?;
         let seal = |id: &PrincipalId, salt, keys: &_| {
             let sealed = self.keys.vault.seal(id, salt, keys, &self.ids.random);
-            sealed.map_err(|_| Status::internal("the keys could not be sealed"))
+            sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
         };
         let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
         let command = convert::command(request.into_inner(), fresh, &seal)?;
@@ -274,7 +279,7 @@ impl AdminService for Admin {
     ) -> Result<Response<Self::WatchApprovalsStream>, Status> {
         let caller = self.caller(request.metadata())?;
         let id = caller.id().clone();
-        // Looked up at each change: rights can go while the stream is open.
+        // Checked on every change, because permissions can be revoked while the stream is open.
         let visible = move |state: &State, approval: &Approval| {
             state.actor(&id).is_ok_and(|actor| may_see(state, &actor, approval))
         };
@@ -458,11 +463,11 @@ impl AdminService for Admin {
     ) -> Result<Response<Self::BackupStream>, Status> {
         if !makes_backup(request.metadata(), &self.keys, self.leader.now()) {
             return Err(Status::permission_denied(
-                "backups have all keys: make them on the control plane's machine, with `writ cluster backup`",
+                "a backup contains all keys and must be made on the control plane's machine, with `writ cluster backup`",
             ));
         }
         let end = self.leader.state().last;
-        tracing::info!(%end, "the event log is read for a backup");
+        tracing::info!(%end, "reading the event log for a backup");
         let store = Arc::clone(&self.store);
         Ok(Response::new(watching::stored(store, end, self.stop.clone())))
     }

@@ -46,46 +46,49 @@ use crate::{backup, double, message_size, raft, revocations, server};
 pub use crate::keys::KeysError;
 pub use crate::tokens::TOKEN_VALID_MAX;
 
-/// How long a token lasts where nobody says.
+/// Default lifetime of a token.
 pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
-/// How often an idle connection is checked.
+/// Interval between HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// How long open streams have to end at a shutdown.
+/// Time that open streams are given to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often this process gives itself a new certificate, of those that last for [`OWN_CERTIFICATE_VALID`](crate::ca::OWN_CERTIFICATE_VALID).
+/// Interval at which this process renews its own certificate, which is valid for
+/// [`OWN_CERTIFICATE_VALID`](crate::ca::OWN_CERTIFICATE_VALID).
 const OWN_CERTIFICATE_EVERY: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
-/// How often it looks whether it is time: a machine that slept wakes with a timer that still waits, and a certificate that ended.
+/// Interval at which the clock is polled for a due renewal. One long timer would not do: after the
+/// machine resumes from suspend, it would still be pending although the certificate has expired.
 const OWN_CERTIFICATE_LOOK: Duration = Duration::from_secs(10);
 const ADMIN: &str = "user:admin";
 
 /// Fills a buffer with random bytes.
 pub type Random = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
-/// Where and how to run.
+/// The configuration of a control plane node.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// This node's number in the cluster, from 1.
+    /// This node's id in the cluster, starting at 1.
     pub node_id: u64,
-    /// Everything that is kept.
+    /// The directory that holds all persistent data.
     pub data_dir: PathBuf,
-    /// Where to listen; port 0 takes a free one.
+    /// The address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Names and addresses that clients use, for the certificate.
+    /// The host names and IP addresses that clients connect to. They are put into the certificate.
     pub host_names: Vec<String>,
-    /// `host:port` of the lake that events are shipped to; `None`: nowhere.
+    /// `host:port` of the lake that events are shipped to. `None` disables shipping.
     pub lake_ingest: Option<String>,
-    /// How long a token lasts where nobody says, in milliseconds.
+    /// Default lifetime of a token, in milliseconds.
     pub token_valid: DurationMs,
 }
 
 impl Config {
-    /// Where the other nodes of the control plane reach this one, which listens at `bound`.
+    /// Returns the address at which other control plane nodes reach this node, given that it
+    /// listens on `bound`.
     fn address(&self, bound: SocketAddr) -> String {
         let host = self.host_names.first().map_or("localhost", String::as_str);
         format!("{host}:{}", bound.port())
     }
 
-    /// One node on loopback with its data under `data_dir`.
+    /// Returns the configuration for a single node on loopback with its data under `data_dir`.
     #[must_use]
     pub fn loopback(data_dir: PathBuf, port: u16) -> Self {
         Self {
@@ -99,27 +102,28 @@ impl Config {
     }
 }
 
-/// What the outside supplies.
+/// The injected dependencies of the control plane.
 #[derive(Clone)]
 pub struct Ports {
     /// The current time.
     pub clock: Clock,
     /// Random bytes.
     pub random: Random,
-    /// Says whether a policy set compiles, and where not.
+    /// Checks that a policy set compiles, and reports the location of any error.
     pub check_policies: PolicyPort,
-    /// C3: only tests that look for what is lost want anything but [`Durability::Synced`].
+    /// C3: always [`Durability::Synced`], except in tests of data loss.
     pub durability: Durability,
 }
 
 impl Ports {
-    /// What a real control plane uses: the system's clock and randomness, and the policy compiler.
+    /// Returns the production dependencies: the system clock, system randomness and the policy
+    /// compiler.
     #[must_use]
     pub fn standard() -> Self {
         Self::system(compiles)
     }
 
-    /// The system's clock and randomness, with another check of policies.
+    /// Returns the system clock and system randomness with a custom policy check.
     #[must_use]
     pub fn system(
         check_policies: impl Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync + 'static,
@@ -137,21 +141,22 @@ impl Ports {
     }
 }
 
-/// Whether a policy set compiles, and where not.
+/// Checks that a policy set compiles. The error names the location of the problem.
 pub fn compiles(files: &[PolicyFile]) -> Result<(), String> {
     writ_policy::Policies::compile(&writ_policy::with_default_pack(files))
         .map(|_| ())
         .map_err(|e| e.to_string())
 }
 
-/// Makes ids and secrets.
+/// A generator of ids and secrets.
 #[derive(Clone)]
 pub(crate) struct Ids {
     pub(crate) random: Random,
 }
 
 impl Ids {
-    /// `prefix-` and a ULID: sorts by time, unique without asking anyone.
+    /// Returns `prefix-` followed by a ULID, which sorts by time and is unique without
+    /// coordination.
     pub(crate) fn fresh(&self, prefix: &str, now: Timestamp) -> String {
         let mut bytes = [0; 16];
         (self.random)(&mut bytes);
@@ -160,7 +165,7 @@ impl Ids {
         format!("{prefix}-{}", ulid.to_string().to_lowercase())
     }
 
-    /// `prefix-` and 256 random bits.
+    /// Returns `prefix-` followed by 256 random bits in hex.
     pub(crate) fn secret(&self, prefix: &str) -> String {
         let mut bytes = [0; 32];
         (self.random)(&mut bytes);
@@ -168,75 +173,74 @@ impl Ids {
     }
 }
 
-/// Why the control plane does not start.
+/// An error that prevents the control plane from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The port is taken, or the address is not ours.
+    /// The port is in use, or the address does not belong to this machine.
     #[error(
         "cannot listen on {address}: {source}; stop what uses the port, or set another `listen`"
     )]
     Listen {
-        /// Where.
+        /// The configured address.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A directory or file.
+    /// A file or directory could not be accessed.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The store.
+    /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A key file.
+    /// A key file could not be read or written.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// A certificate.
+    /// A certificate could not be issued.
     #[error(transparent)]
     Ca(#[from] CaError),
-    /// The administrator's token.
+    /// The administrator's token could not be signed.
     #[error("the administrator's token cannot be signed: {0}")]
     Token(#[from] TokenError),
-    /// A name in the first state is not one.
+    /// A name in the initial state is invalid.
     #[error(transparent)]
     Name(#[from] IdError),
-    /// The log does not replay.
-    #[error("the event log does not replay: {0}; restore it from a backup")]
+    /// The event log could not be replayed.
+    #[error("could not replay the event log: {0}; restore it from a backup")]
     Replay(io::Error),
-    /// The log is a newer version's. Nothing is wrong with it, and nothing was changed.
+    /// The log was written by a newer version. It is intact and was not modified.
     #[error("this version of Writ is too old for its data: {0}")]
     TooOld(io::Error),
-    /// The replicated log does not come up.
-    #[error("the replicated log does not start: {0}")]
+    /// Raft failed to start.
+    #[error("could not start the replicated log: {0}")]
     Raft(String),
-    /// The first state could not be made.
-    #[error("the first state could not be made: {0}")]
+    /// The initial state could not be created.
+    #[error("could not create the initial state: {0}")]
     Bootstrap(#[from] SubmitError),
-    /// The keys on disk are not those that the log names.
-    #[error("the keys under {0} are not those of the log; restore both from one backup")]
+    /// The keys on disk do not match the keys recorded in the log.
+    #[error("the keys under {0} do not match the event log; restore both from the same backup")]
     ForeignKeys(PathBuf),
-    /// Its votes are lost with its log.
+    /// The node's log is missing, and its Raft votes were lost with it.
     #[error(
-        "the log in {0} is gone, and with it what this node promised to others; move the directory away, then restore a backup, or let the \
-         machine join the control plane as a new node with `writ cluster join`"
+        "the log in {0} is missing, and this node's Raft votes were lost with it; move the directory away, then restore a backup or join the control plane as a new node with `writ cluster join`"
     )]
     Forgetful(PathBuf),
-    /// Some of its data may be missing.
-    #[error("a restore into {0} did not end; run `writ cluster restore` again, then start")]
+    /// A restore was interrupted, so data may be missing.
+    #[error("a restore into {0} did not finish; run `writ cluster restore` again before starting")]
     Unrestored(PathBuf),
 }
 
 /// A running control plane.
 pub struct Running {
-    /// Where it listens.
+    /// The address that it listens on.
     pub address: SocketAddr,
-    /// The CA's certificate, PEM.
+    /// The file with the CA certificate, in PEM format.
     pub ca_file: PathBuf,
-    /// A token for `user:admin`, from the first start.
+    /// The file with a token for `user:admin`, written at the first start.
     pub admin_token_file: PathBuf,
     raft: Raft,
     closed: watch::Receiver<()>,
@@ -252,26 +256,27 @@ impl fmt::Debug for Running {
 }
 
 impl Running {
-    /// `https://localhost:port`-like URL under the first host name that clients use.
+    /// Returns the URL `https://host:port` for `host` and the port that the control plane listens
+    /// on.
     #[must_use]
     pub fn url(&self, host: &str) -> String {
         format!("https://{host}:{}", self.address.port())
     }
 
-    /// Returns when the control plane has stopped, by itself or by [`Running::shutdown`].
+    /// Waits until the control plane has stopped, on its own or through [`Running::shutdown`].
     pub async fn wait(&self) {
         self.stop.cancelled().await;
     }
 
-    /// Stops in order: no new connections, streams end, the log closes.
+    /// Shuts down gracefully: stops accepting connections, ends streams, then closes the log.
     pub async fn shutdown(self) {
         self.stop.cancel();
         self.tasks.close();
         if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
-            tracing::warn!("some tasks did not end in time");
+            tracing::warn!("some tasks did not finish before the shutdown timeout");
         }
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "the replicated log did not stop in order");
+            tracing::warn!(%error, "the replicated log did not shut down cleanly");
         }
         drop(self.raft);
         // The store's lock is free once its last user is gone; then the same process may start again.
@@ -281,7 +286,8 @@ impl Running {
     }
 }
 
-/// Makes the first state where there is none, and writes the files that people start from.
+/// Creates the initial state if there is none, and writes `ca.pem` and the first administrator's
+/// token. Returns the paths of both files.
 async fn bootstrap(
     config: &Config,
     keys: &Keys,
@@ -307,20 +313,21 @@ async fn bootstrap(
         };
         leader.submit(ActorName::System, command).await?;
     }
-    // One that has just joined has no log yet.
+    // A node that has just joined has no log yet.
     let state = leader.state();
     if state.last.0 > 0 && !state.token_keys.contains(&keys.token.token_key()) {
         return Err(StartError::ForeignKeys(config.data_dir.join("keys")));
     }
     let admin_token_file = config.data_dir.join("admin.token");
-    // C6: the first administrator's way in. Later ones are invited, which is in the log.
+    // C6: the first administrator's credential. Later administrators are invited, which the log
+    // records.
     if first && let Ok(admin) = leader.state().actor(&admin) {
         let times = (leader.now(), leader.now().plus(config.token_valid.min(TOKEN_VALID_MAX)));
         let token = sign((keys, ids), &admin, Audience::ControlPlane, times)?;
         write_private(&admin_token_file, token.as_bytes())?;
     }
     let ca_file = config.data_dir.join("ca.pem");
-    // Clients read it at any moment, and would find it empty while it is written.
+    // Rewritten only if it differs: a client could read it while it is truncated.
     if !std::fs::read_to_string(&ca_file).is_ok_and(|there| there == keys.ca.pem()) {
         std::fs::write(&ca_file, keys.ca.pem())
             .map_err(|source| StartError::File { path: ca_file.clone(), source })?;
@@ -328,16 +335,16 @@ async fn bootstrap(
     Ok((ca_file, admin_token_file))
 }
 
-/// Starts everything; returns once it answers.
+/// Starts the control plane and returns once it serves requests.
 pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> {
-    // Another part of this process may have been first: the same provider then.
+    // Another part of this process may already have installed the same provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let dir = config.data_dir.clone();
     if backup::is_unfinished(&dir) {
         return Err(StartError::Unrestored(dir));
     }
     private_directory(&dir).map_err(|source| StartError::File { path: dir, source })?;
-    // The port first: a second control plane must not touch anything.
+    // Bind the port first, so that a second control plane fails before it modifies anything.
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
@@ -369,7 +376,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     parts.serve(listener)?;
     parts.keep_going();
     parts.check_log(unchecked);
-    tracing::info!(%address, "the control plane answers");
+    tracing::info!(%address, "the control plane is serving requests");
     let Parts { store, stop, tasks, .. } = parts;
     let closed = store.closed();
     Ok(Running { address, ca_file, admin_token_file, raft, closed, stop, tasks, _threads: threads })
@@ -389,7 +396,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// Runs `task` until it ends or everything stops.
+    /// Runs `task` until it finishes or the control plane stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
@@ -446,7 +453,7 @@ impl Parts {
         self.tasks.spawn(async move {
             let stopped = stop.clone().cancelled_owned();
             if let Err(error) = server.serve_with_incoming_shutdown(incoming, stopped).await {
-                tracing::error!(%error, "the listener ended");
+                tracing::error!(%error, "the listener failed");
             }
             stop.cancel();
         });
@@ -454,7 +461,7 @@ impl Parts {
         Ok(())
     }
 
-    /// The nodes' side, with what tells them of changes running.
+    /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
     fn edges(&self) -> Edges {
         let fleet = Arc::new(Fleet::default());
         let lines = Arc::new(Lines::new(u64::try_from((self.clock)().0).unwrap_or(0)));
@@ -496,14 +503,15 @@ impl Parts {
         }
     }
 
-    /// C3: two that vote as one node may acknowledge what is lost.
+    /// Stops this node if another process runs under its id. C3: two processes that vote as one
+    /// node could acknowledge writes that are later lost.
     fn find_double(&self, process: Vec<u8>) {
         let (leader, nodes, stop) =
             (Arc::clone(&self.leader), self.nodes.clone(), self.stop.clone());
         self.spawn(async move {
             let address = double::find(&leader, &nodes, &process).await;
             let id = nodes.own.id;
-            tracing::error!(%address, "another process is there as node {id}; stopping. If this is a copy of its disk, let the machine join anew");
+            tracing::error!(%address, "another process is running as node {id}; stopping. If this machine runs a copy of that node's disk, join it as a new node");
             stop.cancel();
         });
     }
@@ -522,30 +530,32 @@ impl Parts {
                 renew_at = now.plus(OWN_CERTIFICATE_EVERY);
                 let own = keys.ca.own(&subject, &host_names, now);
                 if let Err(error) = own.and_then(|own| presented.replace(own)) {
-                    tracing::error!(%error, "our own certificate could not be renewed");
+                    tracing::error!(%error, "could not renew this node's certificate");
                 }
             }
         });
     }
 
-    /// Looks through what the start did not read. C1: whoever altered it must not go unnoticed.
+    /// Verifies, in the background, the part of the event log that startup did not read. C1:
+    /// tampering must not go unnoticed.
     fn check_log(&self, end: EventSeq) {
         let (store, stop) = (Arc::clone(&self.store), self.stop.clone());
         self.spawn(async move {
             if let Err(error) = raft::check(store, end).await {
                 let _stops = stop.drop_guard();
-                tracing::error!(%error, "the event log is not as it was written; stopping. Restore it from a backup");
+                tracing::error!(%error, "the event log is corrupt or was modified; stopping. Restore it from a backup");
             }
         });
     }
 
-    /// Everything that goes on beside requests.
+    /// Starts the background tasks: approval expiry, the Raft failure monitor and event shipping.
     fn keep_going(&self) {
         let leader = Arc::clone(&self.leader);
         self.spawn(expire(leader));
         let (raft, stop) = (self.leader.raft().clone(), self.stop.clone());
         self.spawn(async move {
-            // C3: a log that cannot write must not look as if it could. However it ends, by a panic too, the node ends with it.
+            // C3: a node whose log cannot be written must not appear healthy. However this task
+            // ends, even by a panic, the node stops.
             let _stops = stop.drop_guard();
             let mut metrics = raft.metrics();
             loop {

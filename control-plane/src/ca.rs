@@ -1,4 +1,4 @@
-//! The control plane's certificate authority: who a node is, is what its certificate says.
+//! The control plane's certificate authority. A node's certificate establishes its identity.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,34 +15,39 @@ use writ_proto::peer::{Peer, Role};
 
 use crate::app::Random;
 
-/// How long an edge's certificate lasts; it renews itself after two thirds. Clients see it, also while the control plane is away for
-/// days. That a node is out rests on its key, which the control plane and lakes look up, not on this end.
+/// Lifetime of an edge's certificate. The edge renews it after two thirds of that time.
+///
+/// Clients see this certificate, so it must outlast a control plane outage of days. Removing a node
+/// does not rely on expiry: the control plane and the lakes check the node's key.
 pub const EDGE_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
-/// The same for a lake. Edges hear of no removed lakes: until then, one with a copied key could still take their records.
+/// Lifetime of a lake's certificate. Edges are not told when a lake is removed, so a copy of its
+/// key could receive their records until the certificate expires.
 pub const LAKE_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
-/// How long the control plane's own certificate lasts.
+/// Lifetime of the control plane's own certificate.
 pub const OWN_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// How long the CA's own certificate lasts.
+/// Lifetime of the CA certificate.
 pub const CA_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(10 * 365 * 24 * 60 * 60);
-/// Certificates begin this much earlier, for clocks that are behind.
+/// Certificates are backdated by this much, to tolerate clocks that are behind.
 const BEGINS_EARLIER_MICROS: i64 = 5 * 60 * 1_000_000;
-/// The control plane's own begin earlier still: a node whose clock is hours off has to be heard by the others, to find that out.
+/// The control plane's own certificates are backdated further. A node whose clock is hours off must
+/// still connect to its peers to detect the skew.
 const OWN_BEGINS_EARLIER_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
-/// The largest signing request, in bytes.
+/// Maximum size of a certificate signing request, in bytes.
 const CSR_BYTES_MAX: usize = 64 * 1024;
 
-/// Why no certificate can be made.
+/// An error from issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    /// The signing request is not one.
-    #[error("the signing request is not usable: {0}")]
+    /// The signing request is invalid.
+    #[error("invalid certificate signing request: {0}")]
     Request(String),
     /// The CA's own key or certificate is not usable.
-    #[error("the certificate authority: {0}")]
+    #[error("certificate authority error: {0}")]
     Authority(String),
 }
 
-/// Who a certificate is for; becomes a URI in it.
+/// The identity that a certificate is issued to. It is encoded as a URI in the subject alternative
+/// names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// An edge or a lake.
@@ -61,7 +66,7 @@ impl fmt::Display for Subject {
 }
 
 impl Subject {
-    /// How long its certificates last.
+    /// Returns the lifetime of this subject's certificates.
     #[must_use]
     pub fn certificate_valid(&self) -> DurationMs {
         match self {
@@ -79,18 +84,20 @@ impl Subject {
         }
     }
 
-    /// Whose certificate this is; the TLS layer has checked that our CA signed it.
+    /// Returns the subject of `certificate`. The TLS layer has already verified that this CA signed
+    /// it.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         Peer::of(certificate).ok().as_ref().and_then(Self::named)
     }
 }
 
-/// A signing request. Who made it has the key in it: that key has signed it.
+/// A certificate signing request with a verified signature, which proves that its sender holds the
+/// private key.
 pub struct SigningRequest(CertificateSigningRequestParams);
 
 impl SigningRequest {
-    /// Reads a PEM and checks its signature.
+    /// Parses a PEM request and verifies its signature.
     pub fn read(pem: &str) -> Result<Self, CaError> {
         if pem.len() > CSR_BYTES_MAX {
             return Err(CaError::Request(format!("it is larger than {CSR_BYTES_MAX} bytes")));
@@ -99,26 +106,27 @@ impl SigningRequest {
         request.map(Self).map_err(|e| CaError::Request(e.to_string()))
     }
 
-    /// The SHA-256 of its public key, as [`writ_proto::peer::key_digest`] gives it for the certificate.
+    /// Returns the SHA-256 of the public key. It equals [`writ_proto::peer::key_digest`] of the
+    /// issued certificate.
     #[must_use]
     pub fn key(&self) -> EventHash {
         EventHash::of(self.0.public_key.der_bytes())
     }
 }
 
-/// A certificate with its key, for our own use.
+/// A certificate and its private key, for use by this process.
 pub struct OwnCertificate {
-    /// Leaf first.
+    /// The certificate chain, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
-    /// PKCS#8.
+    /// The private key, in PKCS#8 format.
     pub key: PrivateKeyDer<'static>,
-    /// The same, PEM.
+    /// The certificate, in PEM format.
     pub certificate_pem: String,
-    /// The same, PEM.
+    /// The private key, in PEM format.
     pub key_pem: String,
 }
 
-/// Signs certificates.
+/// The authority that signs all node certificates.
 pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -141,7 +149,7 @@ fn moment(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
 }
 
 impl CertificateAuthority {
-    /// A new authority: its certificate and key, both PEM.
+    /// Generates a new authority. Returns its certificate and key, both in PEM format.
     pub fn generate(cluster: &str, now: Timestamp) -> Result<(String, String), CaError> {
         let key = KeyPair::generate().map_err(authority)?;
         let mut params = CertificateParams::default();
@@ -155,7 +163,7 @@ impl CertificateAuthority {
         Ok((certificate.pem(), key.serialize_pem()))
     }
 
-    /// The authority with this certificate and key.
+    /// Loads the authority from its certificate and key.
     pub fn load(certificate_pem: &str, key_pem: &str, random: Random) -> Result<Self, CaError> {
         use rustls_pki_types::pem::PemObject;
         let key = KeyPair::from_pem(key_pem).map_err(authority)?;
@@ -164,13 +172,13 @@ impl CertificateAuthority {
         Ok(Self { issuer, pem: certificate_pem.to_owned(), der, random })
     }
 
-    /// Its certificate, PEM.
+    /// Returns the CA certificate in PEM format.
     #[must_use]
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// Its certificate.
+    /// Returns the CA certificate in DER format.
     #[must_use]
     pub fn der(&self) -> &CertificateDer<'static> {
         &self.der
@@ -200,8 +208,8 @@ impl CertificateAuthority {
         Ok(params)
     }
 
-    /// A certificate for the key in `request`. Only the key is taken from there: who it is for, the control plane
-    /// says.
+    /// Issues a certificate for the key in `request`. Only the key is taken from the request; the
+    /// control plane chooses the subject and the host names.
     pub fn sign(
         &self,
         request: &SigningRequest,
@@ -215,7 +223,7 @@ impl CertificateAuthority {
         Ok(certificate.pem())
     }
 
-    /// A fresh key with its certificate, for this process.
+    /// Generates a new key and certificate for this process.
     pub fn own(
         &self,
         subject: &Subject,
@@ -235,17 +243,18 @@ impl CertificateAuthority {
     }
 }
 
-/// What a listener presents: renewed in the background, read at each handshake.
+/// The certificate that a listener presents. It is renewed in the background and read at each
+/// handshake.
 #[derive(Debug)]
 pub struct Presented(parking_lot::RwLock<Arc<rustls::sign::CertifiedKey>>);
 
 impl Presented {
-    /// Presents `own` from now on.
+    /// Creates a resolver that presents `own`.
     pub fn new(own: OwnCertificate) -> Result<Self, CaError> {
         Ok(Self(parking_lot::RwLock::new(certified(own)?)))
     }
 
-    /// Presents `own` to connections from now on.
+    /// Presents `own` to new connections.
     pub fn replace(&self, own: OwnCertificate) -> Result<(), CaError> {
         *self.0.write() = certified(own)?;
         Ok(())

@@ -1,27 +1,28 @@
-//! Whether what is to be trusted for clients' certificates can be.
+//! Validates the CA bundle that an environment trusts for client certificates.
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Whether `pem` is certificates of CAs, one at least, and nothing else.
+/// Checks that `pem` contains at least one certificate, that each is a CA certificate, and that
+/// there is no private key.
 pub(crate) fn check(pem: &str) -> Result<(), String> {
     if pem.contains("PRIVATE KEY") {
         return Err(
-            "it holds a private key, which stays where it is: give the certificate alone".into()
+            "the file contains a private key; provide only the certificate".into()
         );
     }
     let mut count = 0;
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        let certificate = certificate.map_err(|e| format!("it is no PEM: {e}"))?;
+        let certificate = certificate.map_err(|e| format!("the file is not valid PEM: {e}"))?;
         let (_, parsed) = X509Certificate::from_der(&certificate)
-            .map_err(|e| format!("certificate {} in it cannot be read: {e}", count + 1))?;
+            .map_err(|e| format!("could not parse certificate {}: {e}", count + 1))?;
         if !parsed.is_ca() {
-            return Err(format!("{} in it is not a CA's certificate", parsed.subject()));
+            return Err(format!("{} is not a CA certificate", parsed.subject()));
         }
         count += 1;
     }
-    if count == 0 { Err("there is no certificate in it".into()) } else { Ok(()) }
+    if count == 0 { Err("the file contains no certificate".into()) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The control plane's own nodes: how they join, decide, and leave.
+//! The gRPC service for Raft membership: control plane nodes join, become voters, take over
+//! leadership and leave.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -24,13 +25,13 @@ use crate::people::invites_node;
 use crate::raft::{self, Types};
 use crate::tokens::Caller;
 
-/// How long a node may take to join where nobody says.
+/// Default lifetime of a node's invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
 
-/// A node that is further behind, in entries, does not vote yet.
+/// Maximum replication lag, in log entries, of a node that is to become a voter or the leader.
 const BEHIND_MAX: u64 = 100;
 
-/// What the service works with.
+/// The implementation of `ClusterService`.
 pub(crate) struct Cluster {
     pub(crate) leader: Arc<Leader>,
     pub(crate) keys: Arc<Keys>,
@@ -41,7 +42,7 @@ pub(crate) struct Cluster {
 
 type Changed<T> = Result<T, RaftError<Types, ClientWriteError<Types>>>;
 
-/// A change of who decides that did not happen.
+/// Converts the error of a failed membership change to a gRPC status.
 fn changed<T>(changed: Changed<T>) -> Result<(), Status> {
     changed.map(drop).map_err(|error| match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
@@ -53,7 +54,8 @@ fn changed<T>(changed: Changed<T>) -> Result<(), Status> {
 }
 
 impl Cluster {
-    /// Who asks for `command`, if they may. That they may not is in the log.
+    /// Returns the caller if it is an administrator. Otherwise records the refusal of `command` in
+    /// the log.
     async fn administrator(&self, metadata: &MetadataMap, command: &str) -> Result<Caller, Status> {
         let state = self.leader.state();
         let caller = Caller::of(metadata, &state, &self.leader)?;
@@ -61,7 +63,7 @@ impl Cluster {
             return Ok(caller);
         }
         let reason =
-            format!("{} may not do this; it takes a member of {GROUP_ADMINS}", caller.id());
+            format!("{} may not do this; it requires membership in {GROUP_ADMINS}", caller.id());
         self.leader.note_refused(caller.id(), command.to_owned(), reason.clone()).await;
         Err(Status::permission_denied(reason))
     }
@@ -83,18 +85,19 @@ impl Cluster {
         )))
     }
 
-    /// Whether node `id` could lead.
+    /// Checks that node `id` responds and has caught up with the log, so that it could lead.
     fn has_the_log(&self, id: u64) -> Result<(), Status> {
         let Progress { behind, is_silent } = progress(self.leader.raft(), id);
         match is_silent || behind > BEHIND_MAX {
             false => Ok(()),
             true => Err(Status::failed_precondition(format!(
-                "node {id} does not have the log yet, {behind} entries are missing; see that it runs, and try again"
+                "node {id} is unreachable or has not caught up ({behind} log entries behind); check that it is running, and try again"
             ))),
         }
     }
 
-    /// Whether node `id` votes.
+    /// Returns true if node `id` is a voter and false if it is a learner. Fails if it is not a
+    /// member.
     fn known(&self, id: u64) -> Result<bool, Status> {
         let standing = self.leader.standing().borrow().clone();
         match standing.nodes.contains_key(&id) {
@@ -106,7 +109,7 @@ impl Cluster {
     }
 }
 
-/// The number that a node got.
+/// Returns the id that was assigned to the joining node.
 fn number_of(joined: &Outcome) -> Option<u64> {
     joined.events.iter().find_map(|event| match event {
         Event::ControlNodeJoined { id, .. } => Some(*id),
@@ -122,7 +125,7 @@ impl ClusterService for Cluster {
     ) -> Result<Response<v1::InviteNodeReply>, Status> {
         if !invites_node(request.metadata(), &self.keys, self.leader.now()) {
             return Err(Status::permission_denied(
-                "a node gets all keys: let one in on a machine of the control plane, with `writ cluster invite`",
+                "a new node receives all keys and must be invited on a machine of the control plane, with `writ cluster invite`",
             ));
         }
         let v1::InviteNodeRequest { valid_ms } = request.into_inner();
@@ -148,30 +151,30 @@ impl ClusterService for Cluster {
             let join = cluster::Command::JoinNode { hash, address: address.clone(), above };
             self.leader.submit(ActorName::System, Command::Cluster(join))
         };
-        // Without a good token nothing is done for anybody, but for who asks again.
+        // Without a valid token only a retry can succeed, so find that out before doing any work.
         let is_good = self.leader.state().log.nodes.invitations.contains_key(&hash);
         let again = if is_good { None } else { Some(join().await.map_err(|e| status(&e))?) };
-        // C6: what was answered once is no way back for a node that was removed since.
+        // C6: retrying an earlier request must not readmit a node that has since been removed.
         let removed = &self.leader.state().log.nodes.removed;
         if again.as_ref().and_then(number_of).is_some_and(|id| removed.contains(&id)) {
             return Err(Status::permission_denied(
-                "this node was removed; invite it anew, with `writ cluster invite`",
+                "this node was removed; invite it again with `writ cluster invite`",
             ));
         }
-        // Sealed before the token is used up: a request that gets no keys must not do that.
+        // Encrypt the keys first, so that a failure here does not consume the token.
         let keys = backup::sealed_keys(&self.data_dir, &recipient).map_err(invalid)?;
         raft::shorten(self.leader.raft()).await.map_err(Status::unavailable)?;
         let taken = nodes.iter().find(|(_, known)| **known == address);
         if let Some((id, _)) = taken.filter(|_| again.is_none()) {
             return Err(Status::already_exists(format!(
-                "node {id} is reached at {address}: choose another name or port for this one, or, if that node is gone, run `writ cluster remove {id}` first"
+                "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
             )));
         }
         let joined = match again {
             Some(joined) => joined,
             None => join().await.map_err(|e| status(&e))?,
         };
-        let id = number_of(&joined).ok_or_else(|| Status::internal("the node got no number"))?;
+        let id = number_of(&joined).ok_or_else(|| Status::internal("no id was assigned to the node"))?;
         let node = BasicNode { addr: address };
         changed(self.leader.raft().add_learner(id, node, false).await)?;
         let (log, recorded_as) = (self.own.log.clone(), self.own.recorded_as);
@@ -185,7 +188,7 @@ impl ClusterService for Cluster {
         self.administrator(request.metadata(), "promote node").await?;
         let id = request.into_inner().id;
         if !self.known(id)? {
-            // One that cannot answer would be waited for by all.
+            // An unresponsive voter could stall the whole cluster.
             self.has_the_log(id)?;
             let voter = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
             changed(self.leader.raft().change_membership(voter, true).await)?;
@@ -201,7 +204,7 @@ impl ClusterService for Cluster {
         let id = request.into_inner().id;
         if id == self.own.id {
             return Err(Status::failed_precondition(format!(
-                "node {id} leads; let another one lead first, with `writ cluster transfer`"
+                "node {id} is the leader; transfer leadership first with `writ cluster transfer`"
             )));
         }
         let one = BTreeSet::from([id]);
@@ -242,17 +245,18 @@ impl ClusterService for Cluster {
         let id = request.into_inner().id;
         if !self.known(id)? {
             return Err(Status::failed_precondition(format!(
-                "node {id} does not vote; promote it first, with `writ cluster promote {id}`"
+                "node {id} is not a voter; promote it first with `writ cluster promote {id}`"
             )));
         }
         if id != self.own.id {
             self.has_the_log(id)?;
             if self.leader.contact().greeting(id).clocks_differ() {
                 return Err(Status::failed_precondition(format!(
-                    "the clock of node {id} is not the leader's; set it right, and try again"
+                    "the clock of node {id} differs from the leader's; correct it and try again"
                 )));
             }
-            // To its end, though the request ends with this node's lead: it is asked again of the next leader.
+            // Spawned so that it completes: this request is cancelled when the node stops leading,
+            // and is then retried on the next leader.
             let over = tokio::spawn(raft::hand_over(self.leader.raft().clone(), id));
             over.await.map_err(|e| e.to_string()).flatten().map_err(Status::unavailable)?;
         }

@@ -1,4 +1,5 @@
-//! What this node hears of the other nodes of the control plane: when each last spoke as a leader, its version, and its clock.
+//! Tracks the other control plane nodes: when each last sent entries as the leader, its feature
+//! level, and its clock offset.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,10 +8,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use writ_model::Timestamp;
 
-/// A clock that is further from the others, in milliseconds, is off: half of what tokens allow for.
+/// Maximum tolerated clock skew between nodes, in milliseconds. This is half the leeway of token
+/// validation.
 const CLOCK_OFF_MS: u64 = 30_000;
 
-/// Shared by all that hear them, and all that ask.
+/// A shared handle to this node's observations of its peers.
 #[derive(Debug, Clone, Default)]
 pub struct Contact(Arc<Mutex<Heard>>);
 
@@ -21,17 +23,19 @@ struct Heard {
     is_clock_off: bool,
 }
 
-/// What a node said of itself when it was last asked.
+/// The feature level and clock offset from a peer's latest reply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Greeting {
-    /// Up to which it knows events; 0: it has not said.
+    /// The highest level of events that the peer understands, or 0 if it has not reported one.
     pub(crate) level: u32,
-    /// How far its clock is ahead of this node's at the least, in milliseconds; behind: negative.
+    /// A lower bound on how far the peer's clock is ahead of this node's, in milliseconds. Negative
+    /// if it is behind.
     pub(crate) clock_ahead_ms: i64,
 }
 
 impl Greeting {
-    /// Of a node that said `now`, which was between `asked` and `answered` here. However long that took, it makes no clock look off.
+    /// Builds the report of a peer whose clock read `now` between the local times `asked` and
+    /// `answered`. A slow reply never counts as clock skew.
     pub(crate) fn new(
         level: u32,
         now: Timestamp,
@@ -42,14 +46,15 @@ impl Greeting {
         Self { level, clock_ahead_ms: ahead / 1_000 }
     }
 
-    /// Whether one of the two clocks is off.
+    /// Returns true if the two clocks differ by more than the tolerated skew.
     pub(crate) fn clocks_differ(self) -> bool {
         self.clock_ahead_ms.unsigned_abs() > CLOCK_OFF_MS
     }
 }
 
-/// Whether a majority of `voters` agree on another time than this node; `others`: those of them that answered just now. Then they can also do
-/// without it as a leader.
+/// Returns true if a majority of the `voters` agree on a time that differs from this node's.
+/// `others` are the voters that just replied. Such a majority can also elect a leader without this
+/// node.
 pub(crate) fn is_clock_off(others: &[Greeting], voters: usize) -> bool {
     let differ = || others.iter().filter(|other| other.clocks_differ());
     differ().any(|one| {
@@ -61,12 +66,12 @@ pub(crate) fn is_clock_off(others: &[Greeting], voters: usize) -> bool {
 }
 
 impl Contact {
-    /// Node `id` speaks as a leader.
+    /// Records that node `id` sent a message as the leader.
     pub(crate) fn appends(&self, id: u64) {
         self.0.lock().appended.insert(id, Instant::now());
     }
 
-    /// How long it has not.
+    /// Returns the time since node `id` last sent a message as the leader.
     pub(crate) fn silence(&self, id: u64) -> Duration {
         self.0.lock().appended.get(&id).map_or(Duration::MAX, Instant::elapsed)
     }
@@ -79,12 +84,13 @@ impl Contact {
         self.0.lock().greetings.get(&id).copied().unwrap_or_default()
     }
 
-    /// Takes note of what [`is_clock_off`] found; whether that is news.
+    /// Records the result of [`is_clock_off`]. Returns true if it changed.
     pub(crate) fn note_own_clock(&self, is_off: bool) -> bool {
         std::mem::replace(&mut self.0.lock().is_clock_off, is_off) != is_off
     }
 
-    /// A leader's clock ends approvals and dates the log.
+    /// Returns false if this node's clock is skewed. The leader's clock expires approvals and
+    /// timestamps the log.
     pub(crate) fn may_lead(&self) -> bool {
         !self.0.lock().is_clock_off
     }

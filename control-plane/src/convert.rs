@@ -1,4 +1,5 @@
-//! Wire ↔ rules: each field by name, what is not known is an error.
+//! Conversions between protobuf messages and the state machine's types. Every field is handled by
+//! name, and unknown values are errors.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -26,13 +27,13 @@ use writ_proto::v1;
 use crate::client_ca;
 use crate::leader::SubmitError;
 
-/// How long the sessions of a drained edge may go on where nobody says.
+/// Default time that the sessions of a draining edge may continue.
 const DRAIN_DEADLINE: DurationMs = DurationMs::from_seconds(5 * 60);
 /// The largest integer that a float holds exactly; estimates beyond it are clamped.
 const EXACT_FLOAT_MAX: f64 = 9_007_199_254_740_992.0;
-/// How much of a statement, and of its bind values, a list of approvals has, in bytes.
+/// Maximum length of the statement, and of its bind values, in an approval listing, in bytes.
 const LISTED_TEXT_BYTES_MAX: usize = 1_024;
-/// How many of the columns that a statement touches a list of approvals has.
+/// Maximum number of touched columns per approval in a listing.
 const LISTED_COLUMNS_MAX: usize = 20;
 
 pub(crate) fn invalid(error: impl std::fmt::Display) -> Status {
@@ -59,14 +60,14 @@ fn model<W, M: TryFrom<W, Error = ConvertError>>(wire: W) -> Result<M, Status> {
 }
 
 pub(crate) fn digest(bytes: &[u8]) -> Result<BindingDigest, Status> {
-    bytes.try_into().map(BindingDigest).map_err(|_| invalid("binding_digest has 32 bytes"))
+    bytes.try_into().map(BindingDigest).map_err(|_| invalid("binding_digest must be 32 bytes"))
 }
 
 pub(crate) fn node_kind(wire: i32) -> Result<NodeKind, Status> {
     match v1::NodeKind::try_from(wire) {
         Ok(v1::NodeKind::Edge) => Ok(NodeKind::Edge),
         Ok(v1::NodeKind::Lake) => Ok(NodeKind::Lake),
-        Ok(v1::NodeKind::Unspecified) | Err(_) => Err(invalid(format!("kind {wire} is not known"))),
+        Ok(v1::NodeKind::Unspecified) | Err(_) => Err(invalid(format!("unknown node kind {wire}"))),
     }
 }
 
@@ -81,7 +82,7 @@ pub(crate) fn environment(text: &str) -> Result<Option<EnvironmentName>, Status>
     if text.is_empty() { Ok(None) } else { id("environment", text).map(Some) }
 }
 
-/// What a refused or failed command says over gRPC.
+/// Returns the gRPC status for a refused or failed command.
 pub(crate) fn status(error: &SubmitError) -> Status {
     let text = error.to_string();
     match error {
@@ -98,7 +99,8 @@ pub(crate) fn status(error: &SubmitError) -> Status {
     }
 }
 
-/// `fresh`: an id for an approval that the command may make; `seal` keeps from everyone what passwords are checked against.
+/// Converts a protobuf command. `fresh` is the id for an approval that the command may create.
+/// `seal` encrypts password verifiers.
 pub(crate) fn command(
     wire: v1::Command,
     fresh: ApprovalId,
@@ -200,12 +202,12 @@ fn set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
     let environment: Environment = model(some("environment", wire.environment)?)?;
     if let Some(certificates) = &environment.logins.certificates {
         client_ca::check(&certificates.ca_pem)
-            .map_err(|reason| invalid(format!("the CA for clients: {reason}")))?;
+            .map_err(|reason| invalid(format!("invalid client CA: {reason}")))?;
     }
     Ok(Command::Databases(databases::Command::SetEnvironment { environment }))
 }
 
-/// Seals the keys of a principal's password under a salt.
+/// A function that encrypts the keys derived from a principal's password and a salt.
 pub(crate) type Seal<'a> =
     &'a dyn Fn(&PrincipalId, Salt, &PasswordKeys) -> Result<SealedKeys, Status>;
 
@@ -221,7 +223,7 @@ fn set_password(wire: v1::SetPassword, seal: Seal<'_>) -> Result<Command, Status
 
 fn column_ref(schema: String, relation: String, column: String) -> Result<ColumnRef, Status> {
     if schema.is_empty() || relation.is_empty() || column.is_empty() {
-        return Err(invalid("a column is named by its schema, relation and column"));
+        return Err(invalid("schema, relation and column must not be empty"));
     }
     Ok(ColumnRef { schema, relation, column })
 }
@@ -249,10 +251,11 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
     }))
 }
 
-/// `None`: the statement waits for its approval.
+/// Parses the digests of a pre-approval. Returns `None` for an ordinary request, whose statement is
+/// held until it is approved.
 fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<Ahead>>, Status> {
     let digests = |name: &str, bytes: &[u8]| {
-        Digests::from_bytes(bytes).ok_or_else(|| invalid(format!("{name} has 32 bytes for each")))
+        Digests::from_bytes(bytes).ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
     };
     if statements.is_empty() {
         return Ok(None);
@@ -338,7 +341,7 @@ pub(crate) fn approval_request(wire: v1::ApprovalRequest) -> Result<ApprovalRequ
         joint_digest: match joint_digest.as_slice() {
             [] => None,
             bytes => Some(JointDigest(
-                bytes.try_into().map_err(|_| invalid("joint_digest has 32 bytes"))?,
+                bytes.try_into().map_err(|_| invalid("joint_digest must be 32 bytes"))?,
             )),
         },
         ahead: ahead(&statements, &footing)?,
@@ -386,7 +389,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
         epoch: request.epoch.0,
         binding_digest: request.binding_digest.0.to_vec(),
         joint_digest: request.joint_digest.map(|digest| digest.0.to_vec()).unwrap_or_default(),
-        // People read the text; edges are told apart from this.
+        // Approvers read the SQL. Edges receive the digests separately.
         statements: Vec::new(),
         footing: Vec::new(),
         change: String::new(),
@@ -395,7 +398,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
     }
 }
 
-/// What an edge has to know of a change that was approved before it runs.
+/// Converts a pre-approved change to the form that edges receive.
 pub(crate) fn wire_change((approval, ahead): (&Approval, &Ahead)) -> v1::ApprovedChange {
     v1::ApprovedChange {
         id: approval.id.to_string(),
@@ -424,7 +427,7 @@ fn count(sessions: usize) -> u32 {
     u32::try_from(sessions).unwrap_or(u32::MAX)
 }
 
-/// An approval as people are told of it, without its sessions one by one.
+/// Converts an approval for display to users, without the list of its sessions.
 pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
     let votes = approval.votes.iter().map(|vote| {
         let Vote { approver, approve, reason, at, sessions, generation: _ } = vote;
@@ -454,7 +457,8 @@ pub(crate) fn wire_approval(approval: &Approval) -> v1::Approval {
     }
 }
 
-/// An approval as one of many: with the beginning of its statement, since whoever asks may ask often.
+/// Converts an approval for a listing. Long statements are truncated, because listings may be
+/// requested often.
 pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
     let mut listed = wire_approval(approval);
     if let Some(request) = &mut listed.request {
@@ -470,7 +474,7 @@ pub(crate) fn wire_listed_approval(approval: &Approval) -> v1::Approval {
     listed
 }
 
-/// An approval with each of its sessions.
+/// Converts an approval, including each of its sessions.
 pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
     let sessions = approval.seats.iter().map(|seat| v1::WaitingSession {
         session: seat.who.session.to_string(),
@@ -483,7 +487,7 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
     v1::Approval { sessions: sessions.collect(), ..wire_approval(approval) }
 }
 
-/// An approval as one of its sessions sees it.
+/// Converts an approval from the viewpoint of one of its sessions.
 pub(crate) fn wire_seat(approval: &Approval, seat: &Seat) -> v1::Approval {
     v1::Approval {
         request: Some(wire_request(&seat.who.request(&approval.request))),
@@ -494,7 +498,7 @@ pub(crate) fn wire_seat(approval: &Approval, seat: &Seat) -> v1::Approval {
     }
 }
 
-/// Why a session's approval ended, without what its edge says before it: "denied by …", or "it was revoked".
+/// Strips from `reason` the prefix that the edge adds itself: "denied by …", or "it was revoked".
 fn in_other_words(status: ApprovalStatus, reason: &str) -> &str {
     let rest = match status {
         ApprovalStatus::Denied => reason
@@ -507,7 +511,7 @@ fn in_other_words(status: ApprovalStatus, reason: &str) -> &str {
     rest.unwrap_or(reason)
 }
 
-/// Ways to log in that wait for another administrator.
+/// Converts a change of login methods that awaits confirmation by another administrator.
 pub(crate) fn wire_logins(
     environment: &EnvironmentName,
     waiting: &WaitingLogins,

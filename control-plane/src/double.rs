@@ -1,5 +1,7 @@
-//! A node's disk can be copied, and the copy started elsewhere. Two that vote as one could elect two leaders: whoever is not reached under the
-//! node's address stops.
+//! Detects a clone of this node, started from a copy of its disk.
+//!
+//! Two processes that vote as one node could elect two leaders. The process that is not reachable
+//! at the node's registered address stops.
 
 use std::time::Duration;
 
@@ -9,12 +11,13 @@ use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 use crate::leader::Leader;
 use crate::nodes::Nodes;
 
-/// How often a node asks who answers under its address.
+/// Interval at which a node checks which process answers at its own address.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// How long the answer may take.
+/// Timeout for the reply.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns once another process is there as this node, at this address.
+/// Waits until a different process answers as this node at its registered address, and returns that
+/// address.
 pub(crate) async fn find(leader: &Leader, nodes: &Nodes, process: &[u8]) -> String {
     let (mut standing, id) = (leader.standing(), nodes.own.id);
     loop {
@@ -24,7 +27,7 @@ pub(crate) async fn find(leader: &Leader, nodes: &Nodes, process: &[u8]) -> Stri
             let _ = standing.changed().await;
             continue;
         };
-        // Until it is to be elsewhere.
+        // Until this node's registered address changes.
         while standing.borrow().nodes.get(&id) == address {
             let held = v1::EventsHeldRequest { call: Some(nodes.call(id)) };
             let mut client = ReplicationServiceClient::new(channel.clone());

@@ -1,4 +1,5 @@
-//! The nodes' service: the generated one, but for the one call that ten thousand nodes keep open.
+//! Routes `EdgeService` calls to the generated server, except for `Subscribe`. Ten thousand nodes
+//! keep that call open, so it has a leaner implementation.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,15 +17,15 @@ use writ_proto::v1::edge_service_server::EdgeServiceServer;
 use crate::edges::Edges;
 use crate::relay::{Answer, SUBSCRIBE};
 
-/// What a node's messages are read into at first, in bytes: most are heartbeats.
+/// Initial size of the read buffer of a subscription, in bytes. Most messages are heartbeats.
 const READ_BUFFER_BYTES: usize = 256;
 
-/// Finds who answers a node.
+/// The router for calls from edges and lakes.
 #[derive(Clone)]
 pub(crate) struct EdgeRoutes {
     edges: Arc<Edges>,
     calls: EdgeServiceServer<Edges>,
-    /// The largest message that is read.
+    /// Maximum size of an incoming message, in bytes.
     bytes_max: usize,
 }
 

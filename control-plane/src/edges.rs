@@ -1,4 +1,5 @@
-//! The nodes' side: enrolment, certificates, configuration, and approvals for held statements.
+//! The gRPC service for edges and lakes: enrolment, certificates, configuration, and approvals for
+//! held statements.
 
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ use crate::relay::Client;
 use crate::subscription::{Subscriber, Subscription};
 use crate::watching::{self, Stream, WAITING_MESSAGES_MAX};
 
-/// What the service works with.
+/// The implementation of `EdgeService`.
 pub(crate) struct Edges {
     pub(crate) leader: Arc<Leader>,
     pub(crate) keys: Arc<Keys>,
@@ -42,29 +43,30 @@ pub(crate) struct Edges {
     pub(crate) stop: CancellationToken,
 }
 
-/// The certificate that a request came with.
+/// Returns the client certificate of a request.
 fn shown<T>(request: &Request<T>) -> Option<&CertificateDer<'static>> {
     request.extensions().get::<Client>()?.certificate.as_ref()
 }
 
-/// Whose certificate a request came with, and its key's SHA-256.
+/// Returns the subject of the request's client certificate and the SHA-256 of its public key.
 fn certified<T>(request: &Request<T>) -> Result<(Subject, EventHash), Status> {
     let certificate = shown(request).ok_or_else(|| {
-        Status::unauthenticated("this needs a node's certificate; enrol with a join token first")
+        Status::unauthenticated("this call requires a node certificate; enrol with a join token first")
     })?;
     let subject = Subject::of(certificate);
-    let subject = subject.ok_or_else(|| Status::unauthenticated("this certificate is nobody's"))?;
+    let subject = subject.ok_or_else(|| Status::unauthenticated("the certificate contains no Writ identity"))?;
     Ok((subject, EventHash(peer::key_digest(certificate).map_err(invalid)?)))
 }
 
-/// Refuses a node, and says with which event it left, where the log has one.
+/// Returns the error for a node that is not enrolled. It names the event that removed or replaced
+/// the node, if the log has one.
 pub(crate) fn not_enrolled(state: &State, name: &EdgeId, key: &EventHash) -> Status {
     let replace = match state.nodes.contains_key(name) {
         true => format!("writ join-token … --replace {name}"),
         false => "writ join-token …".to_owned(),
     };
     let text = format!(
-        "{name} is not enrolled with this key (any more); put a join token from `{replace}` into its configuration"
+        "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
     );
     match state.departure(name, key) {
         Some((event, gone)) => Removal { event: event.0, replaced: gone.replaced }.status(text),
@@ -80,21 +82,22 @@ fn certificate_error(error: &CaError) -> Status {
 }
 
 impl Edges {
-    /// The enrolled node behind a request: what its certificate says, and the log knows.
+    /// Authenticates the calling node by its certificate, and checks that it is still enrolled.
     fn node<T>(&self, request: &Request<T>) -> Result<(EdgeId, Node), Status> {
         let (subject, key) = certified(request)?;
         let Subject::Node(kind, name) = subject else {
-            return Err(Status::unauthenticated("this certificate is not a node's"));
+            return Err(Status::unauthenticated("the certificate does not belong to an edge or a lake"));
         };
         let state = self.leader.state();
         match state.nodes.get(&name) {
-            // C6: a certificate that is still good is not enough, once the name was given to another key.
+            // C6: an unexpired certificate is not enough once the name has been bound to another
+            // key.
             Some(node) if node.kind == kind && node.is_held_by(&key) => Ok((name, node.clone())),
             _ => Err(not_enrolled(&state, &name, &key)),
         }
     }
 
-    /// Begins a node's subscription, whose messages are [`frames`].
+    /// Starts a node's subscription. Its messages are sent as [`frames`].
     pub(crate) fn subscribed(
         &self,
         request: Request<Streaming<v1::EdgeToControl>>,
@@ -116,18 +119,20 @@ impl Edges {
         Ok(frames::response(stream))
     }
 
-    /// The enrolled edge behind a request: only edges know of databases, and of who works with them.
+    /// Authenticates the caller as an enrolled edge. Only edges may learn about databases and their
+    /// users.
     fn edge<T>(&self, request: &Request<T>) -> Result<EdgeId, Status> {
         let (name, node) = self.node(request)?;
         match node.kind {
             NodeKind::Edge => Ok(name),
             NodeKind::Lake => {
-                Err(Status::permission_denied(format!("{name} is a lake, and this is for edges")))
+                Err(Status::permission_denied(format!("{name} is a lake, but only edges may make this call")))
             }
         }
     }
 
-    /// The node that asks to be renewed: by its certificate, or, where that has expired, by its key.
+    /// Authenticates a renewal request by the node's certificate or, if that has expired, by its
+    /// key.
     fn renewing(
         &self,
         request: &Request<v1::RenewRequest>,
@@ -141,7 +146,8 @@ impl Edges {
         let name: EdgeId = id("name", name)?;
         let state = self.leader.state();
         let signing = read()?;
-        // C6: its request is signed by the key that the name is bound to, which nobody else has.
+        // C6: the request is signed by the key that the name is bound to, which only that node
+        // holds.
         match state.nodes.get(&name) {
             Some(node) if node.key == Some(signing.key()) => Ok((name, node.clone(), signing)),
             _ => Err(not_enrolled(&state, &name, &signing.key())),
@@ -172,24 +178,26 @@ impl Edges {
         }
     }
 
-    /// A node's certificate also serves: with our own names in it, it could pass for us to browsers, which know no roles.
+    /// Returns true if `host_name` is one of the control plane's own names, other than loopback.
+    /// Node certificates are also server certificates, so a node with such a name could impersonate
+    /// the control plane to browsers, which do not check roles.
     fn is_ours(&self, host_name: &str) -> bool {
         let ours = |own: &String| host_names::canonical(own) == host_name;
         !host_names::is_loopback(host_name) && self.own_host_names.iter().any(ours)
     }
 
-    /// The names that a node asks to serve under, in the form that is kept.
+    /// Validates the host names that a node requests and returns them in canonical form.
     fn host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
         let names = host_names::checked(asked).map_err(|refusal| invalid(&refusal))?;
         match names.iter().find(|name| self.is_ours(name)) {
             None => Ok(names),
             Some(name) => Err(Status::permission_denied(format!(
-                "{name} is the control plane's own name; give the node another"
+                "{name} is the control plane's own name; choose another host name for the node"
             ))),
         }
     }
 
-    /// The approval in which the session that asked under `key` on this edge has a seat.
+    /// Returns the id of the approval that this edge's session joined with idempotency key `key`.
     fn own_approval(&self, name: &EdgeId, text: &str, key: &str) -> Result<ApprovalId, Status> {
         let id: ApprovalId = id("id", text)?;
         match self.leader.state().seat(name, key, Some(&id)) {
@@ -209,7 +217,7 @@ impl EdgeService for Edges {
             request.into_inner();
         let now = self.leader.now();
         let token_hash = EventHash::of(join_token.as_bytes());
-        // Before any work for who has none.
+        // Check the token before doing any work for an unauthenticated caller.
         self.leader
             .state()
             .join_token(&token_hash, self.leader.log_time())
@@ -243,7 +251,7 @@ impl EdgeService for Edges {
         let (name, node, signing) = self.renewing(&request)?;
         let now = self.leader.now();
         let subject = Subject::Node(node.kind, name.clone());
-        // Names that earlier versions took as they came.
+        // Earlier versions stored host names without canonicalizing them.
         let kept = node.host_names.iter().map(|name| host_names::canonical(name));
         let host_names: Vec<String> = kept.filter(|name| !self.is_ours(name)).collect();
         let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
@@ -259,12 +267,12 @@ impl EdgeService for Edges {
 
     type SubscribeStream = Stream<v1::ControlToEdge>;
 
-    /// [`Edges::subscribed`] answers in its place.
+    /// Never called: the router sends this call to [`Edges::subscribed`].
     async fn subscribe(
         &self,
         _: Request<Streaming<v1::EdgeToControl>>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
-        Err(Status::internal("subscriptions have a route of their own"))
+        Err(Status::internal("subscriptions are handled by a separate route"))
     }
 
     async fn report_classification(
@@ -302,7 +310,7 @@ impl EdgeService for Edges {
         let seated = state.seat(&name, &request.idempotency_key, None).map(|(of, _)| of);
         let approval = seated
             .or_else(|| state.same_change(self.leader.log_time(), &request))
-            .ok_or_else(|| Status::internal("the request is not in the state"))?;
+            .ok_or_else(|| Status::internal("the approval request was not found after it was submitted"))?;
         Ok(Response::new(v1::ApprovalTicket {
             id: approval.id.to_string(),
             expires_at_micros: approval.expires_at.0,
@@ -327,7 +335,7 @@ impl EdgeService for Edges {
         request: Request<v1::UseGrantRequest>,
     ) -> Result<Response<v1::UseGrantReply>, Status> {
         let name = self.edge(&request)?;
-        // E5: what the grant was given on is in the digest, whatever the epoch is by now.
+        // E5: the digest covers the basis of the grant, so the current epoch does not matter.
         let using = request.into_inner();
         let v1::UseGrantRequest { id, binding_digest, epoch: _, idempotency_key: key, end_is_told } =
             using;

@@ -1,4 +1,4 @@
-//! What ends by itself.
+//! The background task that expires approvals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,16 +7,16 @@ use writ_control_core::{ActorName, Command, approvals};
 
 use crate::leader::Leader;
 
-/// The longest that an expiry is waited for without looking at the clock again.
+/// Maximum time to sleep before the clock is read again.
 const EXPIRY_LOOK_MAX: Duration = Duration::from_secs(5);
 
-/// Ends approvals when their time is up (C4).
+/// Expires approvals when they are due (C4).
 pub(crate) async fn expire(leader: Arc<Leader>) {
     let mut state = leader.watch();
     let mut looked_at = Arc::clone(&state.borrow());
     let mut next = looked_at.next_expiry();
     loop {
-        // One node is enough.
+        // Only the leader does this.
         leader.leads().await;
         let newest = Arc::clone(&state.borrow_and_update());
         // Most events are about something else, and there may be thousands of approvals.

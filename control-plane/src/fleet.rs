@@ -1,4 +1,5 @@
-//! How the nodes are right now, as they tell it; in memory only, because it says itself again.
+//! The live status of edges and lakes, as they report it. It is kept in memory only, because the
+//! nodes report it repeatedly.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,22 +11,23 @@ use writ_proto::{grounds, v1};
 
 use crate::convert::wire_kind;
 
-/// The longest reason that is kept of what a node says, in bytes.
+/// Maximum stored length of a reason reported by a node, in bytes.
 const REASON_BYTES_MAX: usize = 4_096;
 
-/// How many databases are kept that a node has not reached.
+/// Maximum number of unreachable databases stored per node.
 const UNREACHED_MAX: usize = 100;
 
-/// As much of a node's reason as is kept.
+/// Truncates a string reported by a node to the stored length.
 pub(crate) fn shortened(reason: &str) -> String {
     reason.chars().take(REASON_BYTES_MAX / 4).collect()
 }
 
-/// A process that was not heard for so long, while another one of its node was, does not count: it is gone, and its
-/// connection has not noticed. Three heartbeats, in milliseconds.
+/// A process is ignored if it has been silent this much longer than another process of the same
+/// node. It is presumed dead although its connection is still open. The value is three heartbeats,
+/// in milliseconds.
 const SILENT_MS_MAX: u64 = 6_000;
 
-/// What one process of a node said of itself.
+/// The status reported by one process of a node.
 #[derive(Debug, Clone, Default)]
 struct Said {
     acknowledged: u64,
@@ -37,7 +39,8 @@ struct Said {
 }
 
 impl Said {
-    /// Two processes of one node, as one: what they have is added up, and what holds of the node holds of both.
+    /// Merges the reports of two processes of one node. Counters are summed, and a condition such
+    /// as draining holds only if it holds for both.
     fn and(self, newer: &Self) -> Self {
         let v1::EdgeHeartbeat {
             sessions,
@@ -61,7 +64,7 @@ impl Said {
                 held: this.held.saturating_add(held),
                 draining: this.draining && draining,
                 diverged: if diverged.is_empty() { this.diverged } else { diverged },
-                // The newer one is the one that new sessions come to.
+                // New sessions go to the newer process.
                 epoch,
                 unreached,
                 behind_pooler,
@@ -75,10 +78,10 @@ impl Said {
 
 #[derive(Debug, Default)]
 struct Live {
-    /// The connections, the newest last; an edge has two while one process takes over from another. `None`: it has not
-    /// said who it is yet.
+    /// The node's connections, newest last. An edge has two while one process takes over from
+    /// another. The value is `None` until the process has reported.
     connections: BTreeMap<u64, Option<Box<Said>>>,
-    /// What the last one said that is gone.
+    /// The final report of the most recently closed connection.
     before: Said,
     last_seen: Timestamp,
 }
@@ -95,16 +98,18 @@ impl Live {
     }
 }
 
-/// What is known of every node that was heard since this process started.
+/// The status of every node that has connected since this process started.
 #[derive(Debug, Default)]
 pub(crate) struct Fleet {
     live: Mutex<HashMap<EdgeId, Live>>,
-    /// What is used of budgets, over all edges of an environment: others do not serve its databases.
+    /// Budget usage, aggregated over the edges of each environment. Edges of other environments do
+    /// not serve its databases.
     usage: Mutex<BTreeMap<EnvironmentName, UsageTable>>,
 }
 
 impl Fleet {
-    /// A process of a node connected; it counts as connected until this is dropped.
+    /// Registers a connection from a node's process. The node counts as connected until the result
+    /// is dropped.
     pub(crate) fn connected<'a>(&'a self, name: &'a EdgeId, now: Timestamp) -> Connected<'a> {
         let mut all = self.live.lock();
         let live = all.entry(name.clone()).or_default();
@@ -114,7 +119,8 @@ impl Fleet {
         Connected { fleet: self, name, number }
     }
 
-    /// An edge told what was used of budgets there. What it heard of others, they say themselves.
+    /// Records an edge's own budget usage. Usage that it relays for other edges is ignored, because
+    /// they report it themselves.
     pub(crate) fn hear_usage(
         &self,
         (environment, edge): (&EnvironmentName, &EdgeId),
@@ -125,7 +131,8 @@ impl Fleet {
         all.entry(environment.clone()).or_default().add_own(edge.as_str(), report, now);
     }
 
-    /// What edges of an environment used of budgets since change number `after`, and the number of the last change; `None`: nothing.
+    /// Returns the environment's budget usage since change number `after`, and the number of the
+    /// latest change. Returns `None` if nothing changed.
     pub(crate) fn usage(
         &self,
         environment: &EnvironmentName,
@@ -134,7 +141,8 @@ impl Fleet {
         self.usage.lock().get(environment)?.changes(after, None)
     }
 
-    /// The edges that said last that a session rests on what has this digest.
+    /// Returns the edges whose latest heartbeat reports a session that depends on the credential
+    /// with this digest.
     pub(crate) fn resting_on(&self, digest: u32) -> Vec<EdgeId> {
         let has = |live: &Live| {
             let mut processes = live.connections.values().flatten();
@@ -145,7 +153,7 @@ impl Fleet {
         found.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Every enrolled node with how it is.
+    /// Returns the status of every enrolled node.
     pub(crate) fn list(&self, state: &State) -> Vec<v1::EdgeStatus> {
         let mut all = self.live.lock();
         // Removed nodes are forgotten here too.
@@ -181,7 +189,8 @@ impl Fleet {
     }
 }
 
-/// One connection of a node, while it lives: it takes what comes over it.
+/// A guard for one open connection of a node. It records the reports that arrive on that
+/// connection.
 pub(crate) struct Connected<'a> {
     fleet: &'a Fleet,
     name: &'a EdgeId,
@@ -209,7 +218,7 @@ impl Connected<'_> {
     pub(crate) fn acknowledged(&self, epoch: u64, now: Timestamp) {
         self.says(now, |said| {
             said.acknowledged = epoch;
-            // What it refused before does not matter any more.
+            // An acknowledgement supersedes any earlier rejection.
             said.rejected = 0;
             said.reject_reason.clear();
         });

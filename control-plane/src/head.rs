@@ -1,5 +1,7 @@
-//! How far the event log goes, signed. The lake keeps it with the events: whoever could write there could otherwise add events that this
-//! control plane takes back after a restore, and be an administrator.
+//! The signed head of the event log, which the lake stores with the events.
+//!
+//! Without it, anyone who can write to the lake could append events that a restore would recover,
+//! and so make themselves an administrator.
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use writ_control_core::EventHash;
@@ -8,14 +10,15 @@ use writ_proto::v1;
 
 use crate::keys::SigningKey;
 
-/// Comes before what is signed: the same key signs configurations, which begin otherwise.
+/// The domain separation prefix. The same key signs configurations, which use a different prefix.
 const PURPOSE: &[u8] = b"writ event log head\0";
 
 fn signed(event: EventSeq, hash: EventHash) -> Vec<u8> {
     [PURPOSE, &event.0.to_be_bytes(), &hash.0].concat()
 }
 
-/// Signs that the log has `event` with this hash, and so all before it as they are.
+/// Signs that the log contains `event` with this hash. The hash chain extends this to all earlier
+/// events.
 pub(crate) fn sign(
     source: &str,
     (event, hash): (EventSeq, EventHash),
@@ -29,7 +32,7 @@ pub(crate) fn sign(
     }
 }
 
-/// The event that `head` proves, if this key signed it.
+/// Returns the event number and hash in `head` if `key` signed it.
 pub(crate) fn proven(head: &v1::LogHead, key: &SigningKey) -> Option<(EventSeq, EventHash)> {
     let (event, hash) = (EventSeq(head.event), EventHash(head.hash.as_slice().try_into().ok()?));
     let key = UnparsedPublicKey::new(&ED25519, key.public());

@@ -1,4 +1,5 @@
-//! A machine becomes a node of a control plane that is there. Its keys come sealed for it alone; the log follows once it runs.
+//! Prepares a machine to join an existing control plane. It receives the keys encrypted to a key
+//! pair of its own, and receives the log once it runs.
 
 use std::path::{Path, PathBuf};
 
@@ -9,21 +10,22 @@ use crate::backup::{BackupError, RecoveryKey, SealError, Target, keys_for};
 use crate::member::Member;
 use crate::raft::{Durability, Store};
 
-/// Why a machine does not join.
+/// An error from joining a control plane.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Its data directory, or the keys.
+    /// The data directory or the key files could not be written.
     #[error(transparent)]
     Data(#[from] BackupError),
-    /// What was sent does not open.
-    #[error("the control plane's keys do not open here: {0}; ask for another join token")]
+    /// The received keys could not be decrypted.
+    #[error("could not decrypt the control plane's keys: {0}; ask for another join token")]
     Keys(#[from] SealError),
-    /// Its log.
+    /// The node's identity could not be stored with its log.
     #[error(transparent)]
     Log(#[from] StartError),
 }
 
-/// A machine that asks to join. Its data directory is taken before: nobody counts on a node that has no place for the log.
+/// A join that is in progress. The data directory is claimed first, so that the cluster never adds
+/// a node that cannot store the log.
 pub struct Joining {
     key: RecoveryKey,
     data_dir: PathBuf,
@@ -37,19 +39,21 @@ impl std::fmt::Debug for Joining {
 }
 
 impl Joining {
-    /// Takes `data_dir`, which must be empty, and makes what the keys are sealed for. Dropped before it has joined, it leaves nothing.
+    /// Claims `data_dir`, which must be empty, and generates the key pair that receives the keys.
+    /// Dropping the result before the join finishes leaves the directory empty.
     pub fn new(data_dir: &Path) -> Result<Self, JoinError> {
         let target = Target::claim(data_dir)?;
         Ok(Self { key: RecoveryKey::generate()?, data_dir: data_dir.to_owned(), target })
     }
 
-    /// What to ask, where the other nodes reach this one at `address`, which is `host:port`.
+    /// Builds the join request. `address` is the `host:port` at which the other nodes reach this
+    /// one.
     #[must_use]
     pub fn request(&self, join_token: String, address: String) -> v1::JoinClusterRequest {
         v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().text() }
     }
 
-    /// Makes the directory that of the new node. Returns the node's number.
+    /// Writes the keys and the node's identity into the data directory. Returns the node's id.
     pub fn finish(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
         let Self { key, data_dir, target } = self;
         let v1::JoinClusterReply { id, log, recorded_as, keys } = reply;

@@ -1,4 +1,5 @@
-//! The control plane's own secrets on disk: made once, readable by the owner alone.
+//! The control plane's private keys on disk. They are generated once and are readable only by their
+//! owner.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -19,28 +20,28 @@ const PRIVATE_FILE: u32 = 0o600;
 const PRIVATE_DIRECTORY: u32 = 0o700;
 const SEED_BYTES: usize = 32;
 
-/// Why the keys are not usable.
+/// An error from loading or creating the keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A key file holds something else.
+    /// A key file has invalid content.
     #[error("{0} is damaged; restore it from a backup")]
     Damaged(PathBuf),
-    /// The certificate authority.
+    /// The certificate authority could not be created or loaded.
     #[error(transparent)]
     Ca(#[from] CaError),
 }
 
-/// An Ed25519 key with its name.
+/// An Ed25519 key with its id.
 pub(crate) struct SigningKey {
-    /// Names the key: begins with what it is for.
+    /// The key's id, prefixed with its purpose.
     pub(crate) id: String,
     /// The key.
     pub(crate) pair: Ed25519KeyPair,
@@ -49,20 +50,20 @@ pub(crate) struct SigningKey {
 }
 
 impl SigningKey {
-    /// The raw 32-byte public key.
+    /// Returns the raw 32-byte public key.
     #[must_use]
     pub(crate) fn public(&self) -> Vec<u8> {
         self.pair.public_key().as_ref().to_vec()
     }
 
-    /// What verifies tokens signed by it.
+    /// Returns the public key that verifies tokens signed with this key.
     #[must_use]
     pub(crate) fn token_key(&self) -> TokenKey {
         TokenKey { id: self.id.clone(), ed25519_public: self.public() }
     }
 }
 
-/// All of them.
+/// All private keys of the control plane.
 pub(crate) struct Keys {
     /// Signs certificates.
     pub(crate) ca: CertificateAuthority,
@@ -70,11 +71,11 @@ pub(crate) struct Keys {
     pub(crate) config: SigningKey,
     /// Signs tokens.
     pub(crate) token: SigningKey,
-    /// Seals what passwords are checked against.
+    /// Encrypts password verifiers.
     pub(crate) vault: Vault,
 }
 
-/// Writes a file that only the owner may read, whole or not at all.
+/// Atomically writes a file that only its owner may read.
 pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), KeysError> {
     let attempt = || {
         let beside = path.with_extension("new");
@@ -113,7 +114,7 @@ fn known_seed(path: &Path) -> Result<Option<[u8; SEED_BYTES]>, KeysError> {
     Ok(Some(seed))
 }
 
-/// The seed in a file of its own; made where there is none yet.
+/// Reads the seed file for `purpose`, and generates it if it does not exist.
 fn seed(dir: &Path, purpose: &str, random: &Random) -> Result<[u8; SEED_BYTES], KeysError> {
     let path = seed_file(dir, purpose);
     if let Some(seed) = known_seed(&path)? {
@@ -125,7 +126,7 @@ fn seed(dir: &Path, purpose: &str, random: &Random) -> Result<[u8; SEED_BYTES], 
     Ok(seed)
 }
 
-/// The key that signs tokens, where a control plane has made it.
+/// Loads the token signing key. Fails if no control plane has generated it yet.
 pub(crate) fn known_token_key(dir: &Path) -> Result<SigningKey, KeysError> {
     let path = seed_file(dir, "token");
     let seed = known_seed(&path)?.ok_or_else(|| {
@@ -145,18 +146,18 @@ fn signing_key(dir: &Path, purpose: &str, seed: [u8; SEED_BYTES]) -> Result<Sign
 }
 
 impl Keys {
-    /// `prefix-` and 256 bits that nobody can guess. A request that comes again, to whichever node, gets the same: the log has what the
-    /// first answer brought.
+    /// Returns `prefix-` followed by 256 unguessable bits. A retried request gets the same secret
+    /// on every node, so that it matches what the first attempt wrote to the log.
     pub(crate) fn secret(&self, prefix: &str, ids: &Ids) -> String {
         let of_request = |request: &RequestId| {
-            // This signature is the same each time, and takes the key.
+            // Ed25519 signatures are deterministic and require the private key.
             let signature = self.token.pair.sign(format!("{prefix} {}", request.name()).as_bytes());
             format!("{prefix}-{}", hex::encode(Sha256::digest(signature.as_ref())))
         };
         REQUEST.try_with(of_request).unwrap_or_else(|_| ids.secret(prefix))
     }
 
-    /// Loads the keys under `dir`; makes those that are not there yet.
+    /// Loads the keys under `dir`, and generates any that are missing.
     pub(crate) fn load_or_make(
         dir: &Path,
         now: Timestamp,

@@ -1,4 +1,5 @@
-//! Carrying out commands: decided by the leader's one writer, and answered once they are durable and applied (C2, C3).
+//! Command submission. The leader's single writer decides each command, and the reply is sent once
+//! its events are durable and applied (C2, C3).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -20,42 +21,45 @@ use crate::raft::{Contact, Node, Raft};
 use crate::refused::{self, RefusedCommands};
 use crate::writer::{Remembered, Waiting, Writer};
 
-/// The most commands that wait; further ones are refused, and may come again.
+/// Maximum number of queued commands. Further commands are refused and may be retried.
 const WAITING_COMMANDS_MAX: usize = 4_096;
 
-/// Says whether a policy set compiles.
+/// A function that checks whether a policy set compiles.
 pub type PolicyPort = Arc<dyn Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync>;
 
-/// What a command did.
+/// The result of a successful command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The events, none where it asked for what was so already.
+    /// The command's events. Empty if the command changed nothing.
     pub events: Vec<Event>,
-    /// The last event after it.
+    /// The last event in the log after the command.
     pub last: EventSeq,
-    /// The epoch after it.
+    /// The epoch after the command.
     pub epoch: Epoch,
 }
 
-/// Why a command was not carried out.
+/// An error from submitting a command.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum SubmitError {
-    /// The rules say no.
+    /// The state machine refused the command.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// This node cannot write now.
     #[error("the control plane cannot write now: {0}; try again")]
     Unavailable(String),
-    /// Whether it was carried out is not known.
-    #[error("whether this was carried out is not known: {0}; look before you try again")]
+    /// The command may or may not have been applied.
+    #[error("outcome unknown: {0}; check whether the command was applied before retrying")]
     Unknown(String),
-    /// The event cannot be made.
+    /// The events could not be added to the hash chain.
     #[error(transparent)]
     Chain(#[from] ChainError),
 }
 
-/// Never goes back behind an event. A clock that does would give back what has expired. One that was ahead for a moment keeps the log's
-/// time ahead, and everything that is counted from it; tokens go by the clock alone, or nobody could log in to see to it.
+/// A clock that is never earlier than the last event, so that a backward jump cannot revive
+/// anything that has expired.
+///
+/// A brief forward jump keeps log time ahead, along with every deadline derived from it. Tokens
+/// therefore use the system clock; otherwise nobody could log in to fix the problem.
 pub(crate) struct LogClock {
     clock: Clock,
     seen: Mutex<(Timestamp, Instant)>,
@@ -66,7 +70,7 @@ impl LogClock {
         Self { clock, seen: Mutex::new((Timestamp::default(), Instant::now())) }
     }
 
-    /// The time after an event at `last`.
+    /// Returns the current log time, given that the last event was written at `last`.
     pub(crate) fn time(&self, last: Timestamp) -> Timestamp {
         let now = (self.clock)();
         let mut seen = self.seen.lock();
@@ -80,11 +84,12 @@ impl LogClock {
 }
 
 tokio::task_local! {
-    /// The request that a task answers. What it submits may be asked for again, and has its effect once.
+    /// The request that the current task serves. Its commands take effect once, even if the request
+    /// is retried.
     pub(crate) static REQUEST: RequestId;
 }
 
-/// Names a request, and counts the commands that come of it.
+/// The id of a request, with a counter of the commands that it has submitted.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestId(Arc<Commands>);
 
@@ -101,24 +106,26 @@ impl RequestId {
         Self(Arc::new(Commands { request, asked, has_written: AtomicBool::new(false) }))
     }
 
-    /// The request's name, which no other has.
+    /// Returns the request's unique id.
     pub(crate) fn name(&self) -> &str {
         &self.0.request
     }
 
-    /// Whether something of it is in the log: only a leader gets that far.
+    /// Returns true if the request has committed events, which proves that this node was the
+    /// leader.
     pub(crate) fn has_written(&self) -> bool {
         self.0.has_written.load(Ordering::Relaxed)
     }
 
-    /// C6: nobody hears what became of others' requests.
+    /// Returns the deduplication key of the request's next command. C6: it includes the actor, so
+    /// that nobody can obtain the result of another actor's request.
     fn next(&self, actor: &ActorName) -> String {
         let number = self.0.asked.fetch_add(1, Ordering::Relaxed);
         format!("{actor} {} {number}", self.0.request)
     }
 }
 
-/// Takes commands.
+/// The entry point for submitting commands and reading the replicated state.
 pub struct Leader {
     raft: Raft,
     contact: Contact,
@@ -127,7 +134,7 @@ pub struct Leader {
     clock: Clock,
     log_clock: Arc<LogClock>,
     check_policies: PolicyPort,
-    /// Policies compile one set at a time: they take a whole processor.
+    /// Serializes policy compilation, which occupies a whole CPU core.
     compiles: tokio::sync::Mutex<()>,
     queue: mpsc::Sender<Waiting>,
     refused: RefusedCommands,
@@ -135,7 +142,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// The leader's side of `node`, with its writer running.
+    /// Starts the writer task for `node` and returns the handle that submits commands to it.
     #[must_use]
     pub fn start(node: Node, clock: Clock, check_policies: PolicyPort) -> Self {
         let Node { raft, state, prepared, unchecked: _, answered, known_to_all, contact, store } =
@@ -169,69 +176,72 @@ impl Leader {
         }
     }
 
-    /// What this node hears of the others.
+    /// Returns this node's observations of its peers.
     pub(crate) fn contact(&self) -> &Contact {
         &self.contact
     }
 
-    /// Those of the tokens that callers have shown lately.
+    /// Returns the cache of recently verified token signatures.
     pub(crate) fn signatures(&self) -> &Signatures {
         &self.signatures
     }
 
-    /// Who leads.
+    /// Returns a receiver of the cluster's current leader and membership.
     pub(crate) fn standing(&self) -> watch::Receiver<Standing> {
         self.standing.clone()
     }
 
-    /// Where the control plane's nodes are; of one that is alone, its clients know.
+    /// Returns the URLs of all control plane nodes. Empty for a single node, whose clients already
+    /// know its address.
     pub(crate) fn urls(&self) -> Vec<String> {
         let standing = self.standing.borrow();
         let others = standing.nodes.values().filter(|_| !standing.is_alone());
         others.map(|address| format!("https://{address}")).collect()
     }
 
-    /// Returns once this node leads.
+    /// Waits until this node is the leader.
     pub(crate) async fn leads(&self) {
         until(self.standing(), Standing::leads).await;
     }
 
-    /// Returns once it does not.
+    /// Waits until this node is not the leader.
     pub(crate) async fn leads_no_more(&self) {
         until(self.standing(), |standing| !standing.leads()).await;
     }
 
-    /// The current state.
+    /// Returns the current state.
     #[must_use]
     pub fn state(&self) -> Arc<State> {
         Arc::clone(&self.state.borrow())
     }
 
-    /// The state, now and whenever it changes.
+    /// Returns a receiver of the current state and its changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<State>> {
         self.state.clone()
     }
 
-    /// The replicated log.
+    /// Returns the Raft handle.
     #[must_use]
     pub fn raft(&self) -> &Raft {
         &self.raft
     }
 
-    /// The current time, by the clock.
+    /// Returns the current time of the system clock.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         (self.clock)()
     }
 
-    /// The time at which commands are decided: what is compared with the log's times is compared with this.
+    /// Returns the time at which commands are decided. Use it for every comparison with timestamps
+    /// from the log.
     #[must_use]
     pub fn log_time(&self) -> Timestamp {
         self.log_clock.time(self.state.borrow().log.at)
     }
 
-    /// Decides `command` and makes its events durable. What this returns is in the log for good. That a person was refused is too.
+    /// Decides `command` and returns once its events are durable. If a principal is refused for
+    /// lack of permission, the refusal is logged too.
     pub async fn submit(&self, actor: ActorName, command: Command) -> Result<Outcome, SubmitError> {
         let ActorName::Principal(person) = &actor else {
             return self.carry_out(actor, command).await;
@@ -246,12 +256,13 @@ impl Leader {
         outcome
     }
 
-    /// Writes down that a person may not do what they asked for.
+    /// Records in the log that `person` was not permitted to run `command`, subject to a rate
+    /// limit.
     pub(crate) async fn note_refused(&self, person: &PrincipalId, command: String, reason: String) {
         if let Some(note) = self.refused.note(person, (command, reason), self.log_time())
             && let Err(error) = self.carry_out(ActorName::Principal(person.clone()), note).await
         {
-            tracing::warn!(%person, %error, "a refused command could not be noted");
+            tracing::warn!(%person, %error, "could not record a refused command");
         }
     }
 
@@ -267,7 +278,7 @@ impl Leader {
                 TrySendError::Closed(_) => "it is stopping".to_owned(),
             })
         })?;
-        let ended = || SubmitError::Unknown("its decision ended with an error".to_owned());
+        let ended = || SubmitError::Unknown("an internal error occurred while deciding the command".to_owned());
         let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
         if !outcome.events.is_empty() {
             let _ =
@@ -276,7 +287,8 @@ impl Leader {
         Ok(outcome)
     }
 
-    /// Whether the policies of a command compile. Before it waits for its turn: that takes seconds, and nobody waits behind it.
+    /// Compiles the policies in a command, if it has any. This can take seconds, so it happens
+    /// before the command is queued and delays no other command.
     async fn compile(
         &self,
         submission: &Submission,
@@ -284,11 +296,11 @@ impl Leader {
         let Command::Policy(policy::Command::ApplyPolicies { files }) = &submission.command else {
             return Ok(None);
         };
-        // Whoever may not apply them makes no work with them.
+        // Authorize first, so that an unauthorized caller cannot trigger a compilation.
         decide(&self.state(), submission, &|_| Ok(()))?;
         let _turn = self.compiles.lock().await;
         let (check, files) = (Arc::clone(&self.check_policies), files.clone());
         let checked = tokio::task::spawn_blocking(move || check(&files)).await;
-        Ok(Some(checked.unwrap_or_else(|_| Err("the compiler failed on them".to_owned()))))
+        Ok(Some(checked.unwrap_or_else(|_| Err("the policy compiler crashed".to_owned()))))
     }
 }

@@ -1,4 +1,4 @@
-//! Who leads the control plane, as this node knows.
+//! This node's view of the cluster: the leader, the members and their replication progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,26 +9,27 @@ use tokio::sync::watch;
 
 use crate::raft::{Contact, Raft};
 
-/// A node that was not heard for so long is silent.
+/// A node that has not replied for this long is considered unresponsive.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
-/// A leader that no majority answered for so long leads nobody, and a node that did not hear its leader for so long has none.
+/// A leader is considered lost after this long without a reply from a majority. A follower
+/// considers its leader lost after this long without a message from it.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
-/// How often a node looks whether that is so.
+/// Interval at which a node checks for a lost leader.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Where the cluster stands.
+/// The leader and the members of the cluster, as this node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Standing {
-    /// This node.
+    /// This node's id.
     pub(crate) own: u64,
-    /// Who leads, as far as is known: one that is gone is known for a moment longer.
+    /// The current leader, if known. A failed leader is still reported for a short time.
     pub(crate) leader: Option<u64>,
-    /// Of whose lead this is: each has another one.
+    /// The Raft term, which differs for each period of leadership.
     pub(crate) term: u64,
     /// All nodes with their addresses.
     pub(crate) nodes: BTreeMap<u64, String>,
-    /// Those that decide.
+    /// The ids of the voting members.
     pub(crate) voters: BTreeSet<u64>,
 }
 
@@ -39,10 +40,10 @@ impl Standing {
         let (own, members) = (metrics.id, &metrics.membership_config);
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         let decides_alone = voters.iter().eq([&own]);
-        // The others have elected another one by then, or cannot.
+        // By then the others have elected a new leader, or cannot elect one.
         let is_cut_off = |leader: u64| match leader == own {
             true => !decides_alone && majority_heard(raft) > Some(CUT_OFF_AFTER),
-            // Raft goes on naming it, and what is passed on to it would wait for ever.
+            // Raft still names it as the leader, but requests forwarded to it would hang.
             false => contact.silence(leader) > CUT_OFF_AFTER,
         };
         Self {
@@ -58,22 +59,22 @@ impl Standing {
         self.leader == Some(self.own)
     }
 
-    /// Whether this node is all there is.
+    /// Returns true if this node is the only member.
     pub(crate) fn is_alone(&self) -> bool {
         self.nodes.len() == 1 && self.nodes.contains_key(&self.own)
     }
 }
 
-/// How another node does, as its leader knows.
+/// The replication progress of another node, as the leader sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
-    /// Entries of the log that it does not have yet.
+    /// The number of log entries that the node lacks.
     pub(crate) behind: u64,
-    /// Whether it does not answer.
+    /// True if the node has not replied recently.
     pub(crate) is_silent: bool,
 }
 
-/// How node `id` does; where this node leads.
+/// Returns the progress of node `id`. Meaningful only on the leader.
 pub(crate) fn progress(raft: &Raft, id: u64) -> Progress {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -88,14 +89,15 @@ pub(crate) fn progress(raft: &Raft, id: u64) -> Progress {
     Progress { behind: last.saturating_sub(has), is_silent: !is_heard }
 }
 
-/// How long ago a majority answered this node, where it leads; `None`: not yet.
+/// Returns the time since a majority last acknowledged this node as the leader, or `None` if none
+/// has yet.
 pub(crate) fn majority_heard(raft: &Raft) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     metrics.last_quorum_acked.map(|at| at.elapsed())
 }
 
-/// Follows it for as long as the log runs.
+/// Starts a task that keeps the view current for as long as Raft runs.
 pub(crate) fn follow(raft: &Raft, contact: Contact) -> watch::Receiver<Standing> {
     let mut metrics = raft.server_metrics();
     let (sender, standing) = watch::channel(Standing::of(raft, &contact));
@@ -103,7 +105,7 @@ pub(crate) fn follow(raft: &Raft, contact: Contact) -> watch::Receiver<Standing>
     tokio::spawn(async move {
         loop {
             let now = Standing::of(&raft, &contact);
-            // Nobody has to hear of a node that is alone, and nothing wakes it.
+            // A single node needs no heartbeats or elections, so Raft's timer is disabled.
             raft.runtime_config().tick(!now.is_alone() || !now.leads());
             let look = if now.is_alone() { Duration::MAX } else { LOOK_EVERY };
             sender.send_if_modified(|known| {
@@ -121,11 +123,11 @@ pub(crate) fn follow(raft: &Raft, contact: Contact) -> watch::Receiver<Standing>
     standing
 }
 
-/// Returns once `is_so`, or when the log ends.
+/// Waits until `is_so` returns true or Raft stops.
 pub(crate) async fn until(
     mut standing: watch::Receiver<Standing>,
     is_so: impl Fn(&Standing) -> bool,
 ) {
-    // Who waits is stopped with the rest.
+    // If Raft has stopped, the caller is about to be stopped too.
     let _ = standing.wait_for(|standing| is_so(standing)).await.map(drop);
 }

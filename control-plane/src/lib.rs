@@ -1,5 +1,5 @@
-//! The control plane's shell: a replicated event log, the fleet's certificates and configuration, approvals,
-//! and the interface for people. The rules are in `writ-control-core`.
+//! The control plane's I/O shell: the replicated event log, certificates and configuration for the
+//! fleet, approvals, and the administration API. The state machine is in `writ-control-core`.
 
 mod admin;
 pub mod app;

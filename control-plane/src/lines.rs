@@ -1,5 +1,5 @@
-//! Questions to edges about what goes on in them now, and orders that cannot wait. They travel over the stream that each
-//! edge holds open; nothing of them is in the log.
+//! Sends live queries and urgent orders to edges over the stream that each edge keeps open. These
+//! messages are not recorded in the log.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use writ_model::EdgeId;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
 
-/// How long an edge may take to answer.
+/// Timeout for an edge's reply.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// Messages on their way to one edge; with more, it counts as silent.
+/// Maximum number of messages queued for one edge. Further messages are dropped, and the edge
+/// counts as unresponsive.
 const WAITING_MAX: usize = 64;
 
-/// The edges that can be asked: those whose streams end at this node.
+/// The connections of the edges that are subscribed to this node.
 #[derive(Debug)]
 pub(crate) struct Lines {
     last: AtomicU64,
@@ -26,7 +27,8 @@ pub(crate) struct Lines {
 
 #[derive(Debug, Default)]
 struct Open {
-    /// An edge has several for a moment: when it connected again, or while one process takes over from another.
+    /// An edge briefly has several connections after it reconnects, or while one process takes over
+    /// from another.
     lines: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<Box<ToEdge>>>>,
     asked: HashMap<u64, Asked>,
 }
@@ -37,16 +39,16 @@ struct Asked {
     answer: oneshot::Sender<FromEdge>,
 }
 
-/// What came of a question.
+/// The replies of an edge to one query.
 #[derive(Debug)]
 pub(crate) struct Heard {
-    /// One for each process of the edge that answered.
+    /// One reply from each process of the edge that responded.
     pub(crate) answers: Vec<FromEdge>,
-    /// Why there may be more; empty: there is not.
+    /// The reason why replies are missing. Empty if all processes replied.
     pub(crate) problem: String,
 }
 
-/// An edge's place among those that can be asked, while it lives.
+/// The registration of one edge connection. Dropping it unregisters the connection.
 pub(crate) struct Line {
     lines: Arc<Lines>,
     edge: EdgeId,
@@ -65,7 +67,7 @@ impl Drop for Line {
     }
 }
 
-/// A question whose answer somebody waits for; dropping it gives it up.
+/// A query that awaits its reply. Dropping it abandons the query.
 struct Waiting<'a> {
     lines: &'a Lines,
     number: u64,
@@ -79,7 +81,8 @@ impl Drop for Waiting<'_> {
 }
 
 impl Lines {
-    /// Numbers begin after `start`: an answer to the process before this one must not pass for one to it.
+    /// Creates a registry whose query numbers begin after `start`, so that a reply to an earlier
+    /// control plane process is not mistaken for a reply to this one.
     pub(crate) fn new(start: u64) -> Self {
         Self { last: AtomicU64::new(start), open: Mutex::default() }
     }
@@ -88,7 +91,8 @@ impl Lines {
         self.last.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 
-    /// An edge is there; what it is to be told comes out of the receiver, in boxes: a queue has room for 32 from its start.
+    /// Registers a connection of `edge` and returns the receiver of its outgoing messages. The
+    /// messages are boxed because a channel preallocates 32 slots.
     pub(crate) fn open(self: &Arc<Self>, edge: &EdgeId) -> (Line, mpsc::Receiver<Box<ToEdge>>) {
         let (sender, messages) = mpsc::channel(WAITING_MAX);
         let number = self.next();
@@ -96,18 +100,20 @@ impl Lines {
         (Line { lines: Arc::clone(self), edge: edge.clone(), number }, messages)
     }
 
-    /// `edge` answered question `number`. What nobody asked it is passed over.
+    /// Delivers the reply of `edge` to query `number`. Ignores replies to queries that were not
+    /// sent to that edge.
     pub(crate) fn hear(&self, edge: &EdgeId, number: u64, answer: FromEdge) {
         let mut open = self.open.lock();
         if open.asked.get(&number).is_some_and(|asked| asked.edge == *edge)
             && let Some(asked) = open.asked.remove(&number)
         {
-            // Where nobody waits any more, it came too late.
+            // The receiver is gone if the reply came too late.
             let _ = asked.answer.send(answer);
         }
     }
 
-    /// Tells every process of `edge`, where it has room: nobody waits for a slow one.
+    /// Sends `message` to every process of `edge` without waiting. A process whose queue is full is
+    /// skipped.
     pub(crate) fn tell(&self, edge: &EdgeId, message: &ToEdge) {
         let open = self.open.lock();
         for sender in open.lines.get(edge).into_iter().flat_map(BTreeMap::values) {
@@ -125,13 +131,14 @@ impl Lines {
             let (give, answer) = oneshot::channel();
             open.asked.insert(number, Asked { edge: edge.clone(), answer: give });
             waiting.push(Waiting { lines: self, number, answer });
-            // A line that takes nothing more is found silent below.
+            // If the queue is full, the query times out later.
             let _ = sender.try_send(Box::new(make(number)));
         }
         waiting
     }
 
-    /// Asks every process of `edge`, and waits until all have answered, or [`ANSWER_WITHIN`] is over.
+    /// Queries every process of `edge`, and waits until all have replied or [`ANSWER_WITHIN`] has
+    /// passed.
     pub(crate) async fn ask(&self, edge: &EdgeId, make: impl Fn(u64) -> ToEdge) -> Heard {
         let waiting = self.put(edge, make);
         if waiting.is_empty() {

@@ -1,5 +1,7 @@
-//! Who this node is among those of the control plane. It is in the store, with the log that makes it so, and in a file beside it: a node that
-//! has the file and not the log lost its votes, and must not come back under the same number.
+//! This node's identity in the cluster.
+//!
+//! The identity is kept in the log store and in a file beside it. A node that has the file but not
+//! the log has lost its Raft votes, and must not rejoin under the same id.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +15,7 @@ use crate::raft::Store;
 /// The file's name in the data directory.
 const FILE: &str = "member.json";
 
-/// Takes away what a machine keeps that began to join, and did not end.
+/// Removes the identity file that an unfinished join left behind.
 pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
     match std::fs::remove_file(data_dir.join(FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -21,25 +23,27 @@ pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// A node of the control plane.
+/// The identity of a control plane node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its number.
+    /// The node's id.
     pub(crate) id: u64,
-    /// The name of the replicated log that it keeps a copy of. One that was restored is another: its old nodes know more, and must not
-    /// change it.
+    /// The id of the replicated log that the node holds a copy of. A restored log gets a new id,
+    /// because the old nodes have later entries and must not modify it.
     pub(crate) log: String,
-    /// The node that began the log. The lake has the control plane's events under its name.
+    /// The id of the node that created the log. The lake stores the control plane's events under
+    /// that node's name.
     pub(crate) recorded_as: u64,
 }
 
 impl Member {
-    /// Whether it began the log.
+    /// Returns true if this node created the log.
     pub(crate) fn began(&self) -> bool {
         self.id == self.recorded_as
     }
 
-    /// Who the node in `data_dir` is; where it has no log yet, the first one of a new cluster, with the number `id`.
+    /// Loads the identity of the node in `data_dir`. If there is no log yet, creates the first node
+    /// of a new cluster with id `id`.
     pub(crate) fn load_or_begin(
         data_dir: &Path,
         store: &Store,
@@ -74,7 +78,7 @@ impl Member {
         Ok(write_private(path, &text)?)
     }
 
-    /// Makes the node in an empty `data_dir` this one.
+    /// Stores this identity in a new `data_dir`.
     pub(crate) fn settle(&self, data_dir: &Path, store: &Store) -> Result<(), StartError> {
         let path = data_dir.join(FILE);
         self.keep_in(store).map_err(|source| StartError::File { path: path.clone(), source })?;

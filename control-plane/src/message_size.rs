@@ -1,4 +1,5 @@
-//! How large a message may be, which is decided before any of it is read: who has not proved who it is sends small ones.
+//! Limits on the size of gRPC messages. The limit is chosen before the body is read, and
+//! unauthenticated callers get a small one.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,23 +32,26 @@ use crate::raft::Replication;
 use crate::relay::{Answer, Client, Relay};
 use crate::tokens::Caller;
 
-/// The largest message of who has no certificate or token, in bytes: a signing request with all the names that a node may have.
+/// Maximum message size for a caller without a certificate or token, in bytes. It fits a signing
+/// request with the maximum number of host names.
 const STRANGERS_MESSAGE_BYTES_MAX: usize = 128 * 1024;
-/// The largest message of administrators, in bytes: a policy set with the names of its files.
+/// Maximum message size for administrators, in bytes. It fits a policy set with its file names.
 const ADMINISTRATORS_MESSAGE_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
-/// The one call of people that may be large: a policy set is.
+/// The only user call that may be large, because it can carry a policy set.
 const SUBMIT: &str = "/writ.v1.AdminService/Submit";
-/// It reads the log of the machine that it is made on.
+/// The backup call, which reads the log of the local node.
 const BACKUP: &str = "/writ.v1.AdminService/Backup";
 
 enum Size {
     Small,
     Large,
-    /// Small, and for this node, whoever leads: a backup must be possible where nobody does.
+    /// The small limit, and served locally instead of by the leader: a backup must work without a
+    /// leader.
     Own,
 }
 
-/// Those of administrators and of machines that join: all of them are short.
+/// Builds the cluster service. All its messages, from administrators and from joining machines, are
+/// small.
 pub(crate) fn of_cluster(
     cluster: Cluster,
     relay: Arc<Relay>,
@@ -59,13 +63,14 @@ pub(crate) fn of_cluster(
     Limited { bytes_max: STRANGERS_MESSAGE_BYTES_MAX, relay, small, large, rule }
 }
 
-/// Other nodes of the control plane keep copies of the log. Nobody else is heard, before anything large is read.
+/// Builds the replication service. Callers other than control plane nodes are rejected before their
+/// message is read.
 pub(crate) fn of_copies(copy: Replication) -> OfCopies {
     let is_node: IsNode = |request| {
         let certificates = request.peer_certs().unwrap_or_default();
         match certificates.first().and_then(Subject::of) {
             Some(Subject::ControlPlane(_)) => Ok(request),
-            _ => Err(Status::permission_denied("this is for nodes of the control plane")),
+            _ => Err(Status::permission_denied("only control plane nodes may make this call")),
         }
     };
     let service =
@@ -78,18 +83,19 @@ type OfCopies = InterceptedService<ReplicationServiceServer<Replication>, IsNode
 
 type Rule = dyn Fn(&http::Request<Body>) -> Result<Size, Status> + Send + Sync;
 
-/// One service with two limits, and the rule which of them is for a request.
+/// A service with two size limits, and the rule that selects one for each request.
 #[derive(Clone)]
 pub(crate) struct Limited<S> {
     small: S,
     large: S,
     rule: Arc<Rule>,
-    /// The largest of all, in bytes.
+    /// The larger limit, in bytes.
     bytes_max: usize,
     relay: Arc<Relay>,
 }
 
-/// Enrolled nodes report all columns of a database at once. Others enrol, or hear that they were removed.
+/// Builds the edge service. Enrolled nodes get the large limit, because they report all columns of
+/// a database at once. Other callers only enrol or learn that they were removed.
 pub(crate) fn of_nodes(edges: Edges, relay: Arc<Relay>) -> Limited<EdgeRoutes> {
     let leader = Arc::clone(&edges.leader);
     let edges = Arc::new(edges);
@@ -111,7 +117,8 @@ pub(crate) fn of_nodes(edges: Edges, relay: Arc<Relay>) -> Limited<EdgeRoutes> {
     }
 }
 
-/// Administrators submit policy sets, with a token that is looked at first. Whose connection has shown one is no stranger any more.
+/// Builds the admin service. Administrators get the large limit for policy sets, so the token is
+/// verified before the body is read. A valid token also marks its connection as authenticated.
 pub(crate) fn of_people(
     admin: Admin,
     leader: Arc<Leader>,
@@ -132,7 +139,7 @@ pub(crate) fn of_people(
         let metadata = MetadataMap::from_headers(request.headers().clone());
         let state = leader.state();
         let caller = Caller::of(&metadata, &state, &leader);
-        // A backup takes longer than strangers may stay.
+        // A backup takes longer than an unauthenticated connection may stay open.
         let is_backup = path == BACKUP && makes_backup(&metadata, &keys, leader.now());
         if let Some(address) = stranger.filter(|_| caller.is_ok() || is_backup) {
             strangers.knows(address);
@@ -141,7 +148,7 @@ pub(crate) fn of_people(
             return Ok(if is_backup { Size::Own } else { Size::Small });
         }
         let caller = match caller {
-            // Who passes it on may not know yet whoever the leader knows.
+            // A follower may not yet know a principal that the leader knows.
             Err(_) if !leader.standing().borrow().leads() => return Ok(Size::Small),
             caller => caller?,
         };

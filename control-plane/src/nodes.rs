@@ -1,4 +1,4 @@
-//! How this node of the control plane reaches the others, and the lake.
+//! Outgoing connections from this node to the other control plane nodes and to the lake.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,24 +12,26 @@ use crate::ca::Subject;
 use crate::keys::Keys;
 use crate::member::Member;
 
-/// How long one connection attempt may take.
+/// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// So often an idle connection to another node is checked; one that is dead begins anew.
+/// Interval between keep-alive pings to another node. A dead connection is re-established.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// How long a check may take.
+/// Timeout for a keep-alive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// So many requests go over one connection to another node at one time: it takes no more than 200.
+/// Maximum number of concurrent requests on one connection to another node. The server allows at
+/// most 200.
 pub(crate) const REQUESTS_PER_CONNECTION: usize = 100;
-/// So much of one answer may be on its way unread, in bytes.
+/// The HTTP/2 flow control window of one response, in bytes.
 const ANSWER_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The connection has room for all of them: edges that read slowly hold up no other one whose stream is passed on beside theirs.
+/// The connection window fits all stream windows, so that a slow edge cannot stall other streams
+/// forwarded over the same connection.
 const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * ANSWER_WINDOW_BYTES;
 
-/// A connection is made anew after this: the certificate that it shows ends.
+/// Maximum age of a connection. It is then replaced, because its client certificate expires.
 pub(crate) const CHANNEL_LASTS: Duration = Duration::from_secs(8 * 60 * 60);
 
-/// What it takes to call others.
+/// Opens authenticated connections to other control plane nodes and to the lake.
 #[derive(Clone)]
 pub(crate) struct Nodes {
     pub(crate) keys: Arc<Keys>,
@@ -38,12 +40,12 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// What goes with each call to `to`.
+    /// Returns the header that identifies this node and its log in a call to node `to`.
     pub(crate) fn call(&self, to: u64) -> v1::NodeCall {
         v1::NodeCall { log: self.own.log.clone(), from: self.own.id, to }
     }
 
-    /// The way to another node of the control plane: nobody else may answer there.
+    /// Returns a channel to node `id`. The server's certificate must name exactly that node.
     pub(crate) fn channel(&self, id: u64, address: &str) -> Result<Channel, String> {
         let name = id.to_string();
         let is_it: Enrolled = Arc::new(move |peer, _| peer.name == name);
@@ -58,7 +60,8 @@ impl Nodes {
         Ok(endpoint.connect_lazy())
     }
 
-    /// The way to the lake, which knows the control plane by the name of one node, whichever calls.
+    /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
+    /// the log.
     pub(crate) fn lake(&self, address: &str) -> Result<Channel, String> {
         Ok(self.endpoint(self.own.recorded_as, address, Role::Lake)?.connect_lazy())
     }

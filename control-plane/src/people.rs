@@ -1,4 +1,5 @@
-//! How people get in (C6): an administrator invites, the person's own machine makes a key, and that key logs it in.
+//! Invitations and login (C6). An administrator invites a user, the user's machine generates a key,
+//! and that key logs the user in.
 
 use std::path::Path;
 
@@ -18,15 +19,15 @@ use crate::convert::{id, status};
 use crate::keys::{Keys, known_token_key};
 use crate::tokens::{Caller, TOKEN_VALID_MAX, bearer, sign};
 
-/// How long an invitation is good where nobody says.
+/// Default lifetime of an invitation.
 const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// What login keys are called in proofs.
+/// The key id of every login key in proofs.
 const LOGIN_KEY_ID: &str = "login";
-/// Whom proofs for backups name: nobody in particular.
+/// The placeholder principal in proofs for backups and node invitations.
 const BACKUP: &str = "service:backup";
 
-/// Proves that whoever has it can read the keys under `data_dir`, so is on the control plane's machine: it lets them invite
-/// `invited`, in the log's sight.
+/// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
+/// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
 pub fn machine_proof(
     data_dir: &Path,
     invited: &PrincipalId,
@@ -37,21 +38,23 @@ pub fn machine_proof(
     Ok(proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
 }
 
-/// Proves the same, to get all that the log has for a backup: whoever can read the keys could read it anyway.
+/// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
+/// who can read the keys could read the log anyway.
 pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     let key = known_token_key(&data_dir.join("keys"))?;
     let backup: PrincipalId = BACKUP.parse()?;
     Ok(proof::make(Purpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
 }
 
-/// Proves the same, to let another node in: it gets the keys, which whoever can read them could copy.
+/// Returns a proof of access to the keys that authorizes inviting another node. That node receives
+/// the keys, which the caller could copy anyway.
 pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     let key = known_token_key(&data_dir.join("keys"))?;
     let nobody: PrincipalId = BACKUP.parse()?;
     Ok(proof::make(Purpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
 }
 
-/// Whether a request comes with [`node_proof`].
+/// Returns true if the request carries a valid [`node_proof`].
 pub(crate) fn invites_node(metadata: &MetadataMap, keys: &Keys, now: Timestamp) -> bool {
     proves(metadata, Purpose::NodeInvitation, keys, now)
 }
@@ -63,13 +66,14 @@ fn proves(metadata: &MetadataMap, purpose: Purpose, keys: &Keys, now: Timestamp)
     bearer(metadata).is_ok_and(is_proof)
 }
 
-/// Whether a request comes with [`backup_proof`].
+/// Returns true if the request carries a valid [`backup_proof`].
 pub(crate) fn makes_backup(metadata: &MetadataMap, keys: &Keys, now: Timestamp) -> bool {
     proves(metadata, Purpose::Backup, keys, now)
 }
 
 impl Admin {
-    /// An administrator, or whoever proves to be on the control plane's own machine.
+    /// Identifies the inviter: the system if the request proves access to the control plane's
+    /// machine, and otherwise the holder of the bearer token.
     fn inviter(
         &self,
         metadata: &MetadataMap,
@@ -109,7 +113,7 @@ impl Admin {
             invitation,
             name: invitation_name(&hash),
             expires_at_micros: expires_at.0,
-            // Who decides about others, or is there already, needs a second administrator.
+            // Inviting a privileged or existing user needs a second administrator.
             confirmed: outcome.events.iter().any(alone)
                 || !self.leader.state().takes_two(&principal),
         })
@@ -125,7 +129,7 @@ impl Admin {
         let known = state.entrances.invitations.get(&hash);
         let principal = known.map(|known| known.principal.clone()).ok_or_else(|| {
             Status::unauthenticated(
-                "the invitation is not known or was used already; an administrator gives a new one with `writ identities invite`",
+                "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",
             )
         })?;
         let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
@@ -139,7 +143,7 @@ impl Admin {
         let principal: PrincipalId = id("principal", &request.principal)?;
         let (state, now) = (self.leader.state(), self.leader.now());
         let log_time = self.leader.log_time();
-        // All of a person's keys have one name in proofs, so each is tried.
+        // All of a user's keys have the same id in proofs, so try each one.
         let keys = state.login_keys(&principal, log_time);
         let proven = keys.into_iter().find(|login| {
             let keys = [login.key.clone()];
@@ -147,7 +151,7 @@ impl Admin {
         });
         let ends = proven.map(|login| login.expires_at).ok_or_else(|| {
             Status::unauthenticated(format!(
-                "this machine does not log {principal} in any more; ask an administrator for an invitation (`writ identities invite {principal}`)"
+                "this machine has no valid login key for {principal}; ask an administrator for an invitation (`writ identities invite {principal}`)"
             ))
         })?;
         state
@@ -156,8 +160,8 @@ impl Admin {
         self.session(&principal, ends)
     }
 
-    /// A new token for the control plane: what every other token of this person comes from, and ends with. It `ends` with the key
-    /// that opened it, at the latest (C6).
+    /// Issues a login token for the control plane. The user's other tokens derive from it and
+    /// expire with it. It expires at `ends`, the expiry of the login key, at the latest (C6).
     fn session(&self, principal: &PrincipalId, ends: Timestamp) -> Result<v1::LogInReply, Status> {
         let now = self.leader.now();
         let state = self.leader.state();

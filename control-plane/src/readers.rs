@@ -1,4 +1,5 @@
-//! Who reads the event log. Each reader takes memory for as long as the connection lasts, so nobody has more than a few.
+//! Limits each principal's concurrent event log streams, because a stream holds memory for as long
+//! as its connection lasts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,14 +8,14 @@ use parking_lot::Mutex;
 use tonic::Status;
 use writ_model::PrincipalId;
 
-/// So many streams of the event log one principal reads at a time.
+/// Maximum number of concurrent event log streams per principal.
 const STREAMS_MAX: usize = 8;
 
-/// How many streams each has open.
+/// The number of open streams of each principal.
 #[derive(Debug, Default)]
 pub(crate) struct Readers(Mutex<BTreeMap<PrincipalId, usize>>);
 
-/// One stream. It counts until it is dropped.
+/// A permit for one stream. It counts towards the limit until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Reading {
     readers: Arc<Readers>,
@@ -22,13 +23,13 @@ pub(crate) struct Reading {
 }
 
 impl Readers {
-    /// Begins a stream of `id`, where that has not too many.
+    /// Returns a permit for `id`, or an error if `id` is at the limit.
     pub(crate) fn begin(self: &Arc<Self>, id: &PrincipalId) -> Result<Reading, Status> {
         let mut open = self.0.lock();
         let own = open.entry(id.clone()).or_default();
         if *own >= STREAMS_MAX {
             return Err(Status::resource_exhausted(format!(
-                "{id} reads the event log {STREAMS_MAX} times already; end one of them first"
+                "{id} already has {STREAMS_MAX} event log streams open; close one of them first"
             )));
         }
         *own += 1;

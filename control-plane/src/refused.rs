@@ -1,4 +1,5 @@
-//! Commands that people were refused, for the log: auditors ask who tried what. Whoever tries all day fills it with a few events alone.
+//! Records refused commands in the log, so that auditors can see who attempted what. A rate limit
+//! keeps one principal from flooding the log.
 
 use std::collections::HashMap;
 use std::fmt::{self, Write};
@@ -7,13 +8,14 @@ use parking_lot::Mutex;
 use writ_control_core::{Command, identity};
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
-/// So many of one person are in the log within [`WINDOW`]; the next says how many more there were.
+/// Maximum number of refusals recorded per principal within [`WINDOW`]. The next recorded refusal
+/// counts those that were omitted.
 const NOTED_MAX: u32 = 10;
 const WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
-/// A command's name is within so many bytes of how it is written out.
+/// A command's name lies within this many leading bytes of its `Debug` output.
 const NAME_BYTES_MAX: usize = 80;
 
-/// What was noted of a person lately.
+/// The refusals of one principal in the current window.
 #[derive(Debug)]
 struct Lately {
     since: Timestamp,
@@ -21,11 +23,11 @@ struct Lately {
     unnamed: u64,
 }
 
-/// Who was refused how often.
+/// The rate limiter for recording refusals, by principal.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedCommands(Mutex<HashMap<PrincipalId, Lately>>);
 
-/// Takes the begin of a text.
+/// A writer that keeps only the beginning of its input.
 struct Begin(String);
 
 impl Write for Begin {
@@ -35,10 +37,10 @@ impl Write for Begin {
     }
 }
 
-/// What a command is called: `set groups`. Never what it holds.
+/// Returns a command's name, such as `set groups`, without any of its arguments.
 pub(crate) fn name(command: &Command) -> String {
     let mut begin = Begin(String::new());
-    // It ends where there is enough.
+    // The write fails on purpose once there are enough bytes.
     let _ = write!(begin, "{command:?}");
     let mut words = begin.0.split(|letter: char| !letter.is_ascii_alphanumeric());
     let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
@@ -54,7 +56,7 @@ pub(crate) fn name(command: &Command) -> String {
 }
 
 impl RefusedCommands {
-    /// The command that notes it; `None`: enough is noted of this person for now.
+    /// Returns the command that records a refusal, or `None` if `who` has reached the rate limit.
     pub(crate) fn note(
         &self,
         who: &PrincipalId,

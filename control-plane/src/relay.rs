@@ -1,5 +1,7 @@
-//! Any node answers: it passes requests on to the one that leads, and asks the next leader where that one is lost. What people and nodes see is
-//! always the leader's, and a leader makes sure that it is one before it answers.
+//! Forwards requests to the leader, so that any node can serve a client.
+//!
+//! If the leader is lost, the request is retried on the next one. Users and nodes always see the
+//! leader's state, and a leader confirms its leadership before it replies.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -32,29 +34,31 @@ use crate::leading::{Standing, majority_heard, until};
 use crate::nodes::{CHANNEL_LASTS, Nodes, REQUESTS_PER_CONNECTION};
 use crate::raft::Raft;
 
-/// How long a request waits for somebody to lead.
+/// Time that a request waits for a leader to be elected.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
-/// The same for whoever asks another node after that: this one may be cut off from the others.
+/// The same timeout for a client that will retry on another node. It is shorter because this node
+/// may be partitioned.
 const LEADER_OR_ANOTHER_WITHIN: Duration = Duration::from_secs(1);
-/// How long a leader may take to find out that it is one.
+/// Timeout for a leader to confirm its leadership with a majority.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
-/// A leader that a majority did not answer for so long makes sure that it is one before it begins with a command.
+/// A leader that has no reply from a majority for this long confirms its leadership before it
+/// starts a command.
 const MAJORITY_HEARD_WITHIN: Duration = Duration::from_millis(500);
-/// The pause before a request is tried again.
+/// Delay before a request is retried.
 const AGAIN_AFTER: Duration = Duration::from_millis(25);
-/// The one call whose request goes on for as long as its answer.
+/// The only call whose request is a stream that lasts as long as its response.
 pub(crate) const SUBSCRIBE: &str = "/writ.v1.EdgeService/Subscribe";
-/// The one call that is answered where nobody leads: it says so.
+/// The only call that is answered without a leader. Its reply reports that there is none.
 const STATUS: &str = "/writ.v1.AdminService/ClusterStatus";
-/// How long that waits for a leader.
+/// Time that the status call waits for a leader.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
-/// Comes with a request that another node passes on: the log that it keeps, a space, and whose connection it was, by the certificate in
-/// hexadecimal, or nothing.
+/// The header of a forwarded request. It holds the forwarding node's log id, a space, and the
+/// original client's certificate in hex, if there is one.
 const CLIENT_HEADER: &str = "writ-client-certificate";
 
 pub(crate) type Answer = BoxFuture<http::Response<Body>, Infallible>;
 
-/// One of this node's own services.
+/// A gRPC service of this node.
 pub(crate) trait Serves:
     Service<
         http::Request<Body>,
@@ -77,20 +81,22 @@ impl<S> Serves for S where
 {
 }
 
-/// A request's mark: it is answered without a leader, by what this node knows.
+/// A request extension which marks that there is no leader, so the reply comes from this node's own
+/// state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NobodyLeads;
 
-/// Who asks, whichever node was asked.
+/// The original client of a request, whichever node it connected to.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
     pub(crate) certificate: Option<CertificateDer<'static>>,
-    /// Whether another node passed it on.
+    /// True if another node forwarded the request.
     relayed: bool,
 }
 
 impl Client {
-    /// Finds out who sent `request`, and notes it there. C6: only a node that keeps the same `log`, and was not removed, speaks for others.
+    /// Identifies the client of `request` and stores it as an extension. C6: only a node that holds
+    /// the same `log` and has not been removed may forward requests for others.
     fn note(
         request: &mut http::Request<Body>,
         log: &str,
@@ -113,7 +119,7 @@ impl Client {
                 let Some((_, certificate)) = text.split_once(' ').filter(|(its, _)| *its == log)
                 else {
                     return Err(Status::unavailable(
-                        "a node that keeps another log passed this on",
+                        "the request was forwarded by a node with a different log",
                     ));
                 };
                 let bytes = hex::decode(certificate).unwrap_or_default();
@@ -127,10 +133,10 @@ impl Client {
     }
 }
 
-/// A request as it can be sent again.
+/// A request body, buffered where possible so that it can be resent.
 enum Asked {
     Whole(Bytes),
-    /// It goes on, so there is one try.
+    /// A streaming body, which can be sent only once.
     Stream(Option<Body>),
 }
 
@@ -143,17 +149,17 @@ impl Asked {
     }
 }
 
-/// A connection to another node.
+/// A connection to another node, for forwarded requests.
 pub(crate) struct Open {
     to: u64,
     address: String,
     channel: Channel,
     at: Instant,
-    /// One for each request that is under way.
+    /// Cloned once for each request in flight.
     requests: Arc<()>,
 }
 
-/// Finds who answers.
+/// Routes each request to the local service or to the leader.
 pub(crate) struct Relay {
     pub(crate) nodes: Nodes,
     pub(crate) raft: Raft,
@@ -161,7 +167,8 @@ pub(crate) struct Relay {
     pub(crate) state: watch::Receiver<Arc<State>>,
     pub(crate) ids: Ids,
     pub(crate) open: Mutex<Vec<Open>>,
-    /// The last term in which this node led and had all that was acknowledged before.
+    /// The last term in which this node, as the leader, had applied all earlier acknowledged
+    /// writes.
     pub(crate) caught_up: AtomicU64,
     pub(crate) stop: CancellationToken,
 }
@@ -169,17 +176,18 @@ pub(crate) struct Relay {
 fn nobody_leads(standing: &Standing) -> Status {
     let (voters, all) = (standing.voters.len() / 2 + 1, standing.voters.len());
     Status::unavailable(format!(
-        "no node of the control plane leads now: it takes {voters} of {all} that reach each other; see `writ cluster status`"
+        "the control plane has no leader: {voters} of {all} voters must be able to reach each other; see `writ cluster status`"
     ))
 }
 
-/// Whether a majority answered this node just now.
+/// Returns true if a majority has recently acknowledged this node.
 fn is_heard(raft: &Raft) -> bool {
     majority_heard(raft).is_some_and(|ago| ago < MAJORITY_HEARD_WITHIN)
 }
 
-/// By what a request is known when it comes again: what its sender calls it, and all that it says and by whom. C6: the answer to one request
-/// must not stand for another, which nobody has decided.
+/// Returns the deduplication key of a request: a hash of the sender's request id, the path, the
+/// credentials and the body. C6: the result of one request must never be returned for a different
+/// request that was not decided.
 fn known_by(parts: &http::request::Parts, client: &Client, body: &[u8]) -> String {
     let mut hash = Sha256::new();
     let said = parts.headers.get(http::header::AUTHORIZATION);
@@ -196,26 +204,26 @@ fn known_by(parts: &http::request::Parts, client: &Client, body: &[u8]) -> Strin
     hex::encode(hash.finalize())
 }
 
-/// What the request is called by whoever may send it again.
+/// Returns the id that the sender assigned to the request for retries.
 fn request_id(headers: &http::HeaderMap) -> Option<&str> {
     let id = headers.get(REQUEST_HEADER)?.to_str().ok()?;
     (!id.is_empty() && id.len() <= REQUEST_BYTES_MAX).then_some(id)
 }
 
-/// All of a request's body.
+/// Reads a request's whole body, up to `bytes_max` bytes.
 async fn whole(body: Body, bytes_max: usize) -> Result<Bytes, Status> {
     let too_large =
-        |_| Status::out_of_range(format!("a request has at most {bytes_max} bytes here"));
+        |_| Status::out_of_range(format!("the request exceeds the limit of {bytes_max} bytes"));
     Ok(Limited::new(body, bytes_max).collect().await.map_err(too_large)?.to_bytes())
 }
 
 impl Relay {
-    /// Notes who sent `request`.
+    /// Identifies the client of `request` and stores it as an extension.
     pub(crate) fn note(&self, request: &mut http::Request<Body>) -> Result<(), Status> {
         Client::note(request, &self.nodes.own.log, &self.state.borrow().log.nodes.removed)
     }
 
-    /// Answers `request` by `service`, if this node leads, or by the one that does.
+    /// Serves `request` with `service` if this node is the leader, and forwards it otherwise.
     pub(crate) fn answer<S>(
         self: &Arc<Self>,
         mut service: S,
@@ -236,7 +244,7 @@ impl Relay {
                         Ok(answer.unwrap_or_else(Status::into_http))
                     }
                 };
-                // Others may join while it goes on, and lead.
+                // While the response streams, other nodes may join and take over leadership.
                 let gone = relay.leads_no_more(relay.nodes.own.id);
                 answer.map(|answer| ended_by(answer, gone, Arc::default()))
             });
@@ -272,11 +280,11 @@ impl Relay {
         let give_up = Instant::now() + give_up;
         if request_id(&parts.headers).is_none() {
             let id = http::HeaderValue::from_str(&self.ids.secret("req"));
-            parts.headers.insert(REQUEST_HEADER, id.map_err(|_| Status::internal("no id"))?);
+            parts.headers.insert(REQUEST_HEADER, id.map_err(|_| Status::internal("could not create a request id"))?);
         }
         let id = match &asked {
             Asked::Whole(body) => known_by(&parts, &client, body),
-            // It is not asked again.
+            // A stream is never retried.
             Asked::Stream(_) => self.ids.secret("stream"),
         };
         let answer = self.ask(&mut service, (&parts, &mut asked, &id), &client, give_up).await;
@@ -288,7 +296,7 @@ impl Relay {
         Ok(self.here(&mut service, request, &id).await)
     }
 
-    /// Asks one leader after the other until there is an answer, or the time is over.
+    /// Tries successive leaders until one replies or `give_up` is reached.
     async fn ask<S>(
         &self,
         service: &mut S,
@@ -331,14 +339,16 @@ impl Relay {
         }
     }
 
-    /// Returns once `leader` leads no more. Who is alone always does.
+    /// Returns a future that completes once `leader` is no longer the leader. It stays pending
+    /// while this node is the only member.
     fn leads_no_more(&self, leader: u64) -> impl Future<Output = ()> + Send + use<> {
         let another =
             move |standing: &Standing| !standing.is_alone() && standing.leader != Some(leader);
         until(self.standing.clone(), another)
     }
 
-    /// Who leads. This node only once it knows all that was acknowledged before it did.
+    /// Waits for a leader and returns its id. Returns this node only once it has applied all writes
+    /// acknowledged before its term.
     async fn leader(&self, give_up: Instant, relayed: bool) -> Result<u64, Status> {
         let mut standing = self.standing.clone();
         loop {
@@ -359,7 +369,7 @@ impl Relay {
             {
                 return Ok(leader);
             }
-            // Who passed it on knows better by now.
+            // The forwarding node retries with its own view of the leader.
             if relayed || Instant::now() >= give_up {
                 return Err(nobody_leads(&now));
             }
@@ -367,14 +377,15 @@ impl Relay {
         }
     }
 
-    /// The term in which a majority says that this node leads now. Then its state has all that was acknowledged.
+    /// Confirms this node's leadership with a majority and returns the term. The state then
+    /// contains every acknowledged write.
     async fn confirmed_term(&self) -> Option<u64> {
         let confirmed = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(CONFIRMED_WITHIN, confirmed).await.ok()?.ok()?;
         Some(confirmed.committed_leader_id().term)
     }
 
-    /// Answers a request that has an id, where there is no other node.
+    /// Serves a request that has an id, on a single-node cluster.
     async fn alone<S>(
         &self,
         service: &mut S,
@@ -392,7 +403,7 @@ impl Relay {
         Ok(self.here(service, request, &id).await)
     }
 
-    /// `id`: as [`known_by`] has it.
+    /// Serves a request locally. `id` is its deduplication key from [`known_by`].
     async fn here<S>(
         &self,
         service: &mut S,
@@ -406,7 +417,8 @@ impl Relay {
         response
     }
 
-    /// What was written shows that this node leads. Anything else is an answer only if it still does: another leader may know more.
+    /// Serves a request as the leader. A committed write proves leadership. Any other reply is
+    /// returned only after leadership is confirmed, because a newer leader may have a newer state.
     async fn here_as_leader<S>(
         &self,
         service: &mut S,
@@ -437,7 +449,7 @@ impl Relay {
         let (mut channel, place) = self.channel(leader)?;
         let certificate = client.certificate.as_ref().map(hex::encode).unwrap_or_default();
         let header = http::HeaderValue::from_str(&format!("{} {certificate}", self.nodes.own.log))
-            .map_err(|_| Status::internal("no header"))?;
+            .map_err(|_| Status::internal("could not build the forwarding header"))?;
         request.headers_mut().insert(CLIENT_HEADER, header);
         request.extensions_mut().clear();
         let gone = |error: tonic::transport::Error| no_answer(&error);
@@ -446,13 +458,14 @@ impl Relay {
         Ok(ended_by(response, std::future::pending(), place))
     }
 
-    /// A connection that has room, and what keeps the request's place on it.
+    /// Returns a connection to node `id` with spare capacity, and a guard that counts the request
+    /// against it.
     fn channel(&self, id: u64) -> Result<(Channel, Arc<()>), Status> {
         let address = self.standing.borrow().nodes.get(&id).cloned();
         let address =
             address.ok_or_else(|| Status::unavailable(format!("node {id} has no address")))?;
         let mut open = self.open.lock();
-        // Those that are left go on with what they have.
+        // Requests in flight keep using the connections that are dropped here.
         open.retain(|known| known.at.elapsed() < CHANNEL_LASTS);
         let has_room = |known: &&Open| {
             let is_there = known.to == id && known.address == address;
@@ -469,7 +482,8 @@ impl Relay {
     }
 }
 
-/// `response`, until its leader is `gone`: what it says after that may be old. It keeps its `place` for as long.
+/// Wraps `response` so that it ends with an error once `gone` completes, because a former leader's
+/// data may be stale. Holds `place` until the response ends.
 fn ended_by(
     response: http::Response<Body>,
     gone: impl Future<Output = ()> + Send + 'static,

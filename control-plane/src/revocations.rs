@@ -1,5 +1,5 @@
-//! The lane of revocations: edges where somebody works whose right has ended hear of it at once, before any configuration is made, and before
-//! the rest of the fleet gets that.
+//! The fast path for revocations. An edge with a session whose access was revoked is notified
+//! immediately, before the new configuration is built and sent to the fleet.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use writ_proto::{grounds, v1};
 use crate::fleet::Fleet;
 use crate::lines::Lines;
 
-/// Runs for as long as there is a state to tell of.
+/// Sends revocations to the affected edges until the state channel closes.
 pub(crate) async fn tell(
     mut state: watch::Receiver<Arc<State>>,
     fleet: Arc<Fleet>,

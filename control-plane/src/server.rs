@@ -1,4 +1,4 @@
-//! The listener: TLS for everyone, a client certificate where one has one.
+//! The TLS listener. A client certificate is optional.
 
 use std::io;
 use std::sync::Arc;
@@ -19,21 +19,23 @@ use writ_proto::preface::Prefaced;
 
 use crate::ca::{CaError, CertificateAuthority, Presented};
 
-/// Accepted connections on their way to the services.
+/// Maximum number of accepted connections queued for the gRPC server.
 const ACCEPTED_MAX: usize = 256;
-/// Connections of who has shown neither a certificate nor a token, at one time; one more ends the oldest. Few enough for a process
-/// that may open 1,024 files.
+/// Maximum number of unauthenticated connections, which have shown neither a certificate nor a
+/// token. One more closes the oldest. The value suits a limit of 1,024 file descriptors.
 const STRANGERS_MAX: usize = 256;
-/// How long such a connection lasts: to enrol or to log in takes one call.
+/// Maximum lifetime of an unauthenticated connection. Enrolling or logging in takes a single call.
 const STRANGER_MAX: Duration = Duration::from_secs(15);
-/// Of the files that the process may open, one in so many may be a handshake, and no more than [`FLEET_HANDSHAKES_MAX`].
+/// One in this many of the process's file descriptors may be used for TLS handshakes, up to
+/// [`FLEET_HANDSHAKES_MAX`].
 const FILES_PER_HANDSHAKE: u64 = 4;
-/// A stranger can make each take 75 KB.
+/// Maximum number of concurrent handshakes. An unauthenticated peer can make each one use 75 KB.
 const FLEET_HANDSHAKES_MAX: u64 = 2_000;
-/// The pause after the system has no more sockets for us.
+/// Delay after `accept` fails, as it does when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// TLS with `presented`; clients without a certificate are let in, with a false one not.
+/// Returns the TLS configuration that serves `presented`. It accepts clients without a certificate,
+/// and rejects clients with an invalid one.
 pub(crate) fn tls(
     ca: &CertificateAuthority,
     presented: Arc<Presented>,
@@ -52,21 +54,21 @@ pub(crate) fn tls(
         .with_client_cert_verifier(clients)
         .with_cert_resolver(presented);
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // Nodes and commands connect once and stay, or end: nobody resumes, and a fleet that comes back would pay for each ticket.
+    // No client resumes sessions, and issuing tickets would slow a fleet-wide reconnect.
     config.send_tls13_tickets = 0;
     Ok(config)
 }
 
-/// Where strangers are counted.
+/// Creates the tracker of unauthenticated connections.
 pub(crate) fn strangers() -> Arc<Guests> {
     Guests::new(STRANGERS_MAX, STRANGER_MAX, Since::Arrival)
 }
 
-/// A connection on its way to the services.
+/// An accepted TLS connection.
 pub(crate) type Accepted = Guest<Prefaced<TlsStream<TcpStream>>>;
 
-/// Accepts connections until `stop`; what does not finish a handshake never reaches the services, and what says nothing after
-/// it, or not who it is, ends.
+/// Accepts connections until `stop`. Only connections that complete the TLS handshake reach the
+/// services. A connection that then stays silent or does not authenticate is closed.
 pub(crate) fn incoming(
     listener: TcpListener,
     config: ServerConfig,

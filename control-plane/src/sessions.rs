@@ -1,5 +1,5 @@
-//! What people ask about the sessions that are open, and ending one. What is open is asked at the edges each time; only
-//! that somebody ended one is in the log.
+//! Lists and kills open sessions. Every listing queries the edges. Only kills are recorded in the
+//! log.
 
 use futures::future::join_all;
 use tonic::Status;
@@ -14,11 +14,11 @@ use crate::convert::{id, status};
 use crate::lines::{ANSWER_WITHIN, Heard};
 use crate::tokens::Caller;
 
-/// Whose sessions somebody may see.
+/// The sessions that a principal may see.
 struct Sight {
-    /// Those of every database.
+    /// True if it may see the sessions of every database.
     all: bool,
-    /// The databases whose statements' texts they may see, and of which they see the sessions in any case.
+    /// The databases that it is responsible for. It always sees their sessions, including the SQL.
     own: Vec<String>,
 }
 
@@ -28,7 +28,7 @@ fn sight(state: &State, who: &PrincipalId) -> Sight {
     Sight { all: state.is_member(who, &APPROVAL_READERS), own }
 }
 
-/// The edges to ask: all, or the named one.
+/// Returns the edges to query: the named one, or all if `name` is empty.
 fn targets(state: &State, name: &str) -> Result<Vec<EdgeId>, Status> {
     let edges = state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge);
     if name.is_empty() {
@@ -39,11 +39,12 @@ fn targets(state: &State, name: &str) -> Result<Vec<EdgeId>, Status> {
     found.map(|name| vec![name.clone()]).ok_or_else(|| unknown("edge", &wanted, "writ edges list"))
 }
 
-/// Whether an edge can have this session: it serves the databases of its own environment.
+/// Returns true if `edge` could have this session. An edge serves only the databases of its own
+/// environment.
 fn is_possible(state: &State, edge: &EdgeId, session: &v1::LiveSession) -> bool {
     let database = session.database.parse().ok().and_then(|name| state.databases.get(&name));
     let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
-    // One that was removed a moment ago may have sessions.
+    // A database that was just removed may still have sessions.
     database.is_none_or(|database| environment == Some(&database.environment))
 }
 
@@ -86,7 +87,7 @@ impl Admin {
         let sight = sight(&state, caller.id());
         if !sight.all && sight.own.is_empty() {
             return Err(Status::permission_denied(format!(
-                "{} may not see sessions; it takes a member of {}, or of the group that owns a database",
+                "{} may not see sessions; it requires membership in {}, or in the group that owns a database",
                 caller.id(),
                 APPROVAL_READERS.join(" or ")
             )));
@@ -96,7 +97,8 @@ impl Admin {
         Ok(v1::ListSessionsReply { edges, deadline_ms })
     }
 
-    /// Ends a session: found at its edge, then in the log, then told to its edge.
+    /// Kills a session: finds its edge, records the kill in the log, then orders the edge to end
+    /// it.
     pub(crate) async fn kill(
         &self,
         caller: &Caller,
@@ -107,7 +109,8 @@ impl Admin {
         let sight = sight(&state, caller.id());
         let of_edges = self.live(&targets(&state, "")?, &session, &sight).await;
         let claims = of_edges.iter().filter_map(|of| Some((&of.edge, of.sessions.first()?)));
-        // No two edges have one session: where two say so, one of them lies, and it ends wherever it may be.
+        // A session is on one edge only. If two edges claim it, one is lying, so it is killed on
+        // both.
         let mut ended = Err(no_session(&session, &of_edges));
         for (number, (edge, live)) in claims.enumerate() {
             let order = (session.as_str(), reason.as_str());
@@ -150,17 +153,17 @@ impl Admin {
             return Ok(v1::KillSessionReply { edge, session: Some(live), event });
         }
         Err(Status::aborted(if heard.problem.is_empty() {
-            format!("session {session} ended by itself before it could be ended (event {event})")
+            format!("session {session} ended on its own before it could be killed (event {event})")
         } else {
             format!(
-                "event {event} says that session {session} shall end, but {edge} {}; look with `writ edges top`, and try again",
+                "the kill of session {session} was recorded as event {event}, but {edge} {}; check with `writ edges top` and try again",
                 heard.problem
             )
         }))
     }
 }
 
-/// There is none, as far as the edges say.
+/// Returns the error for a session that no edge reported.
 fn no_session(session: &str, of_edges: &[v1::EdgeSessions]) -> Status {
     let silent: Vec<String> = of_edges
         .iter()
@@ -168,9 +171,9 @@ fn no_session(session: &str, of_edges: &[v1::EdgeSessions]) -> Status {
         .map(|of| format!("{} {}", of.edge, of.problem))
         .collect();
     let mut text =
-        format!("there is no session `{session}`; list what there is with `writ edges top`");
+        format!("there is no session `{session}`; run `writ edges top` to see which exist");
     if !silent.is_empty() {
-        text = format!("{text} (not all edges were heard: {})", silent.join("; "));
+        text = format!("{text} (not all edges replied: {})", silent.join("; "));
     }
     Status::not_found(text)
 }

@@ -1,5 +1,7 @@
-//! The control plane's own events on their way into the lake. Record N of a stream is event N, so that the lake's
-//! acknowledgement is all the state there is: nothing is kept here, and nothing can be lost or sent twice.
+//! Ships the control plane's events to the lake.
+//!
+//! Record N of a stream is event N, so the lake's acknowledgement is the only state that shipping
+//! needs. No event can be lost or recorded twice.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,27 +29,29 @@ use crate::leader::Leader;
 use crate::nodes::Nodes;
 use crate::raft::Store;
 
-/// Records in one message; [`PAGE_BYTES_MAX`](crate::raft::PAGE_BYTES_MAX) bounds their bytes.
+/// Maximum number of records in one message. [`PAGE_BYTES_MAX`](crate::raft::PAGE_BYTES_MAX) bounds
+/// their size.
 const BATCH_RECORDS_MAX: usize = 256;
-/// The first wait before trying again; doubles up to [`RETRY_MAX`].
+/// Initial retry delay. It doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(100);
-/// The longest wait before trying again.
+/// Maximum retry delay.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// How long the lake may take to commit a batch.
+/// Timeout for the lake to commit a batch.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Lake = IngestServiceClient<Channel>;
 
-/// How far events are recorded in the lake.
+/// The progress of shipping events to the lake.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Recording {
-    /// The last one that is; 0: the lake said nothing since the start.
+    /// The last event that the lake has recorded, or 0 if the lake has not replied since startup.
     pub(crate) event: u64,
-    /// Why newer ones are not; empty: nothing is wrong.
+    /// The error that keeps newer events from being recorded. Empty if there is none.
     pub(crate) trouble: String,
 }
 
-/// A name under which events are recorded, and the chain up to what was read last, so that reading starts there again.
+/// The position in a lake stream: the stream's name, and its hash chain up to the last event read.
+/// Shipping resumes from here.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stream {
     source: String,
@@ -55,7 +59,8 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Where shipping was when the process ended: what the lake has up to there need not be read again.
+    /// Loads the position saved by the previous process, so that already shipped events need not be
+    /// read again.
     pub(crate) fn kept(store: &Store) -> Self {
         let kept = store.shipped().ok().flatten();
         let kept =
@@ -72,12 +77,12 @@ impl Stream {
         let kept = serde_json::to_vec(&(source, seq, EventHash(chain.0)));
         if let Err(error) = kept.map_err(io::Error::from).and_then(|kept| store.keep_shipped(&kept))
         {
-            tracing::warn!(%error, "how far events are shipped is not kept; the next start reads them again");
+            tracing::warn!(%error, "could not save the shipping position; the next start will read the shipped events again");
         }
     }
 }
 
-/// Ships for ever.
+/// The background task that ships events.
 pub(crate) struct Shipper {
     pub(crate) nodes: Nodes,
     pub(crate) lake: String,
@@ -85,7 +90,7 @@ pub(crate) struct Shipper {
     pub(crate) leader: Arc<Leader>,
     pub(crate) recording: watch::Sender<Recording>,
     pub(crate) stream: Stream,
-    /// What the lake has under our names that is not of this log.
+    /// The lake streams under this control plane's names that belong to a different log.
     pub(crate) foreign: BTreeMap<String, v1::ResumeReply>,
 }
 
@@ -101,8 +106,9 @@ fn record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
     Record { source: source.to_owned(), seq: envelope.seq.0, at: envelope.at, body }
 }
 
-/// What is recorded of an event whose content no record has room for. Each part is of letters that JSON leaves as they are, and their
-/// order is fixed: the same event gives the same record for ever, or the chain in the lake would break.
+/// Returns the placeholder payload for an event that is too large for a record. No part needs JSON
+/// escaping and their order is fixed. An event must always produce the same record, or the lake's
+/// hash chain would break.
 fn left_out(envelope: &EventEnvelope) -> String {
     let payload = envelope.payload_json().as_bytes();
     let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::of(payload));
@@ -112,8 +118,9 @@ fn left_out(envelope: &EventEnvelope) -> String {
     )
 }
 
-/// The record of an event, in canonical bytes. Earlier versions let events into the log that the lake refuses; it must get what came after
-/// them all the same, so they are recorded without their content.
+/// Returns the canonical bytes of an event's record. Earlier versions logged events that are too
+/// large for the lake. These are recorded without their content, so that later events can still be
+/// shipped.
 fn encoded(source: &str, envelope: &EventEnvelope) -> Vec<u8> {
     let whole = record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
     if whole.len() <= RECORD_BYTES_MAX {
@@ -128,7 +135,8 @@ fn frame(chain: &mut ChainState, source: &str, envelope: &EventEnvelope) -> v1::
     v1::FramedRecord { seq, record: bytes, chain: hash.0.to_vec() }
 }
 
-/// The name under which a control-plane node's events are recorded; other streams of them are called after it.
+/// Returns the name of the stream for a control plane node's events. The names of further streams
+/// derive from it.
 pub(crate) fn own_name(node_id: u64) -> String {
     format!("control-plane:{node_id}")
 }
@@ -138,7 +146,7 @@ impl Shipper {
     pub(crate) async fn run(mut self) {
         let mut wait = RETRY_MIN;
         loop {
-            // L1: each event is recorded once, by whoever leads.
+            // L1: only the leader ships, so each event is recorded once.
             self.leader.leads().await;
             let before = self.stream.chain.seq;
             let leader = Arc::clone(&self.leader);
@@ -147,10 +155,10 @@ impl Shipper {
                 () = leader.leads_no_more() => Ok(()),
             };
             if let Err(reason) = shipped {
-                tracing::warn!(%reason, lake = %self.lake, "events are not shipped; will try again");
+                tracing::warn!(%reason, lake = %self.lake, "could not ship events to the lake; will try again");
                 self.recording.send_modify(|recording| recording.trouble = reason);
             }
-            // Progress means that the lake was there.
+            // Progress shows that the lake was reachable, so reset the backoff.
             let progressed = self.stream.chain.seq > before;
             wait = if progressed { RETRY_MIN } else { (wait * 2).min(RETRY_MAX) };
             tokio::time::sleep(wait).await;
@@ -165,7 +173,8 @@ impl Shipper {
         let (batches, outgoing) = mpsc::channel(1);
         let ship = lake.ship(ReceiverStream::new(outgoing));
         let mut state = self.leader.watch();
-        // The lake may answer only after the first batch: both are waited for together.
+        // The lake may respond only after the first batch, so wait for its response and for new
+        // events together.
         let mut acks = None;
         tokio::pin!(ship);
         loop {
@@ -173,7 +182,7 @@ impl Shipper {
             let next = EventSeq(self.stream.chain.seq.saturating_add(1));
             let events = self.store.events(next, BATCH_RECORDS_MAX);
             let mut events = events.map_err(|e| e.to_string())?;
-            // What is behind that is not in force yet.
+            // Later events have not been applied yet.
             events.retain(|event| event.seq <= end);
             if events.is_empty() {
                 tokio::select! {
@@ -208,7 +217,7 @@ impl Shipper {
             let head = head::sign(&self.stream.source, last, &self.nodes.keys.config);
             let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;
             match kept.map_err(|_| "the lake does not answer".to_owned())? {
-                // An earlier version of the lake gives nothing back.
+                // Older lakes do not support reading events back, and store no signed head.
                 Err(refused) if refused.code() != Code::Unimplemented => {
                     return Err(refused.message().to_owned());
                 }
@@ -223,9 +232,12 @@ impl Shipper {
         self.recording.send_replace(Recording { event, trouble: String::new() });
     }
 
-    /// Finds the stream that goes on with this log. Where the lake has events under our name that are not this log's, the log was
-    /// replaced by another copy, for instance from a backup: what happens from now on is recorded in a stream of its own, which has all
-    /// of this log, and the log itself says so (L1). A copy that was there for a while is found by the stream that it left.
+    /// Finds the lake stream that this log continues.
+    ///
+    /// If the lake has events under this control plane's name that are not from this log, the log
+    /// was replaced by another copy, such as a backup. This whole log is then recorded in a new
+    /// stream, and the divergence is recorded in the log (L1). A copy that ran temporarily is
+    /// detected by the stream that it left behind.
     async fn find_stream(&mut self, lake: &mut Lake) -> Result<(), String> {
         let own = own_name(self.nodes.own.recorded_as);
         let mut other = None;
@@ -234,12 +246,12 @@ impl Shipper {
             let source = stream_name(&own, number);
             let resume = v1::ResumeRequest { source: source.clone() };
             let reply = match lake.resume(resume).await {
-                // An earlier version of the lake knows of no second stream.
+                // Older lakes do not support a second stream.
                 Err(refused) if found && refused.code() == Code::PermissionDenied => break,
                 reply => reply.map_err(|e| e.message().to_owned())?.into_inner(),
             };
             if found {
-                // The one after ours: empty, unless another copy of the log wrote it.
+                // The stream after ours is empty, unless another copy of the log wrote to it.
                 other = (reply.seq > 0).then_some((source, reply.seq)).or(other);
                 break;
             }
@@ -252,7 +264,7 @@ impl Shipper {
             let reason = format!(
                 "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
             );
-            tracing::error!(%reason, "this log was replaced, or another one was in its place");
+            tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
             let source = own.parse().map_err(|e: IdError| e.to_string())?;
             let command = Command::Fleet(fleet::Command::ReportLogDiverged { source, reason });
             self.leader.submit(ActorName::System, command).await.map_err(|e| e.to_string())?;
@@ -266,9 +278,11 @@ impl Shipper {
         Ok(())
     }
 
-    /// Goes to where the lake is with `source`. False: what it has there is not this log's.
+    /// Moves to the lake's position in `source`. Returns false if that stream belongs to a
+    /// different log.
     fn rewind(&mut self, source: &str, there: &v1::ResumeReply) -> io::Result<bool> {
-        // A log does not become another one while it runs.
+        // The local log cannot be replaced while the process runs, so an earlier mismatch still
+        // holds.
         if self.foreign.get(source) == Some(there) {
             return Ok(false);
         }

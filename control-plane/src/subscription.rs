@@ -1,4 +1,5 @@
-//! One node that listens: what it says, and what it is told until it knows the newest.
+//! The subscription of one edge or lake: receives its reports and keeps its configuration up to
+//! date.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -28,54 +29,59 @@ use crate::lines::Lines;
 use crate::push::{Feed, Mark, Publisher, frames};
 use crate::raft::Store;
 
-/// How often a subscriber hears that the control plane is there; the contract is 5 seconds. It is said in answer to the node's heartbeat, which
-/// comes as often: then each end wakes once for both.
+/// Interval between `Alive` messages to a subscriber. The contract is 5 seconds. The message is
+/// sent in reply to the node's heartbeat, which has the same interval, so that each side wakes once
+/// for both.
 const ALIVE_EVERY: Duration = Duration::from_secs(2);
-/// The same where there are more than [`SMALL_FLEET_NODES_MAX`]: saying it is most of what a large fleet costs.
+/// The interval for fleets larger than [`SMALL_FLEET_NODES_MAX`], where these messages are most of
+/// the cost.
 const ALIVE_IN_LARGE_FLEET_EVERY: Duration = Duration::from_secs(4);
 const SMALL_FLEET_NODES_MAX: usize = 1_000;
-/// It is said so much earlier where a heartbeat comes then, and so much later where none does.
+/// `Alive` is sent up to this much early if a heartbeat arrives, and this much late if none does.
 const ALIVE_LEEWAY: Duration = Duration::from_millis(500);
-/// How long after it refused a set a node is offered the newest one again: what was in its way may be gone, and what it does not
-/// obey makes it stale.
+/// Delay before a node that rejected a set is offered the newest one again. The obstacle may be
+/// gone by then, and a node becomes stale while it does not apply the newest set.
 const OFFER_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
 
-/// Where messages to a node go.
+/// The channel of frames to a node.
 pub(crate) type Sender = mpsc::Sender<Result<Bytes, Status>>;
 
-/// Who subscribes: what its certificate says, and the log knows.
+/// The identity of a subscriber, from its certificate and its enrolment.
 pub(crate) struct Subscriber {
     pub(crate) name: EdgeId,
-    /// The SHA-256 of the key that it came with.
+    /// The SHA-256 of the public key that it authenticated with.
     pub(crate) key: EventHash,
     pub(crate) kind: NodeKind,
     pub(crate) environment: Option<EnvironmentName>,
 }
 
-/// What a node was told over its connection.
+/// The data that has been sent to a node over its connection.
 #[derive(Default)]
 struct Told {
-    /// Whether it has said what it holds. Before that it gets no configuration: it may have that already.
+    /// True once the node has reported which set it holds. No configuration is sent before that,
+    /// because the node may already have it.
     greeted: bool,
-    /// Whether it was sent any.
+    /// True once a configuration has been sent.
     configured: bool,
-    /// What it holds; `None`: only a snapshot will do.
+    /// The version that the node holds. `None` means that it needs a full snapshot.
     held: Option<Mark>,
-    /// What is older than this is not sent: the node may hold it, and never goes back (E5).
+    /// The oldest epoch that may be sent. The node may already hold it, and never goes back (E5).
     oldest: Epoch,
-    /// What it proved to know of this control plane's log that the log does not have. It is sent nothing before it has said all of that.
+    /// The node's proven position, if it is ahead of this control plane's log. No configuration is
+    /// sent until the node has uploaded its own.
     ahead: Option<Held>,
-    /// When it is offered again what it refused.
+    /// The time at which a rejected set is offered again.
     offer_again_at: Option<Timestamp>,
-    /// Of its drain; `None`: nothing yet.
+    /// The last drain order sent, or `None` if nothing has been sent yet.
     drain: Option<Option<NodeDrain>>,
-    /// The last change of what is used of budgets.
+    /// The number of the last budget usage change sent.
     usage: u64,
-    /// The approved changes; `None`: nothing yet.
+    /// The last approved changes sent, or `None` if nothing has been sent yet.
     changes: Option<Arc<v1::ApprovedChanges>>,
 }
 
-/// One node's subscription. Order: what it says is recorded first, then it gets the newest set.
+/// One node's subscription. Each report from the node is recorded before the node is sent the
+/// newest set.
 pub(crate) struct Subscription {
     who: Subscriber,
     leader: Arc<Leader>,
@@ -122,7 +128,7 @@ impl Subscription {
                             done => done,
                         }
                     }
-                    // A message of a newer version, not for us.
+                    // An unknown message from a newer version.
                     Some(Ok(v1::EdgeToControl { message: None })) => Some(()),
                     Some(Err(_)) | None => None,
                 },
@@ -159,7 +165,7 @@ impl Subscription {
         }
     }
 
-    /// Takes note of what the node holds already.
+    /// Handles the node's hello, which reports the configuration that it already holds.
     async fn greet(&mut self, hello: &v1::EdgeHello) {
         let v1::EdgeHello { software_version: _, epoch, held, says_all } = hello;
         self.told.greeted = true;
@@ -168,7 +174,7 @@ impl Subscription {
         let (node, known) = (&self.who.name, self.leader.state().epoch);
         let Some(proven) = proven else {
             if *epoch > known.0 {
-                tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know, and does not prove it: it obeys nothing from here; bring it up to date, or give it a new data directory and a join token with --replace");
+                tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; upgrade the node, or give it a new data directory and a join token with --replace");
             }
             return;
         };
@@ -179,17 +185,18 @@ impl Subscription {
             return;
         }
         self.told.ahead = Some(ahead);
-        // It says what it knows to who knows less.
+        // Epoch 0 prompts the node to upload its configuration.
         let _ = self.tell(ToEdge::Alive(v1::Alive { epoch: 0, nodes: self.leader.urls() })).await;
     }
 
-    /// What a node holds that was signed here, where the log does not have it: the log was restored from an older copy.
+    /// Returns the node's position if it holds a set that this control plane signed but the log
+    /// lacks. That means that the log was restored from an older copy.
     fn ahead(&self, proven: &Proven) -> Option<Held> {
         let &Proven { epoch, event, .. } = proven;
         let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.hash(*event) {
             Ok(known) => known != Some(EventHash(*hash)),
             Err(error) => {
-                tracing::error!(%event, %error, "an event cannot be read, to see whether a node knows more");
+                tracing::error!(%event, %error, "could not read an event to check whether a node is ahead of the log");
                 false
             }
         };
@@ -198,28 +205,29 @@ impl Subscription {
         is_ahead.then_some(Held { epoch, event })
     }
 
-    /// The node knows what this log lacks, and says it.
+    /// Handles the configuration uploaded by a node that is ahead of the log.
     async fn take_known(&mut self, known: v1::Snapshot) {
         let signer = &self.keys.config;
         let mut store =
             ConfigStore::new(self.who.environment.as_ref(), &signer.id, &signer.public());
-        // Everything in it was signed here; a large one takes a while.
+        // Verify that this control plane signed it. That is slow for a large configuration.
         let known = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
         let node = &self.who.name;
         let known = match known {
             Ok(Ok(known)) => Box::new(known),
             Ok(Err(error)) => {
-                return tracing::error!(%node, %error, "a node says that it knows more than this control plane, and does not prove it");
+                return tracing::error!(%node, %error, "a node claims to be ahead of this control plane, but its configuration failed verification");
             }
-            Err(error) => return tracing::error!(%node, %error, "what a node knows is not read"),
+            Err(error) => return tracing::error!(%node, %error, "could not read the configuration uploaded by a node"),
         };
         let state = self.leader.state();
-        // What it says is what it proved to hold when it came.
+        // The upload must be the epoch that the node proved in its hello.
         let Some(ahead) = self.told.ahead.take().filter(|held| held.epoch == known.epoch) else {
             return;
         };
         let missing = missing(&state, &known);
-        // Whoever comes later may know of what was removed since.
+        // Only the first node reports what is missing: a later one may hold items that have since
+        // been removed.
         if !self.pass_epoch(ahead, Some(known)).await || missing.is_empty() {
             return;
         }
@@ -229,24 +237,24 @@ impl Subscription {
         let (source, reason) = (node.clone(), shortened(&reason));
         let command = Command::Fleet(fleet::Command::ReportLogDiverged { source, reason });
         if let Err(error) = self.leader.submit(ActorName::System, command).await {
-            tracing::warn!(%node, %error, ?missing, "what is missing could not be written down");
+            tracing::warn!(%node, %error, ?missing, "could not record the items missing from the log");
         }
     }
 
     fn hear(&mut self, message: FromEdge, connected: &Connected<'_>) {
         let (name, now) = (&self.who.name, self.leader.now());
         if !self.may_say(&message) {
-            tracing::warn!(node = %name, "a lake speaks as an edge does; it is not heard");
+            tracing::warn!(node = %name, "ignoring a message from a lake that only edges may send");
             return;
         }
         match message {
-            // Heard before.
+            // Handled in `receive`.
             FromEdge::Hello(_) | FromEdge::Known(_) => {}
             FromEdge::Ack(v1::EpochAck { epoch }) => connected.acknowledged(epoch, now),
             FromEdge::Reject(reject) => {
                 tracing::warn!(node = %name, epoch = reject.epoch, reason = %reject.reason, "configuration rejected");
                 connected.rejected(reject, now);
-                // It did not take the last one, so the next change has no ground to stand on.
+                // The node lacks the base for the next delta, so it needs a snapshot.
                 self.told.held = None;
                 self.told.offer_again_at = Some(now.plus(OFFER_AGAIN_AFTER));
             }
@@ -265,7 +273,8 @@ impl Subscription {
         }
     }
 
-    /// Whether a node of this kind has this to say. Each message is named, so that a new one is thought about.
+    /// Returns true if this kind of node may send `message`. The match is exhaustive, so that each
+    /// new message gets a decision.
     fn may_say(&self, message: &FromEdge) -> bool {
         match message {
             FromEdge::Hello(_)
@@ -279,7 +288,8 @@ impl Subscription {
         }
     }
 
-    /// Says that the control plane is there, where `silence` is about to end, and to edges what was counted at others.
+    /// Sends `Alive` if the `silence` timer is about to expire, offers a rejected set again when
+    /// due, and sends edges the budget usage of other edges.
     async fn keep_up(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
         let now = Instant::now();
         if silence.deadline() <= now + 2 * ALIVE_LEEWAY {
@@ -302,7 +312,8 @@ impl Subscription {
         self.tell(ToEdge::Usage(usage)).await
     }
 
-    /// L1: that the lake has other records than the node goes into the log, and with it into the lake itself.
+    /// L1: if an edge reports that the lake's records differ from its own, records that in the log,
+    /// and thereby in the lake.
     async fn note_divergence(&self, message: &FromEdge) {
         let FromEdge::Heartbeat(v1::EdgeHeartbeat { diverged, .. }) = message else { return };
         if diverged.is_empty() {
@@ -321,13 +332,15 @@ impl Subscription {
             .submit(actor, Command::Fleet(fleet::Command::ReportDivergence { reason }))
             .await;
         if let Err(error) = noted {
-            tracing::warn!(node = %self.who.name, %error, "its records diverged, which could not be written down yet");
+            tracing::warn!(node = %self.who.name, %error, "could not yet record that a node's records diverged from the lake");
         }
     }
 
-    /// E5: a node never goes back. One that holds an epoch which this log does not have would refuse each set, until as many epochs
-    /// were made as the log lacks. So the log goes past it, where the node proves that it was signed here. C6: what `known` does not give
-    /// ends with that. False: other nodes said as much before.
+    /// Advances the log's epoch past the epoch that a node proved to hold. Returns false if another
+    /// node has already caused this.
+    ///
+    /// E5: a node never goes back, so it would reject every set until the log caught up with its
+    /// epoch. C6: any access that `known` does not grant is revoked at the same time.
     async fn pass_epoch(&self, held: Held, known: Option<Box<EdgeConfig>>) -> bool {
         let actor = ActorName::Node(self.who.name.clone());
         let command = Command::Fleet(fleet::Command::PassEpoch { held, known });
@@ -336,16 +349,16 @@ impl Subscription {
         match passed {
             Ok(passed) if passed.events.is_empty() => return false,
             Ok(_) => {
-                tracing::error!(%node, %held, "this control plane's log is older than what its nodes hold: it was restored from a copy. What happened since is lost here; look through identities, databases and policies");
+                tracing::error!(%node, %held, "this control plane's log is older than its nodes' configuration: it was restored from a copy, and later changes are lost; review identities, databases and policies");
             }
             Err(error) => {
-                tracing::error!(%node, %held, %error, "the epoch could not be passed: the node obeys nothing until it connects again");
+                tracing::error!(%node, %held, %error, "could not advance the log past a node's epoch; the node will receive no configuration until it reconnects");
             }
         }
         true
     }
 
-    /// Sends what the node does not hold yet.
+    /// Sends the node any updates that it does not have yet.
     async fn push(&mut self) -> Option<()> {
         let state = self.leader.state();
         let held_by_it = |node: &Node| node.is_held_by(&self.who.key);
@@ -364,7 +377,8 @@ impl Subscription {
         if is_told || !self.told.greeted || self.told.ahead.is_some() {
             return Some(());
         }
-        // Who comes back with the newest one gets that signed anew, which says so.
+        // A node that reconnects with the newest set gets a fresh signature, which confirms that it
+        // is current.
         let held = self.told.held.replace(set.mark());
         self.told.configured = true;
         for message in set.messages(held, &self.keys, self.leader.now()).await?.iter() {
@@ -377,7 +391,7 @@ impl Subscription {
         Some(())
     }
 
-    /// Tells an edge whether it takes new sessions, where it was told otherwise or nothing.
+    /// Sends an edge its drain status, unless that is unchanged since it was last sent.
     async fn push_drain(&mut self, state: &State) -> Option<()> {
         let edge = state.nodes.get(&self.who.name).filter(|node| node.kind == NodeKind::Edge);
         let Some(node) = edge else { return Some(()) };
@@ -397,7 +411,7 @@ impl Subscription {
         self.tell(ToEdge::Drain(message)).await
     }
 
-    /// Tells an edge which changes may run that were approved before, where it was told otherwise.
+    /// Sends an edge the pre-approved changes, unless they are unchanged since they were last sent.
     async fn push_changes(&mut self, changes: Arc<v1::ApprovedChanges>) -> Option<()> {
         let is_told = self.told.changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
         if self.who.kind != NodeKind::Edge || is_told {

@@ -1,4 +1,5 @@
-//! Tokens (C6): who may have one issued, for whom, for what, and how long it lasts.
+//! Token verification and issuance (C6): who may request a token, for which principal and audience,
+//! and for how long.
 
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -15,10 +16,10 @@ use crate::convert::{id, invalid, status};
 use crate::keys::Keys;
 use crate::leader::Leader;
 
-/// The longest life of a token.
+/// Maximum lifetime of a token.
 pub const TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
-/// What a request has to show for itself.
+/// Returns the bearer token of a request.
 pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
     let header = metadata.get("authorization").and_then(|value| value.to_str().ok());
     header.and_then(|value| value.strip_prefix("Bearer ")).map(str::trim).ok_or_else(|| {
@@ -26,7 +27,7 @@ pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
     })
 }
 
-/// Who calls, by a token for the control plane.
+/// A caller that has been authenticated by a token for the control plane.
 pub(crate) struct Caller {
     token: VerifiedToken,
 }
@@ -62,14 +63,14 @@ impl Caller {
         self.token.expires_at()
     }
 
-    /// Whether the caller may go on with what it began.
+    /// Checks that the caller's token is still valid in `state` at `now`.
     pub(crate) fn still(&self, state: &State, now: Timestamp) -> Result<(), Status> {
         let holds = self.token.holds(state, now);
         holds.map_err(|e| Status::unauthenticated(e.to_string()))
     }
 }
 
-/// Signs a token that `actor` itself asked for.
+/// Signs a token that `actor` requested for itself.
 pub(crate) fn sign(
     (keys, ids): (&Keys, &Ids),
     actor: &Actor,
@@ -85,7 +86,7 @@ fn signed(keys: &Keys, claims: &Claims) -> Result<String, TokenError> {
 }
 
 impl Admin {
-    /// The tokens that are out, as far as `reader` may know of them.
+    /// Returns the unexpired issued tokens that `reader` may see.
     pub(crate) fn given_tokens(&self, reader: &PrincipalId) -> Vec<v1::GivenToken> {
         let (state, now) = (self.leader.state(), self.leader.now());
         let all = state.is_member(reader, &READERS);
@@ -107,7 +108,8 @@ impl Admin {
         state.entrances.tokens.given.values().filter(is_seen).map(wire).collect()
     }
 
-    /// Issues what the caller may have: never for longer than its own token, where it acts by what it is itself.
+    /// Issues a token if the caller is permitted to. Only a token for a service may outlive the
+    /// caller's own token.
     pub(crate) async fn issue(
         &self,
         caller: &Caller,
@@ -123,7 +125,7 @@ impl Admin {
             may_exchange(&target, &audience)?;
         }
         let now = self.leader.now();
-        // C6: only what is given to a service outlives the session of who gives it.
+        // C6: only a token issued to a service may outlive its issuer's session.
         let lasting = target.kind() == PrincipalKind::Service;
         let end = if lasting { now.plus(TOKEN_VALID_MAX) } else { caller.token_expires_at() };
         let expires_at = match *valid_ms {
@@ -133,7 +135,7 @@ impl Admin {
         if expires_at > end {
             let minutes = end.since(now).0 / 60_000;
             return Err(invalid(format!(
-                "this token can last {minutes} minutes at most; ask for less, or run `writ login` for a new session first"
+                "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
             )));
         }
         let mut issued = IssuedToken {
@@ -146,18 +148,18 @@ impl Admin {
             let command =
                 Command::Identity(identity::Command::IssueToken { token: issued.clone() });
             let outcome = self.leader.submit(caller.name(), command).await;
-            // What is signed is what was decided, and is on the list: also for who asks again.
+            // Sign the token as it was recorded in the log, which also holds for a retried request.
             let given = outcome.map_err(|e| status(&e))?.events.into_iter().find_map(|e| match e {
                 Event::TokenIssued { token } => Some(token),
                 _ => None,
             });
             issued = given.ok_or_else(|| Status::internal("no token was issued"))?;
         }
-        // Now, not when it was asked: an answer that comes again brings nothing back that has ended since.
+        // Use the current state, so that a retry cannot revive a token that has since been revoked.
         let state = self.leader.state();
         if !own && !state.entrances.tokens.given.contains_key(&issued.id) {
             return Err(Status::failed_precondition(
-                "the token that this request brought has ended since; ask for a new one",
+                "the token issued for this request is no longer valid; request a new one",
             ));
         }
         let IssuedToken { id: token_id, principal: target, audience, expires_at } = issued;
@@ -170,16 +172,17 @@ impl Admin {
     }
 }
 
-/// C6: a session brings narrower tokens alone, and only to people: what runs by itself is given its tokens.
+/// C6: a session can be exchanged only for a narrower token, and only by a user. Services and
+/// agents are issued their tokens by someone else.
 fn may_exchange(own: &PrincipalId, audience: &Audience) -> Result<(), Status> {
     if own.kind() != PrincipalKind::User {
         return Err(Status::permission_denied(format!(
-            "{own} gets no tokens by itself; whoever answers for it does, with `writ token issue {own}`"
+            "{own} cannot issue tokens to itself; a user who is responsible for it can, with `writ token issue {own}`"
         )));
     }
     if *audience == Audience::ControlPlane {
         return Err(Status::permission_denied(
-            "no token is traded for another of its kind; run `writ login` for a new session",
+            "a token cannot be exchanged for one of the same type; run `writ login` for a new session",
         ));
     }
     Ok(())
@@ -192,6 +195,6 @@ fn audience_of(state: &State, text: &str) -> Result<Audience, Status> {
     let mut environments = state.environments.keys();
     match (environments.next(), environments.next()) {
         (Some(only), None) => Ok(Audience::Edge(only.clone())),
-        _ => Err(invalid("say what the token is for: edge/ENVIRONMENT, lake or control-plane")),
+        _ => Err(invalid("specify the token's audience: edge/ENVIRONMENT, lake or control-plane")),
     }
 }

@@ -1,4 +1,4 @@
-//! Seals what passwords are checked against: the log, backups and the lake carry it, the edges alone use it.
+//! Encrypts password verifiers. The log, backups and the lake store them, but only edges use them.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::error::Unspecified;
@@ -9,12 +9,12 @@ use writ_model::{EnvironmentName, PrincipalId, Secret};
 
 use crate::app::Random;
 
-/// What the key that seals is derived for: nothing else may be derived for the same.
+/// The key derivation label of the encryption key. It must not be used for anything else.
 const SEALING: &[u8] = b"writ vault: password keys";
-/// What made-up salts are derived for.
+/// The key derivation label of the secret for mock salts.
 const MOCK_SALTS: &[u8] = b"writ vault: mock salts";
 
-/// Seals and opens under keys derived from one seed.
+/// Encrypts and decrypts password verifiers with keys derived from one seed.
 pub(crate) struct Vault {
     key: LessSafeKey,
     mock_salts: Secret<[u8; KEY_BYTES]>,
@@ -27,7 +27,8 @@ fn derived(seed: &[u8], purpose: &[u8]) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Sealed keys are those of one principal under one salt: moved to another, they do not open.
+/// Returns the associated data that binds a ciphertext to one principal and salt, so that it does
+/// not decrypt for any other.
 fn belonging(principal: &PrincipalId, salt: Salt) -> Aad<Vec<u8>> {
     Aad::from([principal.to_string().as_bytes(), &[0], &salt.0].concat())
 }
@@ -38,7 +39,8 @@ impl Vault {
         Ok(Self { key, mock_salts: Secret::new(derived(seed, MOCK_SALTS)) })
     }
 
-    /// What salts are made up from: the same for as long as the seed is.
+    /// Returns the secret from which mock salts are derived. It is stable for as long as the seed
+    /// is.
     pub(crate) fn mock_salts(&self) -> Secret<[u8; KEY_BYTES]> {
         self.mock_salts.clone()
     }
@@ -77,7 +79,8 @@ impl Vault {
         })
     }
 
-    /// What an environment's edges check a service's passwords against. What does not open is left out: nobody logs in by it.
+    /// Decrypts a service's password verifiers for the edges of `environment`. A verifier that
+    /// fails to decrypt is omitted, so its password cannot be used.
     pub(crate) fn passwords(
         &self,
         principal: &PrincipalId,
@@ -89,7 +92,7 @@ impl Vault {
             if keys.is_none() {
                 tracing::error!(
                     %principal, number = password.number,
-                    "a password cannot be unsealed: is keys/vault.seed that of this cluster? set the password again"
+                    "could not decrypt a password; check that keys/vault.seed belongs to this cluster, or set the password again"
                 );
             }
             keys

@@ -1,16 +1,19 @@
-//! Which events the log may take. A node of an earlier version stops where it does not know an event, and may take the majority along: nodes are
-//! upgraded one after the other, and can be taken back, until an administrator says that the upgrade is final.
+//! Restricts which event levels the log may contain during a rolling upgrade.
+//!
+//! An older node stops at an event that it does not know, which could cost the cluster its
+//! majority. Nodes are therefore upgraded one at a time, and can be rolled back until an
+//! administrator finalizes the upgrade.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use writ_control_core::{Command, Refusal, cluster};
 
-/// The level up to which all other nodes know events.
+/// The highest event level that all other nodes support.
 #[derive(Debug, Clone)]
 pub struct KnownToAll(Arc<AtomicU32>);
 
-/// Nobody else is there.
+/// The level that stands for a cluster without other nodes.
 pub(crate) const ALONE: u32 = u32::MAX;
 
 impl Default for KnownToAll {
@@ -24,14 +27,14 @@ impl KnownToAll {
         self.0.store(level, Ordering::Relaxed);
     }
 
-    /// Whether `command` may raise the log to `level`.
+    /// Checks that `command` may raise the log to `level`.
     pub(crate) fn allows(&self, level: u32, command: &Command) -> Result<(), Refusal> {
         let known = self.0.load(Ordering::Relaxed);
         let reason = if level > known {
-            "not all nodes of the control plane say that their version has this; upgrade them and start them, or remove those that are gone"
+            "not all control plane nodes report a version that supports this command; upgrade them and start them, or remove those that no longer exist"
         } else if known != ALONE && *command != Command::Cluster(cluster::Command::FinalizeUpgrade)
         {
-            "this is newer than the log, and a version that does not know it could not start afterwards; once the upgrade is to stay, run `writ cluster finalize`"
+            "this command needs a newer log format, which would prevent a rollback to the previous version; to make the upgrade permanent, run `writ cluster finalize`"
         } else {
             return Ok(());
         };

@@ -1,4 +1,5 @@
-//! What each caller sees of the databases: those that it may connect to, and where they are only for administrators.
+//! Filters databases for each caller. Callers see the databases that they may connect to. Only
+//! administrators see connection details.
 
 use std::sync::Arc;
 
@@ -11,14 +12,14 @@ use writ_policy::{Policies, RequestContext, Subject};
 use writ_proto::places;
 use writ_proto::v1;
 
-/// The policy set as it was compiled last.
+/// Filters databases by policy, and caches the most recently compiled policy set.
 #[derive(Default)]
 pub(crate) struct Visible {
     compiled: Mutex<Option<(Shared<Vec<PolicyFile>>, Arc<Policies>)>>,
 }
 
 impl Visible {
-    /// The databases that `actor` may know of.
+    /// Returns the databases that `actor` may see.
     pub(crate) fn databases(
         &self,
         state: &State,
@@ -29,7 +30,7 @@ impl Visible {
         if state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
             return all.map(Into::into).collect();
         }
-        // C5: what cannot be asked is a no.
+        // C5: fail closed if the policies do not compile.
         let Some(policies) = self.policies(state) else { return Vec::new() };
         let context = RequestContext {
             now,
@@ -60,7 +61,8 @@ impl Visible {
     }
 }
 
-/// An event as who does not administer reads it: as it was stored, without where databases and their credentials are.
+/// Returns an event's payload for a non-administrator: as stored, but without the locations of
+/// databases and their credentials.
 pub(crate) fn payload(envelope: &EventEnvelope) -> String {
     let stored = envelope.payload_json();
     match envelope.event {
@@ -69,8 +71,8 @@ pub(crate) fn payload(envelope: &EventEnvelope) -> String {
     }
 }
 
-/// What its users need to know of a database; what is left out is said to be unknown, not to be something else. Each field is
-/// named, so that a new one is thought about.
+/// Converts a database for a non-administrator. Redacted fields are left unset rather than given
+/// false values. Every field is named, so that each new one gets a decision.
 fn without_place(database: &Database) -> v1::Database {
     let v1::Database {
         name,

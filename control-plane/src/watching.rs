@@ -1,4 +1,5 @@
-//! Streams of what changes: each is a task that ends with its reader, or with the server.
+//! Server-side streams of approvals and events. Each stream is a task that ends when its reader
+//! disconnects or the server stops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,27 +18,29 @@ use crate::raft::Store;
 use crate::readers::Reading;
 use crate::visible;
 
-/// Messages that wait for a slow reader.
+/// Maximum number of messages queued for a slow reader.
 pub(crate) const WAITING_MESSAGES_MAX: usize = 64;
-/// Events that are read at one time.
+/// The number of events read in one page.
 const PAGE_EVENTS: usize = 64;
-/// Events that wait for a slow reader.
+/// Maximum number of events queued for a slow reader.
 const WAITING_EVENTS_MAX: usize = 8;
-/// So much of the stored log is sent at one time, in bytes, and the rest of the last event.
+/// Soft limit on the stored events in one message, in bytes. The last event may exceed it.
 const STORED_BYTES: usize = 1024 * 1024;
 
 pub(crate) type Stream<T> = ReceiverStream<Result<T, Status>>;
 type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
-/// What lets a person read a stream. It is looked at before each message: rights go while streams are open (C6).
+/// A user's authorization to read a stream. It is checked before each batch of messages, because
+/// permissions can be revoked while the stream is open (C6).
 pub(crate) struct Right {
-    /// Whether it is there in this state.
+    /// Checks that the authorization still holds in the given state.
     pub(crate) holds: Box<dyn Fn(&State) -> Result<(), Status> + Send>,
-    /// When the person's token ends.
+    /// The expiry of the user's token.
     pub(crate) ends: Instant,
 }
 
-/// Waits for a change of state. False: the reader or the server is gone, or the reader's time is up.
+/// Waits for a state change. Returns false if the reader disconnected, the server is stopping, or
+/// the reader's token expired.
 async fn changed<T>(
     state: &mut watch::Receiver<Arc<State>>,
     sender: &Sender<T>,
@@ -54,7 +57,7 @@ async fn changed<T>(
         changed = state.changed() => changed.is_ok(),
         () = sender.closed() => false,
         () = over => {
-            let over = Status::unauthenticated("your token has expired; run `writ login`, then follow on");
+            let over = Status::unauthenticated("your token has expired; run `writ login`, then try again");
             let _ = sender.try_send(Err(over));
             false
         }
@@ -66,14 +69,15 @@ async fn changed<T>(
     }
 }
 
-/// Where a session waits.
+/// Identifies a session that waits for an approval.
 pub(crate) struct Place {
     pub(crate) edge: EdgeId,
     pub(crate) key: String,
     pub(crate) id: ApprovalId,
 }
 
-/// What one session sees of its approval: now, and each change until it has ended. Others that join or leave are no change.
+/// Streams an approval as one session sees it: the current status, then each change until it is
+/// final. Other sessions joining or leaving do not count as changes.
 pub(crate) fn seat(
     mut place: Place,
     mut state: watch::Receiver<Arc<State>>,
@@ -105,7 +109,7 @@ pub(crate) fn seat(
     ReceiverStream::new(stream)
 }
 
-/// All approvals that `visible` lets through: pending ones now, then each change.
+/// Streams the approvals that `visible` accepts: first the pending ones, then each change.
 pub(crate) fn approvals(
     mut state: watch::Receiver<Arc<State>>,
     visible: impl Fn(&State, &Approval) -> bool + Send + 'static,
@@ -125,7 +129,8 @@ pub(crate) fn approvals(
             let mut news = Vec::new();
             for approval in now.approvals.values().filter(|a| visible(&now, a)) {
                 let waiting = approval.seats.count(ApprovalStatus::Pending);
-                // In a storm, each doubling is news, not each session.
+                // When many sessions join, report each doubling of their number rather than each
+                // session.
                 let many = waiting.checked_ilog2().unwrap_or_default();
                 let mark = (approval.status, approval.votes.len(), many);
                 let known = seen.insert(approval.id.clone(), mark) == Some(mark);
@@ -148,20 +153,20 @@ pub(crate) fn approvals(
     ReceiverStream::new(stream)
 }
 
-/// Which events to read.
+/// The parameters of an event log stream.
 pub(crate) struct Log {
     pub(crate) store: Arc<Store>,
-    /// The first one.
+    /// The first event to send.
     pub(crate) from: EventSeq,
-    /// Whether to go on with those that come.
+    /// True to keep streaming new events.
     pub(crate) follow: bool,
-    /// Who reads it: only administrators are told where databases are.
+    /// The reader. Only administrators see the locations of databases.
     pub(crate) reader: PrincipalId,
-    /// Its place among those that read.
+    /// The permit that counts this stream against the reader's limit.
     pub(crate) reading: Reading,
 }
 
-/// The event log, for as long as its reader has the right to it.
+/// Streams the event log for as long as the reader is authorized.
 pub(crate) fn events(
     Log { store, from, follow, reader, reading }: Log,
     mut state: watch::Receiver<Arc<State>>,
@@ -185,7 +190,7 @@ pub(crate) fn events(
                     return;
                 }
             };
-            // What came after that state is for who has the right then.
+            // Later events must be authorized against a later state.
             page.retain(|envelope| envelope.seq <= now.last);
             let administers = now.is_member(&reader, &[GROUP_ADMINS]);
             for envelope in &page {
@@ -208,7 +213,7 @@ pub(crate) fn events(
     ReceiverStream::new(stream)
 }
 
-/// The log up to `end`, as it is stored.
+/// Streams the events up to `end` in their stored form.
 pub(crate) fn stored(
     store: Arc<Store>,
     end: EventSeq,

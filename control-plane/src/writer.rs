@@ -1,5 +1,5 @@
-//! Decides the commands that wait, together: each on top of the one before, and all of them become one entry of the replicated log,
-//! with one fsync (C2, C3).
+//! Group commit. The writer decides the queued commands in order, each on the state left by the
+//! previous one, and writes them as one Raft entry with one fsync (C2, C3).
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,29 +18,30 @@ use crate::leader::{LogClock, Outcome, SubmitError};
 use crate::raft::{Answer, Answered, Applied, Batch, Prepared, Raft, Store};
 use crate::versions::KnownToAll;
 
-/// The most commands in one entry.
+/// Maximum number of commands in one entry.
 const BATCH_COMMANDS_MAX: usize = 256;
-/// An entry takes no further command once its events have so many bytes.
+/// An entry accepts no further commands once its events reach this size, in bytes.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How often commands are decided again when something else came first.
+/// Maximum number of times that commands are decided again after their batch was superseded.
 const ATTEMPTS_MAX: usize = 8;
-/// How long a proposal may take before its fate counts as unknown.
+/// Timeout for a proposal, after which its outcome is unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Reply = Result<Outcome, SubmitError>;
 
-/// A command that waits for its decision.
+/// A queued command.
 pub(crate) struct Waiting {
     pub(crate) submission: Submission,
-    /// Whether its policies compile; `None`: it has none.
+    /// The result of compiling the command's policies, or `None` if it has none.
     pub(crate) policies: Option<Result<(), String>>,
-    /// Names the request that it came with, where that may be repeated.
+    /// The deduplication key, if the request may be retried.
     pub(crate) request: Option<String>,
     pub(crate) answer: oneshot::Sender<Reply>,
 }
 
 impl Waiting {
-    /// Whether it is decided sooner than another thread is woken for it: it is about one person.
+    /// Returns true if the command concerns a single principal. Deciding it inline is faster than
+    /// waking another thread.
     fn is_quick(&self) -> bool {
         use identity::Command::{AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups};
         let Command::Identity(command) = &self.submission.command else { return false };
@@ -54,18 +55,19 @@ impl Waiting {
     }
 }
 
-/// What was decided, and nobody may know yet.
+/// A batch that has been decided but not committed. Its results must not be revealed yet.
 struct Decided {
     batch: Batch,
-    /// The state after all of it.
+    /// The state after the whole batch.
     head: Arc<State>,
     commands: Vec<(Waiting, Reply)>,
-    /// How many of them were decided on what is in the log; the others stand on the events of this batch.
+    /// The number of leading commands that were decided on committed state. The rest depend on this
+    /// batch's events.
     certain: usize,
 }
 
 impl Decided {
-    /// What became of the same request: before, or in this batch.
+    /// Returns the result of an earlier attempt of `request`, from this batch or an earlier one.
     fn known(&self, request: &str, remembered: &Remembered) -> Option<Reply> {
         let is_it = |(waiting, _): &&(Waiting, Reply)| waiting.request.as_deref() == Some(request);
         let here = self.commands.iter().find(is_it).map(|(_, answer)| answer.clone());
@@ -73,16 +75,16 @@ impl Decided {
     }
 }
 
-/// What was carried out lately.
+/// Looks up the outcomes of recently applied requests.
 #[derive(Clone)]
 pub(crate) struct Remembered {
     pub(crate) answered: Answered,
-    /// Has the events.
+    /// The store that holds their events.
     pub(crate) store: Arc<Store>,
 }
 
 impl Remembered {
-    /// What a request did that comes again.
+    /// Returns the outcome of `request` if it has already been applied.
     fn outcome(&self, request: &str) -> Option<Outcome> {
         let Answer { events, last, epoch, .. } = self.answered.get(request)?;
         let first = EventSeq(last.0.saturating_sub(events as u64).saturating_add(1));
@@ -92,7 +94,7 @@ impl Remembered {
     }
 }
 
-/// The one who writes.
+/// The single task that decides commands and proposes them to Raft.
 pub(crate) struct Writer {
     pub(crate) raft: Raft,
     pub(crate) state: watch::Receiver<Arc<State>>,
@@ -102,13 +104,13 @@ pub(crate) struct Writer {
     pub(crate) known_to_all: KnownToAll,
 }
 
-/// One command on top of `head`: its events, and the state after them.
+/// Decides one command on `head`. Returns its outcome, its chained events and the resulting state.
 fn decide_one(
     head: &Arc<State>,
     waiting: &Waiting,
     known_to_all: &KnownToAll,
 ) -> Result<(Outcome, Vec<EventEnvelope>, Arc<State>), SubmitError> {
-    let unknown = || Err("they were not compiled".to_owned());
+    let unknown = || Err("the policies were not compiled".to_owned());
     let check = |_: &[PolicyFile]| waiting.policies.clone().unwrap_or_else(unknown);
     let events = decide(head, &waiting.submission, &check)?;
     let sealed = match events.is_empty() {
@@ -118,7 +120,8 @@ fn decide_one(
     if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
         known_to_all.allows(*level, &waiting.submission.command)?;
     }
-    // On a copy, which shares everything that stays: an error leaves no half of a command behind.
+    // Apply to a copy that shares all unchanged data, so that an error leaves no partial command
+    // behind.
     let mut next = Arc::clone(head);
     if !sealed.is_empty() {
         let next = Arc::make_mut(&mut next);
@@ -127,7 +130,8 @@ fn decide_one(
     Ok((Outcome { events, last: next.last, epoch: next.epoch }, sealed, next))
 }
 
-/// C6: an answer that comes again goes to who may ask for it now. What the request itself has changed is no reason to refuse it.
+/// C6: checks that the sender of a retried request is still authorized. A change made by the
+/// request itself is no reason to refuse it.
 fn may_still_ask(head: &Arc<State>, waiting: &Waiting, known: &Reply) -> Result<(), SubmitError> {
     let is_news = known.as_ref().is_ok_and(|outcome| outcome.last < head.last);
     let is_person = matches!(waiting.submission.actor, ActorName::Principal(_));
@@ -139,7 +143,7 @@ fn may_still_ask(head: &Arc<State>, waiting: &Waiting, known: &Reply) -> Result<
     }
 }
 
-/// Takes commands from the front until the batch is full.
+/// Decides commands from the front of `waiting` until the batch is full.
 fn decide_together(
     state: Arc<State>,
     (clock, remembered, known_to_all): (&LogClock, &Remembered, &KnownToAll),
@@ -182,7 +186,7 @@ fn decide_together(
 }
 
 impl Writer {
-    /// Runs until nobody is left who could ask.
+    /// Runs until all senders of `queue` are dropped.
     pub(crate) async fn run(self, mut queue: mpsc::Receiver<Waiting>) {
         let (mut waiting, mut attempts) = (VecDeque::new(), 0);
         loop {
@@ -202,13 +206,13 @@ impl Writer {
                     waiting,
                 )
             };
-            // A hundred thousand columns take a while, and Raft needs the runtime's threads.
+            // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.
             let done = match is_quick {
                 true => catch_unwind(AssertUnwindSafe(work)).ok(),
                 false => tokio::task::spawn_blocking(work).await.ok(),
             };
             let Some((decided, left)) = done else {
-                tracing::error!("commands could not be decided; who sent them is told to look");
+                tracing::error!("deciding a batch of commands panicked; their senders are told that the outcome is unknown");
                 waiting = VecDeque::new();
                 continue;
             };
@@ -222,7 +226,8 @@ impl Writer {
         }
     }
 
-    /// Makes it durable, then answers. Commands that come back have to be decided again: something else came first.
+    /// Commits a batch, then replies to its commands. If the batch was superseded, returns the
+    /// commands so that they are decided again.
     async fn write(&self, decided: Decided, is_last: bool) -> Option<Vec<Waiting>> {
         let Decided { batch, head, commands, certain } = decided;
         let written = match batch.events.is_empty() {
@@ -238,7 +243,7 @@ impl Writer {
                 return Some(commands.into_iter().map(|(waiting, _)| waiting).collect());
             }
             Ok(Applied::Superseded) => {
-                Some(SubmitError::Unavailable("other commands came first".to_owned()))
+                Some(SubmitError::Unavailable("the command was repeatedly superseded by concurrent commands".to_owned()))
             }
             Err(error) => Some(error),
         };
@@ -248,7 +253,7 @@ impl Writer {
                 Some(error) if !stands => Err(error.clone()),
                 _ => answer,
             };
-            // Who went away does not want to know.
+            // The caller may have disconnected.
             let _ = waiting.answer.send(answer);
         }
         None

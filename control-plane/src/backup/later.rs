@@ -1,4 +1,5 @@
-//! What happened after a backup: the lake has each event, and gives them back to who can prove to be this control plane.
+//! Recovers the events that were written after a backup. The lake has every event, and returns them
+//! to a caller that authenticates as this control plane.
 
 use std::time::Duration;
 
@@ -18,51 +19,53 @@ use crate::nodes::Nodes;
 use crate::raft::Store;
 use crate::{head, ship};
 
-/// How long the lake may take to find the first events: it looks through its newest files.
+/// Timeout for a reply from the lake. It is long because the lake scans its newest files to find
+/// the first events.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The lake that the control plane ships to.
+/// The lake that the control plane ships its events to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lake {
-    /// `host:port` of its ingest.
+    /// `host:port` of the lake's ingest endpoint.
     pub address: String,
-    /// The number of the control plane's node.
+    /// The id of the control plane node.
     pub node_id: u64,
 }
 
-/// Events that the lake has, and that are not taken back: nothing proves that this control plane made them.
+/// A range of events in the lake that were not recovered, because no signed log head proves that
+/// this control plane wrote them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unproven {
-    /// The stream that has them.
+    /// The stream that holds the events.
     pub source: String,
-    /// The first.
+    /// The sequence number of the first event.
     pub first: u64,
-    /// The last.
+    /// The sequence number of the last event.
     pub last: u64,
 }
 
-/// Where a log ends, and under which epoch.
+/// The last position of a log's hash chain, and the epoch at that position.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct End {
     pub(super) links: Links,
     pub(super) epoch: Epoch,
 }
 
-/// Why no more events are taken.
+/// The reason why recovery from a stream stopped.
 #[derive(Debug)]
 enum Stop {
-    /// They are another log's, or their content was left out.
+    /// The event with this number belongs to another log, or its content was omitted.
     Foreign(u64),
-    /// The lake does not give them.
+    /// The lake did not return the events.
     Lake(String),
-    /// They go on with the log, and what proves that this control plane made them is gone.
+    /// The events continue this log, but the signed head that proves their origin is missing.
     Unproven(Unproven),
 }
 
 impl From<Status> for Stop {
     fn from(status: Status) -> Self {
         Self::Lake(match status.code() {
-            Code::Unimplemented => "this version of the lake gives nothing back".to_owned(),
+            Code::Unimplemented => "this version of the lake does not support reading events back".to_owned(),
             _ => status.message().to_owned(),
         })
     }
@@ -72,21 +75,20 @@ impl From<Stop> for String {
     fn from(stop: Stop) -> Self {
         match stop {
             Stop::Foreign(event) => {
-                format!("its event {event} is not what this control plane wrote")
+                format!("event {event} in the lake is not what this control plane wrote")
             }
             Stop::Lake(reason) => reason,
             Stop::Unproven(Unproven { source, first, last }) => format!(
-                "events {first} to {last} of {source} go on with the backup, and what proves them is missing in the lake: only an older log has its \
-                 proof there"
+                "events {first} to {last} of {source} continue the backup, but their signed log head is missing from the lake, which has one only for an older log"
             ),
         }
     }
 }
 
-/// One stream of the lake, from behind a log's end.
+/// A reader of one lake stream, starting after the end of the local log.
 struct Later {
     end: End,
-    /// What is proven.
+    /// The signed log head. Events up to it are proven.
     head: (EventSeq, EventHash),
     replies: Streaming<v1::ReadBackReply>,
 }
@@ -106,12 +108,13 @@ impl Later {
         Ok(Self { end, head: head.unwrap_or_default(), replies })
     }
 
-    /// The texts of the next events, as far as they are proven. Empty: there are no more.
+    /// Returns the next proven events in their stored form. The result is empty when there are no
+    /// more.
     async fn next(&mut self) -> Result<Vec<String>, Stop> {
         while self.end.links.seq() < self.head.0 {
             let reply = tokio::time::timeout(ANSWER_TIMEOUT, self.replies.next()).await;
-            let reply = reply.map_err(|_| Stop::Lake("it does not answer".to_owned()))?;
-            let lost = || Stop::Lake("it has fewer events than it acknowledged".to_owned());
+            let reply = reply.map_err(|_| Stop::Lake("the lake did not respond".to_owned()))?;
+            let lost = || Stop::Lake("the lake has fewer events than it acknowledged".to_owned());
             let records = reply.ok_or_else(lost)??.records;
             if !records.is_empty() {
                 return records.iter().map_while(|record| self.event(record).transpose()).collect();
@@ -120,7 +123,7 @@ impl Later {
         Ok(Vec::new())
     }
 
-    /// Whether the first event there is of this log, proven or not.
+    /// Returns true if the stream's first event continues this log, whether or not it is proven.
     async fn goes_on(&mut self) -> Result<bool, Stop> {
         while let Some(reply) = self.replies.next().await {
             if let Some(first) = reply?.records.first() {
@@ -130,13 +133,14 @@ impl Later {
         Ok(false)
     }
 
-    /// The event in a record, as it was stored. `None`: it is behind what is proven.
+    /// Returns the event in `record` in its stored form, or `None` if it lies beyond the signed
+    /// head.
     fn event(&mut self, record: &v1::FramedRecord) -> Result<Option<String>, Stop> {
         if self.end.links.seq() >= self.head.0 {
             return Ok(None);
         }
         let (stored, next) = following(self.end, record).ok_or(Stop::Foreign(record.seq))?;
-        // Whatever the lake says, the log ends as this control plane signed it.
+        // The lake is not trusted: the chain must end in the hash that this control plane signed.
         if next.links.seq() == self.head.0 && next.links.hash() != self.head.1 {
             return Err(Stop::Foreign(record.seq));
         }
@@ -145,7 +149,8 @@ impl Later {
     }
 }
 
-/// The text of the event in `record`, if it comes right after `end`.
+/// Returns the stored form of the event in `record` and the new end of the log, if the event
+/// directly follows `end`.
 fn following(end: End, record: &v1::FramedRecord) -> Option<(String, End)> {
     let Record { at, body, .. } = Record::decode(&record.record).ok()?;
     let Body::ControlEvent(event) = body else { return None };
@@ -161,7 +166,9 @@ fn following(end: End, record: &v1::FramedRecord) -> Option<(String, End)> {
     Some((stored, End { links, epoch }))
 }
 
-/// Adds to `store`, which ends at `end`, what the lake has of this log. An error: the lake does not give it, or not the last of it.
+/// Appends the lake's later events of this log to `store`, which ends at `end`. Returns the range
+/// that could not be proven, if any. Fails if the lake does not return the events, or does not
+/// return the newest ones.
 pub(super) async fn take_back(
     store: &Store,
     end: End,
@@ -174,7 +181,7 @@ pub(super) async fn take_back(
         ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let (own, first) = (ship::own_name(lake.node_id), end.links.seq().0.saturating_add(1));
     let (mut unproven, mut doubtful) = (None, None);
-    // The last stream that goes on with this log is what was there last.
+    // The highest-numbered stream that continues this log is the most recent history.
     for number in (1..=STREAMS_MAX).rev() {
         let source = stream_name(&own, number);
         let resume = v1::ResumeRequest { source: source.clone() };
@@ -196,7 +203,8 @@ pub(super) async fn take_back(
         let left = last.seq().0.saturating_add(1);
         let rest = (left <= there).then_some(Unproven { source, first: left, last: there });
         if left > first {
-            // Whoever takes the proof of the newest stream away must not choose an older one by that.
+            // Removing the proof of the newest stream must not let an attacker select an older
+            // stream.
             return doubtful.map_or(Ok(rest), |newer| Err(Stop::Unproven(newer).into()));
         }
         if is_doubtful {

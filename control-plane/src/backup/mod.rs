@@ -1,5 +1,7 @@
-//! Backups of a control plane: its keys and its event log in one sealed file. The log comes from the running control plane; whoever
-//! makes a backup reads the keys on its machine, so no key is ever sent anywhere.
+//! Backups of a control plane: its keys and its event log in one encrypted file.
+//!
+//! The log is streamed from the running control plane. The keys are read from its local disk, so no
+//! key is sent over the network.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -24,88 +26,87 @@ pub(crate) use restore::{Target, is_unfinished};
 pub use sealed::{KeyName, NoRecoveryKey, RecoveryKey, SealError};
 use sealed::{Opener, Recipient, Sealer};
 
-/// The directory of the keys, in the control plane's.
+/// The key directory, relative to the data directory.
 const KEYS: &str = "keys";
-/// What backups are sealed for, in the directory of the keys.
+/// The file in the key directory that holds the public key that backups are encrypted to.
 const RECIPIENT: &str = "recovery.pub";
 const PRIVATE_FILE: u32 = 0o600;
 
-/// Why a backup was not made, or not restored. Nothing half-done is left.
+/// An error from creating or restoring a backup. No partial result is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The backup itself.
+    /// The backup file could not be written or read.
     #[error("{path}: {source}")]
     Backup {
-        /// The file.
+        /// The backup file.
         path: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         source: SealError,
     },
-    /// Something has the name that the backup was to get.
-    #[error("{0} is there already; give the backup another name")]
+    /// The backup's path already exists.
+    #[error("{0} already exists; choose another name for the backup")]
     Exists(PathBuf),
-    /// The control plane sent a log that does not follow.
-    #[error("the event log is not as it was written: {0}; nothing was kept")]
+    /// The control plane sent a log with a broken hash chain.
+    #[error("the event log is corrupt or was modified: {0}; no backup was written")]
     Log(String),
-    /// The control plane stopped while it sent its log.
+    /// The control plane stopped before it had sent the whole log.
     #[error("the control plane sent {got} events of {all}; try again")]
     Incomplete {
-        /// The last event that came.
+        /// The last event received.
         got: u64,
-        /// The last there is.
+        /// The last event in the log.
         all: u64,
     },
-    /// Data would be written over.
+    /// The restore would overwrite existing data.
     #[error(
-        "{0} is not empty. If a control plane runs there, nothing needs to be restored; else move the directory away, then restore again"
+        "{0} is not empty. If a control plane runs there, nothing needs to be restored; otherwise move the directory away, then restore again"
     )]
     NotEmpty(PathBuf),
-    /// Two at a time.
-    #[error("another `writ cluster restore` writes to {0}")]
+    /// Another restore is writing to the same directory.
+    #[error("another `writ cluster restore` is writing to {0}")]
     InUse(PathBuf),
-    /// A file of the data directory.
+    /// A file in the data directory could not be accessed.
     #[error("{path}: {source}; nothing was restored")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What happened after the backup.
+    /// The events written after the backup could not be recovered from the lake.
     #[error(
-        "the lake at {address} has what happened after the backup, and does not give it: {reason}. Nothing was restored. Start the lake \
-         and try again, or give --without-lake: then whoever was disabled since is enabled again"
+        "could not recover the events after the backup from the lake at {address}: {reason}. Nothing was restored. Start the lake and try again, or pass --without-lake, which re-enables every principal that was disabled after the backup"
     )]
     Lake {
-        /// Where it is.
+        /// The lake's address.
         address: String,
-        /// Why not.
+        /// The cause of the failure.
         reason: String,
     },
-    /// A later version's log.
+    /// The log was written by a newer version.
     #[error("this version of Writ is too old for this backup: {0}")]
     TooOld(io::Error),
-    /// The keys do not verify what the log says.
-    #[error("{0}: its keys are not those of its log; take an earlier backup")]
+    /// The keys in the backup do not match the keys recorded in its log.
+    #[error("{0}: the keys in this backup do not match its event log; use an earlier backup")]
     ForeignKeys(PathBuf),
-    /// A key.
+    /// A key file could not be read or written.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// The log's store.
+    /// The log store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// What is sealed at one time. Fields that are empty say nothing.
+/// One separately encrypted unit of a backup. Empty fields are unused.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Part {
-    /// Files of the control plane's keys.
+    /// The control plane's key files.
     #[prost(message, repeated, tag = "1")]
     keys: Vec<KeyFile>,
-    /// Events as they are stored, from the first on.
+    /// Events in their stored form, in order from the first event of the log.
     #[prost(string, repeated, tag = "2")]
     events: Vec<String>,
-    /// In the last part: the last event.
+    /// The sequence number of the last event. Set only in the final part.
     #[prost(uint64, tag = "3")]
     end: u64,
 }
@@ -118,10 +119,11 @@ pub(crate) struct KeyFile {
     bytes: Vec<u8>,
 }
 
-/// All keys of the control plane with its data in `data_dir`, for another node of it: only whom they are sealed for can open them.
+/// Returns all keys under `data_dir`, encrypted to `recipient`, for a node that joins the control
+/// plane.
 pub(crate) fn sealed_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, String> {
-    let recipient = Recipient::read(recipient).ok_or("nobody could open the keys")?;
-    // Its backups open with the same recovery key.
+    let recipient = Recipient::read(recipient).ok_or("the public key to encrypt the keys to is invalid")?;
+    // The new node's backups use the same recovery key.
     let known = known_recipient(data_dir);
     let mut keys = key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
     keys.retain(|file| file.name != RECIPIENT || known.is_some());
@@ -132,7 +134,7 @@ pub(crate) fn sealed_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, S
     Ok(sealed)
 }
 
-/// What [`sealed_keys`] sealed for `key`.
+/// Decrypts the output of [`sealed_keys`] with `key`.
 pub(crate) fn keys_for(key: &RecoveryKey, sealed: &[u8]) -> Result<Vec<KeyFile>, SealError> {
     let mut opener = Opener::new(sealed, key)?;
     let Part { keys, .. } = opener.part()?;
@@ -140,7 +142,7 @@ pub(crate) fn keys_for(key: &RecoveryKey, sealed: &[u8]) -> Result<Vec<KeyFile>,
     Ok(keys)
 }
 
-/// All keys of the control plane with its data in `data_dir`.
+/// Reads all key files under `data_dir`, with `recipient` as the public recovery key.
 fn key_files(data_dir: &Path, recipient: &Recipient) -> Result<Vec<KeyFile>, KeysError> {
     let dir = data_dir.join(KEYS);
     let failed = |path: &Path| {
@@ -152,7 +154,7 @@ fn key_files(data_dir: &Path, recipient: &Recipient) -> Result<Vec<KeyFile>, Key
     for entry in fs::read_dir(&dir).map_err(failed(&dir))? {
         let path = entry.map_err(failed(&dir))?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        // One that ends in `new` was being written when the control plane ended.
+        // A `.new` file is an incomplete write from when the control plane stopped.
         if name != RECIPIENT && !name.ends_with(".new") {
             let bytes = fs::read(&path).map_err(failed(&path))?;
             files.push(KeyFile { name: name.to_owned(), bytes });
@@ -161,20 +163,21 @@ fn key_files(data_dir: &Path, recipient: &Recipient) -> Result<Vec<KeyFile>, Key
     Ok(files)
 }
 
-/// What backups are sealed for, if there was one before.
+/// Returns the public recovery key that earlier backups were encrypted to, if any.
 fn known_recipient(data_dir: &Path) -> Option<Recipient> {
     Recipient::read(&fs::read_to_string(data_dir.join(KEYS).join(RECIPIENT)).ok()?)
 }
 
-/// Seals the next backups for `key`. Only once somebody has seen it: else nobody could open them.
+/// Stores the public half of `key` for future backups. Call this only after the key has been shown
+/// to the operator, or nobody could decrypt them.
 pub fn keep_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysError> {
     write_private(&data_dir.join(KEYS).join(RECIPIENT), key.recipient().text().as_bytes())
 }
 
-/// A backup that is being written. Dropped before it is finished, it leaves nothing.
+/// A backup that is being written. Dropping it before it is finished removes the partial file.
 pub struct Backup {
     path: PathBuf,
-    /// Where it is written until it is whole.
+    /// The temporary file that is written until the backup is complete.
     beside: PathBuf,
     sealer: Sealer<BufWriter<File>>,
     recovery_key: Option<RecoveryKey>,
@@ -188,10 +191,10 @@ impl std::fmt::Debug for Backup {
 }
 
 impl Backup {
-    /// Begins one at `path`, with the keys of the control plane whose data are in `data_dir`. It opens with the recovery key that the last
-    /// one opens with, unless that is to be `renewed`.
+    /// Starts a backup at `path` with the keys under `data_dir`. It uses the same recovery key as
+    /// the previous backup, unless `renewed` is true.
     pub fn begin(path: &Path, data_dir: &Path, renewed: bool) -> Result<Self, BackupError> {
-        // A link that leads nowhere is there, too.
+        // A dangling symlink also counts as existing.
         if path.symlink_metadata().is_ok() {
             return Err(BackupError::Exists(path.to_owned()));
         }
@@ -205,12 +208,13 @@ impl Backup {
         };
         let keys = key_files(data_dir, &recipient)?;
         let mut name = path.as_os_str().to_owned();
-        // One that was killed leaves its file, and in a container the next one may have the same number.
+        // A killed backup leaves its file behind, and in a container the next one may have the same
+        // process id.
         let begun = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         name.push(format!(".{}-{begun}.partial", std::process::id()));
         let beside = PathBuf::from(name);
         let mut options = OpenOptions::new();
-        // Others may write to the directory too: whatever has this name, a link of theirs above all, is not written to.
+        // The directory may be writable by others, so never write to an existing file or symlink.
         options.write(true).create_new(true).mode(PRIVATE_FILE);
         let file = options.open(&beside).map_err(|error| failed(error.into()))?;
         let sealer = Sealer::new(BufWriter::new(file), &recipient).map_err(failed);
@@ -229,13 +233,14 @@ impl Backup {
         self.sealer.put(part).map_err(|error| self.failed(error))
     }
 
-    /// Adds the events that follow, as they are stored.
+    /// Appends the next events, in their stored form.
     pub fn add(&mut self, events: Vec<String>) -> Result<(), BackupError> {
         self.last = following(self.last, &events).map_err(BackupError::Log)?;
         self.put(&Part { events, ..Part::default() })
     }
 
-    /// Ends it after the event `last`: it is on the disk, whole. Returns the recovery key, where it takes a new one: it is nowhere else.
+    /// Completes the backup, which must end at event `last`, and makes it durable. Returns the
+    /// recovery key if a new one was generated. That key is stored nowhere else.
     pub fn finish(mut self, last: EventSeq) -> Result<Option<RecoveryKey>, BackupError> {
         let (got, all) = (self.last.seq().0, last.0);
         if got != all {
@@ -258,12 +263,13 @@ impl Backup {
 
 impl Drop for Backup {
     fn drop(&mut self) {
-        // Once it is whole it has its own name, and there is nothing to remove.
+        // A finished backup has been renamed, so this removes nothing.
         let _ = fs::remove_file(&self.beside);
     }
 }
 
-/// The place of the last of `events` in the chain, if they follow `last` and are as they were written.
+/// Verifies that `events` are intact and follow `last`. Returns the chain position of the final
+/// event.
 fn following(last: Links, events: &[String]) -> Result<Links, String> {
     events.iter().try_fold(last, |last, text| {
         let links = Links::read(text.as_bytes()).map_err(|error| match error {

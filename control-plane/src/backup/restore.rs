@@ -1,4 +1,4 @@
-//! Restoring: a backup becomes the data directory of a control plane, whole or not at all.
+//! Restores a backup into the data directory of a control plane, completely or not at all.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufReader, ErrorKind};
@@ -18,31 +18,32 @@ use crate::member::{self, Member};
 use crate::nodes::Nodes;
 use crate::raft::{Durability, Machine, Store};
 
-/// The directory of the log, in the control plane's.
+/// The log directory, relative to the data directory.
 const LOG: &str = "raft";
-/// A file that is in a data directory for as long as it is not whole: no control plane starts there.
+/// A marker file that exists while a data directory is incomplete. A control plane refuses to start
+/// there.
 const MARK: &str = "restoring";
-/// What an empty file system has.
+/// The only entry of an empty file system.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// What was restored.
+/// The summary of a completed restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
     /// The cluster's name.
     pub cluster: String,
-    /// The last event that is there.
+    /// The last restored event.
     pub last: EventSeq,
-    /// When it happened.
+    /// The time of that event.
     pub at: Timestamp,
-    /// The epoch after it.
+    /// The epoch after that event.
     pub epoch: Epoch,
-    /// How many events came from the lake: they happened after the backup.
+    /// The number of events that were written after the backup and recovered from the lake.
     pub later: u64,
-    /// What the lake has besides.
+    /// Further events in the lake that could not be proven and were not restored.
     pub unproven: Option<Unproven>,
 }
 
-/// Whether a restore began in `data_dir` and did not end.
+/// Returns true if a restore into `data_dir` started and did not finish.
 pub(crate) fn is_unfinished(data_dir: &Path) -> bool {
     data_dir.join(MARK).exists()
 }
@@ -59,18 +60,18 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// A data directory that is being written. Dropped before it is whole, it is empty again.
+/// A data directory that is being written. Dropping it before it is finished empties it again.
 pub(crate) struct Target {
     dir: PathBuf,
-    /// Locked: two at a time would make one that is of neither backup.
+    /// The marker file. It is locked, because two concurrent restores would mix their backups.
     mark: File,
 }
 
 impl Target {
-    /// The log's directory in it.
+    /// The log directory, relative to the data directory.
     pub(crate) const LOG: &str = LOG;
 
-    /// Takes an empty directory.
+    /// Claims `dir`, which must be empty or hold an unfinished restore.
     pub(crate) fn claim(dir: &Path) -> Result<Self, BackupError> {
         private_directory(dir).map_err(failed(dir))?;
         let known = [MARK, LOST_AND_FOUND];
@@ -87,7 +88,7 @@ impl Target {
         let mark = OpenOptions::new().write(true).create_new(!resumes).open(&path);
         let mark = mark.map_err(failed(&path))?;
         match mark.try_lock() {
-            // One that has just ended takes its mark away first.
+            // A restore that has just finished removes its marker before it releases the lock.
             Ok(()) if is_unfinished(dir) => {}
             Ok(()) | Err(TryLockError::WouldBlock) => {
                 return Err(BackupError::InUse(dir.to_owned()));
@@ -96,7 +97,7 @@ impl Target {
         }
         let target = Self { dir: dir.to_owned(), mark };
         if resumes {
-            // What a restore left that was killed is nobody's.
+            // Discard the files of a restore that was killed.
             target.clear().map_err(failed(dir))?;
         }
         target.sync().map_err(failed(dir))?;
@@ -109,7 +110,7 @@ impl Target {
         remove(&self.dir.join(KEYS))
     }
 
-    /// Makes the names in it durable.
+    /// Makes the directory's entries durable.
     fn sync(&self) -> io::Result<()> {
         File::open(&self.dir)?.sync_all()
     }
@@ -120,7 +121,7 @@ impl Target {
         for KeyFile { name, bytes } in keys {
             let mut parts = Path::new(name).components();
             let (Some(Component::Normal(name)), None) = (parts.next(), parts.next()) else {
-                let source = io::Error::new(ErrorKind::InvalidData, "this is no name of a key");
+                let source = io::Error::new(ErrorKind::InvalidData, "invalid key file name");
                 return Err(BackupError::File { path: dir.join(name), source });
             };
             write_private(&dir.join(name), bytes)?;
@@ -128,7 +129,7 @@ impl Target {
         Ok(())
     }
 
-    /// From now on a control plane may start here.
+    /// Removes the marker, so that a control plane may start in the directory.
     pub(crate) fn finish(self) -> Result<(), BackupError> {
         let path = self.dir.join(MARK);
         self.sync().and_then(|()| fs::remove_file(&path)).map_err(failed(&path))?;
@@ -138,7 +139,7 @@ impl Target {
 
 impl Drop for Target {
     fn drop(&mut self) {
-        // The mark goes last: what could not be removed is not taken for whole.
+        // Remove the marker last, so that leftover files are not mistaken for a complete directory.
         if is_unfinished(&self.dir) && self.clear().is_ok() {
             let _ = fs::remove_file(self.dir.join(MARK));
         }
@@ -146,7 +147,7 @@ impl Drop for Target {
     }
 }
 
-/// What a start does, so that nobody finds out then.
+/// Replays the log as startup would, so that errors surface during the restore.
 fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<State>, BackupError> {
     let machine = Machine::open(Arc::clone(store)).map_err(|error| match error.kind() {
         ErrorKind::Unsupported => BackupError::TooOld(error),
@@ -156,7 +157,8 @@ fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<State>, BackupError> {
     Ok(state)
 }
 
-/// Ends what `state` gives and may have been taken back after it: nobody knows what happened since.
+/// Revokes the access in `state` that may have been revoked after the backup, because the later
+/// events are unknown.
 fn go_on(store: &Store, state: &State, now: Timestamp) -> io::Result<()> {
     let submission = Submission {
         actor: ActorName::System,
@@ -170,8 +172,8 @@ fn go_on(store: &Store, state: &State, now: Timestamp) -> io::Result<()> {
     store.sync()
 }
 
-/// Makes the backup at `path` the data of a control plane in `data_dir`, which must be empty, with what the `lake` has of later. On an
-/// error it is as it was.
+/// Restores the backup at `path` into `data_dir`, which must be empty, and appends the later events
+/// from `lake`. On error, `data_dir` is left as it was.
 pub async fn restore(
     path: &Path,
     key: &RecoveryKey,

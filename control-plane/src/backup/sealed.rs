@@ -1,7 +1,9 @@
-//! The form of a backup: parts that only a recovery key opens, in an order that nobody can change.
+//! The backup file format: a sequence of encrypted parts that only the recovery key decrypts and
+//! that cannot be reordered undetected.
 //!
-//! The file begins with [`MAGIC`], one byte for the format, the name of the recovery key (4 bytes) and an encapsulated secret (32). Each
-//! part follows as its length in 4 bytes, big-endian, and the sealed bytes. Sealed as in RFC 9180: X25519, HKDF-SHA-256, AES-256-GCM.
+//! The file begins with [`MAGIC`], one byte for the format version, the name of the recovery key (4
+//! bytes) and an encapsulated secret (32 bytes). Each part follows as a 4-byte big-endian length
+//! and the ciphertext. The encryption is HPKE (RFC 9180) with X25519, HKDF-SHA-256 and AES-256-GCM.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
@@ -16,49 +18,50 @@ use rustls::crypto::hpke::{
 use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8] = b"writ backup\n";
-/// What this version writes. A reader that does not know it says so.
+/// The format version that this release writes. A reader rejects versions that it does not know.
 const FORMAT: u8 = 1;
 const KEY_BYTES: usize = 32;
 const NAME_BYTES: usize = 4;
-/// All that comes before the encapsulated secret.
+/// The size of the header that precedes the encapsulated secret.
 const PREFIX_BYTES: usize = MAGIC.len() + 1 + NAME_BYTES;
-/// The largest sealed part, in bytes: one message of the log, and some.
+/// Maximum size of an encrypted part, in bytes: one message of events plus headroom.
 const PART_BYTES_MAX: u32 = 64 * 1024 * 1024;
-/// What a recovery key's text begins with.
+/// The prefix of a recovery key in text form.
 const KEY_PREFIX: &str = "writ-recovery-";
 
-/// Why a file does not open.
+/// An error from encrypting or decrypting a backup file.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// It cannot be read or written.
+    /// The file could not be read or written.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It is something else.
-    #[error("this is no backup of a control plane")]
+    /// The file is not a backup.
+    #[error("this file is not a control plane backup")]
     NoBackup,
-    /// This version does not know its format.
+    /// The file has a newer format than this version supports.
     #[error("a newer version of Writ made this backup; restore it with that version")]
     Newer,
-    /// It is for another key.
-    #[error("this backup opens with the recovery key {needed}, and {given} was given")]
+    /// The file is encrypted to a different recovery key.
+    #[error("this backup requires the recovery key {needed}, but {given} was given")]
     OtherKey {
-        /// The name of the key that it is sealed for.
+        /// The name of the key that the file is encrypted to.
         needed: KeyName,
         /// The name of the key that was given.
         given: KeyName,
     },
-    /// It was written in another way.
-    #[error("this backup is not as it was written; take another copy of it, or an earlier one")]
+    /// The file is corrupt or was modified.
+    #[error("this backup is corrupt or was modified; use another copy or an earlier backup")]
     Altered,
-    /// Its end is missing.
-    #[error("this backup is cut off; take another copy of it, or an earlier one")]
+    /// The file is truncated.
+    #[error("this backup is truncated; use another copy or an earlier backup")]
     CutOff,
-    /// Nothing can be sealed.
-    #[error("the backup could not be sealed")]
+    /// Encryption failed.
+    #[error("could not encrypt the backup")]
     Seal,
 }
 
-/// The beginning of a recovery key's text that tells keys apart, and says nothing about the secret.
+/// The public prefix of a recovery key's text form. It identifies the key and reveals nothing about
+/// the secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyName([u8; NAME_BYTES]);
 
@@ -68,12 +71,12 @@ impl fmt::Display for KeyName {
     }
 }
 
-/// What backups are sealed for: the public half of a recovery key.
+/// The public half of a recovery key. Backups are encrypted to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Recipient([u8; KEY_BYTES]);
 
 impl Recipient {
-    /// The one that was kept as `text`.
+    /// Parses the hex form in which the key is stored.
     pub(crate) fn read(text: &str) -> Option<Self> {
         let mut bytes = [0; KEY_BYTES];
         hex::decode_to_slice(text.trim_ascii(), &mut bytes).ok()?;
@@ -92,7 +95,8 @@ impl Recipient {
     }
 }
 
-/// Opens backups. It is never in one, nor on the control plane's machine: whoever runs Writ keeps it.
+/// The private key that decrypts backups. The operator keeps it. It is never stored in a backup or
+/// on the control plane's machine.
 pub struct RecoveryKey {
     secret: HpkePrivateKey,
     recipient: Recipient,
@@ -104,15 +108,15 @@ impl fmt::Debug for RecoveryKey {
     }
 }
 
-/// Some text is no recovery key.
+/// The error for a string that is not a valid recovery key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is no recovery key, or a character of it is wrong: it begins with `writ-recovery-`, and the first backup showed it"
+    "invalid recovery key; check it for typos. It begins with `writ-recovery-` and was printed by the first backup"
 )]
 pub struct NoRecoveryKey;
 
 impl RecoveryKey {
-    /// A new one.
+    /// Generates a new key.
     pub(crate) fn generate() -> Result<Self, SealError> {
         let made = DH_KEM_X25519_HKDF_SHA256_AES_256.generate_key_pair();
         let (_, secret) = made.map_err(|_| SealError::Seal)?;
@@ -130,7 +134,8 @@ impl RecoveryKey {
         self.recipient
     }
 
-    /// The text to keep. Each call is a place to review.
+    /// Returns the secret in text form, for the operator to keep. Every call site needs a security
+    /// review.
     #[must_use]
     pub fn expose(&self) -> String {
         let name = hex::encode(self.recipient.name().0);
@@ -146,12 +151,12 @@ impl FromStr for RecoveryKey {
         let (name, secret) = parts.ok_or(NoRecoveryKey)?;
         let secret = hex::decode(secret).map_err(|_| NoRecoveryKey)?;
         let key = Self::of(HpkePrivateKey::from(secret)).ok_or(NoRecoveryKey)?;
-        // The name tells a slip of the pen from a key for another backup.
+        // The name acts as a checksum, which distinguishes a typo from the key of another backup.
         if hex::encode(key.recipient.name().0) == name { Ok(key) } else { Err(NoRecoveryKey) }
     }
 }
 
-/// Seals parts into a file.
+/// Encrypts parts and writes them to a file.
 pub(crate) struct Sealer<W> {
     out: W,
     sealer: Box<dyn HpkeSealer>,
@@ -175,13 +180,13 @@ impl<W: Write> Sealer<W> {
         Ok(self.out.write_all(&sealed)?)
     }
 
-    /// What it writes to.
+    /// Returns the underlying writer.
     pub(crate) fn file(&mut self) -> &mut W {
         &mut self.out
     }
 }
 
-/// Opens the parts of a file, one after the other.
+/// Reads and decrypts the parts of a file in order.
 pub(crate) struct Opener<R> {
     file: R,
     opener: Box<dyn HpkeOpener>,
@@ -224,7 +229,7 @@ impl<R: Read> Opener<R> {
         if length > PART_BYTES_MAX {
             return Err(SealError::Altered);
         }
-        // Grows with what is there: a length that is wrong takes no memory.
+        // Grow the buffer while reading, so that a corrupt length cannot force a large allocation.
         let mut sealed = Vec::new();
         self.file.by_ref().take(length.into()).read_to_end(&mut sealed)?;
         if sealed.len() < length as usize {
@@ -234,7 +239,7 @@ impl<R: Read> Opener<R> {
         M::decode(&part[..]).map_err(|_| SealError::Altered)
     }
 
-    /// The part before was the last one. An error: it was not.
+    /// Checks that no data follows the last part that was read.
     pub(crate) fn end(mut self) -> Result<(), SealError> {
         match self.file.read(&mut [0])? {
             0 => Ok(()),
@@ -274,7 +279,7 @@ mod tests {
                 assert!(opened(&key, &altered, 3).is_err(), "byte {place}, bit {bit}");
             }
             let cut = opened(&key, &file[..place], 3).expect_err("cut");
-            let expected = if place < MAGIC.len() { "no backup" } else { "cut off" };
+            let expected = if place < MAGIC.len() { "not a control plane backup" } else { "truncated" };
             assert!(cut.to_string().contains(expected), "cut at {place}: {cut}");
         }
         let longer = [&file[..], &[0]].concat();

@@ -1,5 +1,7 @@
-//! Messages to nodes as gRPC frames them, made once and shared. tonic would encode each anew for each node, and keep a buffer as large as the
-//! largest for as long as the node is connected: ten thousand copies of the configuration.
+//! Pre-encoded gRPC frames, shared between all subscribed nodes.
+//!
+//! tonic would encode each message once per node, and keep a buffer of the largest message for as
+//! long as the node is connected. That would be ten thousand copies of the configuration.
 
 use std::convert::Infallible;
 
@@ -16,24 +18,24 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::{parts, v1};
 
-/// What comes before a message, in bytes: whether it is compressed, and its length.
+/// Size of the gRPC message header, in bytes: the compression flag and the length.
 pub(crate) const MESSAGE_HEADER_BYTES: usize = 5;
 
-/// The frames of one message: more than one where it is sent in parts.
+/// Encodes a message as gRPC frames. A large message is split into several.
 pub(crate) fn of(message: ToEdge) -> Vec<Bytes> {
     let frame = |part: v1::ControlToEdge| {
         let length = part.encoded_len();
         let mut frame = Vec::with_capacity(MESSAGE_HEADER_BYTES + length);
         frame.put_u8(0);
         frame.put_uint(length as u64, MESSAGE_HEADER_BYTES - 1);
-        // A vector grows: there is no error.
+        // Encoding into a `Vec` cannot fail.
         let _ = part.encode(&mut frame);
         Bytes::from(frame)
     };
     parts::split(v1::ControlToEdge { message: Some(message) }).into_iter().map(frame).collect()
 }
 
-/// The answer that has these frames, up to an error or their end.
+/// Returns a response that streams `frames` until an error or the end of the channel.
 pub(crate) fn response(frames: mpsc::Receiver<Result<Bytes, Status>>) -> http::Response<Body> {
     let frames = stream::unfold(Some(frames), |frames| async move {
         let mut frames = frames?;
@@ -43,7 +45,7 @@ pub(crate) fn response(frames: mpsc::Receiver<Result<Bytes, Status>>) -> http::R
             None => Status::ok(""),
         };
         let mut trailers = http::HeaderMap::new();
-        // Without a status the node takes it for a connection that broke.
+        // Without a status trailer, the node assumes that the connection broke.
         let _ = status.add_header(&mut trailers);
         Some((Ok::<_, Infallible>(Frame::trailers(trailers)), None))
     });

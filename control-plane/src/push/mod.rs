@@ -1,4 +1,5 @@
-//! What nodes are told: made once for each environment, beside the threads that serve, and only where something is new for its nodes.
+//! Publishes configuration to edges and lakes. Each environment's configuration is built once, on a
+//! blocking thread, and only when something has changed for its nodes.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -19,30 +20,30 @@ mod set;
 
 pub(crate) use set::{Mark, Set};
 
-/// How long after a set could not be made that is tried again.
+/// Delay before a failed configuration build is retried.
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Of so many epochs the state is kept. A node that begins to lead has told nobody anything, and its edges hold one of the last few: they
-/// get what they lack, and not everything.
+/// The number of recent epochs whose state is kept. A new leader has sent nothing yet, but its
+/// edges hold one of these epochs, so it can send them a delta instead of a snapshot.
 const RECENT_EPOCHS_MAX: usize = 8;
 
-/// What the nodes of one environment are told now.
+/// The data currently published to the nodes of one environment.
 #[derive(Clone, Default)]
 pub(crate) struct Feed {
-    /// Their configuration; `None`: it is being made.
+    /// The configuration set, or `None` while the first one is being built.
     pub(crate) set: Option<Arc<Set>>,
-    /// The changes that were approved before they run.
+    /// The pre-approved changes.
     pub(crate) changes: Arc<v1::ApprovedChanges>,
-    /// What the last look was at, to see what is new.
+    /// The state at the last update, for detecting changes.
     nodes: Table<EdgeId, Node>,
     approvals: Table<ApprovalId, Approval>,
     departures: Departures,
-    /// Whether the set names other nodes than there are.
+    /// True if the nodes listed in the set differ from the current ones.
     outdated: bool,
-    /// Whether nobody listened since the set was made.
+    /// True if the feed has been without subscribers since the set was built.
     unheard: bool,
 }
 
-/// What a node is told of itself, and what others are told of it.
+/// The name, key digest and drain order of a node. Subscribers must be woken when these change.
 type Known<'a> = (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
 
 fn known<'a>(
@@ -57,8 +58,8 @@ fn known<'a>(
 }
 
 impl Feed {
-    /// Looks at what costs nothing. Whether the environment's nodes have to hear of it: of a vote they do not, nor that another one
-    /// renewed its certificate.
+    /// Updates the fields that are cheap to compute. Returns true if the environment's nodes must
+    /// be notified. A vote or another node's certificate renewal does not notify them.
     fn look(&mut self, state: &State, environment: Option<&EnvironmentName>) -> bool {
         let mut is_news = false;
         if !self.nodes.is_same(&state.nodes) {
@@ -99,11 +100,11 @@ impl Feed {
     }
 }
 
-/// Tells every node of an environment the same.
+/// Publishes the same feed to every node of an environment.
 pub(crate) struct Publisher {
     keys: Arc<Keys>,
     feeds: Mutex<HashMap<Option<EnvironmentName>, watch::Sender<Feed>>>,
-    /// Somebody listens.
+    /// Signalled when a node subscribes.
     joined: Notify,
 }
 
@@ -112,13 +113,14 @@ impl Publisher {
         Self { keys, feeds: Mutex::default(), joined: Notify::new() }
     }
 
-    /// The set that a node proves to hold; only what was signed here is a proof.
+    /// Verifies a node's claim to hold a configuration set. Only a signature by this control plane
+    /// is accepted.
     pub(crate) fn proven(&self, held: &v1::SignedEpoch) -> Result<Proven, StoreError> {
         let signer = &self.keys.config;
         proven(held, &signer.id, &signer.public())
     }
 
-    /// What the nodes of `environment` are told (`None`: lakes), now and whenever there is news for them.
+    /// Subscribes to the feed of `environment`, or to the feed for lakes if it is `None`.
     pub(crate) fn subscribe(&self, environment: Option<&EnvironmentName>) -> watch::Receiver<Feed> {
         let mut feeds = self.feeds.lock();
         let feed = feeds
@@ -132,10 +134,11 @@ impl Publisher {
         feed
     }
 
-    /// Tells what is known at once, and finds the environment whose set is the oldest that has to be made.
+    /// Publishes the cheap updates immediately, and returns the environment with the oldest
+    /// outdated set.
     fn look(&self, state: &State) -> Option<Option<EnvironmentName>> {
         let feeds = self.feeds.lock();
-        // Where nobody listens, one set after a while is as good as all of them.
+        // Skip feeds without subscribers. They are brought up to date when a node subscribes.
         let heard = feeds.iter().filter(|(_, feed)| feed.receiver_count() > 0);
         let outdated = heard.filter_map(|(environment, feed)| {
             feed.send_if_modified(|feed| feed.look(state, environment.as_ref()));
@@ -143,12 +146,12 @@ impl Publisher {
             let epoch = feed.set.as_ref().map(|set| set.mark().epoch);
             feed.is_outdated(state).then_some((epoch, environment))
         });
-        // All are looked at, also behind the one that is found.
+        // This consumes the whole iterator, so every feed is updated.
         let oldest = outdated.min_by_key(|(epoch, _)| *epoch);
         oldest.map(|(_, environment)| environment.clone())
     }
 
-    /// Runs for as long as there is a state to tell of.
+    /// Publishes updates until the state channel closes.
     pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<State>>) {
         let (mut making, mut recent) = (None, VecDeque::<Arc<State>>::new());
         loop {
@@ -159,7 +162,8 @@ impl Publisher {
             }
             recent.push_back(Arc::clone(&now));
             let outdated = self.look(&now);
-            // One at a time: what comes meanwhile is in the next one, and nobody waits for a set to hear that a node is out.
+            // Build one set at a time. Later changes go into the next set, and a node's removal is
+            // published without waiting for a build.
             if making.is_none()
                 && let Some(environment) = outdated
             {
@@ -179,7 +183,7 @@ impl Publisher {
         }
     }
 
-    /// Makes the set of the last of the `recent` states.
+    /// Builds and publishes the set for the last of the `recent` states.
     async fn make(&self, environment: Option<EnvironmentName>, mut recent: VecDeque<Arc<State>>) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
         let Feed { set: before, unheard, .. } = feed.unwrap_or_default();
@@ -187,7 +191,7 @@ impl Publisher {
         let made = before.as_ref().map(|set| set.mark().epoch);
         recent.retain(|missed| unheard && Some(missed.epoch) > made);
         let (keys, of) = (Arc::clone(&self.keys), environment.clone());
-        // Thousands of people take a while, and Raft needs the runtime's threads.
+        // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let make = move || {
             let next = |before: Option<Arc<Set>>, state| {
                 Arc::new(Set::make(&keys, of.as_ref(), state, before.as_deref()))
@@ -200,7 +204,7 @@ impl Publisher {
         let set = match tokio::task::spawn_blocking(make).await {
             Ok(set) => set,
             Err(error) => {
-                tracing::error!(%error, "a configuration could not be made; trying again");
+                tracing::error!(%error, "could not build a configuration; retrying");
                 return tokio::time::sleep(MAKE_AGAIN_AFTER).await;
             }
         };

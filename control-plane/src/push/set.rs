@@ -1,4 +1,5 @@
-//! The configuration of one environment's nodes under one epoch (E5): encoded and signed once, for all of them.
+//! The configuration of one environment under one epoch (E5). It is encoded and signed once for all
+//! of that environment's nodes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -17,22 +18,24 @@ use writ_proto::v1::resource::Kind;
 use super::frames;
 use crate::keys::Keys;
 
-/// A signature older than this is made again for the next node that connects: one that starts without the control plane may count its
-/// staleness from the signature.
+/// An older signature is renewed for the next node that connects, because a node that starts
+/// without the control plane may measure its staleness from the signature.
 const SIGNATURE_AGE_MAX: DurationMs = DurationMs::from_seconds(30);
-/// Changes are kept for nodes that come back, until they have so many bytes together. The last one always is.
+/// Maximum total size of the deltas kept for reconnecting nodes, in bytes. The newest delta is
+/// always kept.
 const STEPS_BYTES_MAX: usize = 1024 * 1024;
-/// And at most so many: half an hour of a company that changes each second.
+/// Maximum number of deltas kept: half an hour at one change per second.
 const STEPS_MAX: usize = 1_800;
 
-/// What no key has as its SHA-256.
+/// A placeholder digest that matches no key.
 const NOBODYS_KEY: [u8; 32] = [0; 32];
 
-/// Names a set. A node proves with a signature which one it holds.
+/// The version of a configuration set. A node proves which version it holds with the control
+/// plane's signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Mark {
     pub(crate) epoch: Epoch,
-    /// Over all resources.
+    /// The digest over all resources.
     pub(crate) root: [u8; 32],
 }
 
@@ -42,22 +45,23 @@ impl From<Proven> for Mark {
     }
 }
 
-/// What makes a node hold a set, as it goes over the wire.
+/// The encoded frames that bring a node up to date with a set.
 pub(crate) type Messages = Arc<[Bytes]>;
 
-/// Encoded; some are secret, so it is not printed.
+/// An encoded resource. It does not implement `Debug`, because some resources are secret.
 #[derive(Clone)]
 struct Resource {
     bytes: Bytes,
     digest: [u8; 32],
 }
 
-/// How one set became the next.
+/// The difference between one set and the next.
 pub(super) struct Step {
     from: Mark,
-    /// `None`: removed.
+    /// The changed resources by key. `None` marks a removed resource.
     changed: Vec<(Arc<str>, Option<Bytes>)>,
-    /// Whose sessions are over: they were disabled, or their tokens were ended.
+    /// The principals whose sessions must end, because they were disabled or their tokens were
+    /// revoked.
     ended: Vec<PrincipalId>,
 }
 
@@ -70,28 +74,30 @@ impl Step {
     }
 }
 
-/// What was signed and encoded already.
+/// The cached signature of a set, and the messages encoded with it.
 struct Issued {
     at: Timestamp,
     signed: v1::SignedEpoch,
-    /// By what a node holds; `None`: nothing that is known here.
+    /// The messages, keyed by the version that the node holds. `None` is the full snapshot.
     messages: HashMap<Option<Mark>, Messages>,
 }
 
-/// One environment's set.
+/// The configuration of one environment at one epoch.
 pub(crate) struct Set {
     mark: Mark,
-    /// What it was made of: what is the same in the next state needs no new encoding.
+    /// The state that the set was built from. Resources that are unchanged in the next state are
+    /// not encoded again.
     state: Arc<State>,
     environment: Option<EnvironmentName>,
     resources: BTreeMap<Arc<str>, Resource>,
-    /// How it came to be, the newest last.
+    /// The deltas that lead to this set, newest last.
     steps: Vec<Arc<Step>>,
     issued: tokio::sync::Mutex<Option<Issued>>,
 }
 
 impl Set {
-    /// The set of `environment` (`None`: for lakes) in `state`, and the way there from the one before it.
+    /// Builds the set of `environment` (`None` for lakes) from `state`, with the delta from the set
+    /// `before`.
     pub(crate) fn make(
         keys: &Keys,
         environment: Option<&EnvironmentName>,
@@ -110,12 +116,12 @@ impl Set {
         self.mark
     }
 
-    /// What it was made of.
+    /// Returns the state that the set was built from.
     pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
-    /// The steps after this set, where the next one is of `state`.
+    /// Returns the delta history of the next set, which is built from `state` and has `resources`.
     fn and(&self, state: &State, resources: &BTreeMap<Arc<str>, Resource>) -> Vec<Arc<Step>> {
         let known = |key: &Arc<str>| self.resources.get(key).map(|resource| resource.digest);
         let new = resources.iter().filter(|(key, resource)| known(key) != Some(resource.digest));
@@ -137,7 +143,8 @@ impl Set {
         steps
     }
 
-    /// The steps from what a node holds to this set; `None`: it is not known how that becomes this.
+    /// Returns the deltas from version `held` to this set, or `None` if `held` is not in the
+    /// history.
     pub(super) fn since(&self, held: &Mark) -> Option<&[Arc<Step>]> {
         let first = self.steps.iter().position(|step| step.from == *held);
         match first {
@@ -146,13 +153,14 @@ impl Set {
         }
     }
 
-    /// Whose sessions are over since the node held `held`.
+    /// Returns the principals whose sessions have ended since version `held`.
     pub(crate) fn ended(&self, held: &Mark) -> BTreeSet<&PrincipalId> {
         let steps = self.since(held).unwrap_or_default();
         steps.iter().flat_map(|step| &step.ended).collect()
     }
 
-    /// What makes a node hold this that holds `held`, a set of this environment: encoded once for all that hold the same.
+    /// Returns the messages that update a node of this environment from version `held` to this set.
+    /// They are encoded once for all nodes that hold the same version.
     pub(crate) async fn messages(
         self: &Arc<Self>,
         held: Option<Mark>,
@@ -169,7 +177,7 @@ impl Set {
             return Some(Arc::clone(known));
         }
         let (set, signed) = (Arc::clone(self), issued.signed.clone());
-        // A large one takes a while, and Raft needs the runtime's threads.
+        // Encoding a large set is slow, and Raft needs the runtime's threads.
         let made = tokio::task::spawn_blocking(move || set.encode(from, signed)).await.ok()?;
         issued.messages.insert(from, Arc::clone(&made));
         Some(made)
@@ -205,7 +213,7 @@ impl Set {
             }
             Some(from) => {
                 let steps = self.since(&from).unwrap_or_default();
-                // What changed last counts.
+                // The latest change of each key wins.
                 let changed: BTreeMap<_, _> = steps
                     .iter()
                     .flat_map(|step| step.changed.iter().map(|(key, bytes)| (key, bytes)))
@@ -225,7 +233,7 @@ impl Set {
     }
 }
 
-/// Encodes what there is, and takes over what was encoded before.
+/// Encodes resources, and reuses the unchanged ones from the previous set.
 struct Encoder<'a> {
     before: Option<&'a Set>,
     resources: BTreeMap<Arc<str>, Resource>,
@@ -238,7 +246,8 @@ impl Encoder<'_> {
         self.resources.insert(key.into(), Resource { bytes, digest });
     }
 
-    /// `then`: what the state before has in this place. States share what did not change.
+    /// Adds a resource, reusing its encoding if it is unchanged. `then` finds the value in the
+    /// previous state. States share unchanged values, so comparing pointers is enough.
     fn put_shared<T>(
         &mut self,
         key: String,
@@ -300,7 +309,7 @@ fn resources(
     all.resources
 }
 
-/// Everything but people and columns, of which there are many.
+/// Adds all resources except the numerous ones: principals and classifications.
 fn put_small(all: &mut Encoder<'_>, config: &EdgeConfig) {
     for name in &config.groups {
         let owns = config.owners.get(name).into_iter().flatten().map(ToString::to_string).collect();
@@ -312,7 +321,8 @@ fn put_small(all: &mut Encoder<'_>, config: &EdgeConfig) {
     for (name, database) in &config.databases {
         all.put(format!("database/{name}"), Kind::Database(database.into()));
     }
-    // Nodes of earlier versions know of none, and refuse the set: closed, and only once there is one.
+    // Older nodes do not know this resource and reject the set. That fails closed, and only once a
+    // token has been revoked.
     if !config.revoked_tokens.is_empty() {
         let ids = config.revoked_tokens.iter().cloned().collect();
         all.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));
@@ -340,7 +350,8 @@ fn put_small(all: &mut Encoder<'_>, config: &EdgeConfig) {
             environment: String::new(),
             departed: key.to_vec(),
         };
-        // Before "node/…": whoever has the name now is who counts, also for nodes that know of no departures.
+        // Sorts before "node/…", so the name's current holder wins, even on nodes that do not
+        // support departures.
         all.put(format!("departure/{name}/{}", hex::encode(key)), Kind::Node(node));
     }
     // Only an environment's nodes decide statements; a lake has none.

@@ -1,4 +1,5 @@
-//! One company that changes, and nodes that hear of it now and then.
+//! Tests of configuration publishing, with a changing state and nodes that catch up at different
+//! times.
 
 use tempfile::TempDir;
 use writ_control_core::{
@@ -114,7 +115,8 @@ impl World {
     }
 }
 
-/// What a node makes of what it is sent, and whether that was all there is.
+/// Applies `frames` as a node would. Returns the configuration, and true if it came as a full
+/// snapshot.
 fn take(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig, bool) {
     let mut joined = Joined::default();
     for frame in frames {

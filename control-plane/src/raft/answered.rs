@@ -1,5 +1,7 @@
-//! Commands that were carried out lately, by the requests that they came with. Who does not hear the answer, because the leader is gone, asks
-//! another node: the command has its effect once. Each node keeps them with its log.
+//! Deduplicates retried requests.
+//!
+//! A caller that gets no reply because the leader failed retries on another node. Every node keeps
+//! the results of recent commands with its log, so that each command takes effect once.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -8,35 +10,35 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use writ_model::{Epoch, EventSeq};
 
-/// So many are remembered: whoever asks again does so within seconds.
+/// Maximum number of results kept. Retries arrive within seconds.
 const ANSWERS_KEPT_MAX: usize = 8_192;
 
-/// What became of a command.
+/// The recorded result of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Names the request.
+    /// The deduplication key of the request.
     pub request: String,
-    /// How many events it made.
+    /// The number of events that the command produced.
     pub events: usize,
-    /// The last event after it.
+    /// The last event in the log after the command.
     pub last: EventSeq,
-    /// The epoch after it.
+    /// The epoch after the command.
     pub epoch: Epoch,
 }
 
-/// The newest answers.
+/// A bounded cache of the most recent command results.
 #[derive(Debug, Clone, Default)]
 pub struct Answered(Arc<Mutex<Kept>>);
 
 #[derive(Debug, Default)]
 struct Kept {
     by_request: HashMap<String, Answer>,
-    /// The oldest first.
+    /// The request keys, oldest first.
     order: VecDeque<String>,
 }
 
 impl Answered {
-    /// The answer to a request that was carried out already.
+    /// Returns the result of `request` if it has already been applied.
     #[must_use]
     pub fn get(&self, request: &str) -> Option<Answer> {
         self.0.lock().by_request.get(request).cloned()
@@ -56,7 +58,7 @@ impl Answered {
         }
     }
 
-    /// All of them, for a node that gets the log.
+    /// Serializes all results, for inclusion in a snapshot.
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let kept = self.0.lock();
         let all: Vec<&Answer> =
@@ -64,7 +66,7 @@ impl Answered {
         serde_json::to_vec(&all).unwrap_or_default()
     }
 
-    /// Adds what another node remembers. What cannot be read is not known, that is all.
+    /// Adds the results from another node's snapshot. Unparsable input is ignored.
     pub(super) fn add_bytes(&self, bytes: &[u8]) {
         self.add(&serde_json::from_slice::<Vec<Answer>>(bytes).unwrap_or_default());
     }

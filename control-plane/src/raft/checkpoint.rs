@@ -1,5 +1,6 @@
-//! The state at some event, in a file beside the log, so that a start does not read the log from its beginning. It is a cache: where
-//! anything about it does not fit, the log is folded anew.
+//! A cached copy of the state at some event, so that startup does not replay the whole log. It is
+//! stored in a file beside the log. If it is unusable for any reason, the log is replayed from the
+//! beginning.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,25 +15,25 @@ use writ_model::EventSeq;
 
 use super::Store;
 
-/// One is made each time that so many events came since the last.
+/// The number of events between checkpoints.
 const EVERY_EVENTS: u64 = 10_000;
-/// Events that are checked at one time.
+/// The number of events verified in one batch.
 const CHECKED_EVENTS: usize = 1_024;
 
 /// The first line of the file; the rest is the state, in JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Header {
-    /// [`STATE_FORMAT`] of who wrote it.
+    /// The [`STATE_FORMAT`] of the version that wrote the file.
     format: u32,
-    /// The SHA-256 of the rest.
+    /// The SHA-256 of the rest of the file.
     digest: EventHash,
 }
 
-/// Keeps the newest one.
+/// The file that holds the newest checkpoint of the state.
 #[derive(Debug, Clone)]
 pub(super) struct Checkpoint {
     path: PathBuf,
-    /// The event that it was made at, or is being made at.
+    /// The event at which the newest checkpoint was, or is being, written.
     last: Arc<AtomicU64>,
 }
 
@@ -45,29 +46,29 @@ impl Checkpoint {
         Self { path: store.join("checkpoint"), last: Arc::default() }
     }
 
-    /// The state that is kept; an error says why it is not used.
+    /// Loads the cached state. The error explains why it cannot be used.
     pub(super) fn load(&self) -> io::Result<State> {
         let bytes = fs::read(&self.path)?;
         let end =
-            bytes.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("it is cut"))?;
+            bytes.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("the file is truncated"))?;
         let (header, state) = bytes.split_at(end);
         let state = state.get(1..).unwrap_or_default();
         let header: Header = serde_json::from_slice(header)?;
         if header.format != STATE_FORMAT {
-            return Err(damaged("another version wrote it"));
+            return Err(damaged("the file was written by another version"));
         }
         if header.digest != EventHash::of(state) {
-            return Err(damaged("it is not as it was written"));
+            return Err(damaged("the file's digest does not match"));
         }
         Ok(serde_json::from_slice(state)?)
     }
 
-    /// Takes note that the state at this event is the one that is kept.
+    /// Records that the stored checkpoint is the state at event `last`.
     pub(super) fn is_at(&self, last: EventSeq) {
         self.last.store(last.0, Ordering::Relaxed);
     }
 
-    /// Writes it, whole or not at all. Not synced: the digest tells.
+    /// Writes the file atomically. It is not synced, because the digest detects an incomplete file.
     fn write(&self, state: &State) -> io::Result<()> {
         let text = serde_json::to_vec(state)?;
         let header = Header { format: STATE_FORMAT, digest: EventHash::of(&text) };
@@ -79,7 +80,7 @@ impl Checkpoint {
         fs::rename(&beside, &self.path)
     }
 
-    /// Whether it is time for the next one after this event. Then it is the caller's to make.
+    /// Returns true if a checkpoint is due after event `last`. The caller must then write it.
     pub(super) fn is_due(&self, last: EventSeq) -> bool {
         let known = self.last.load(Ordering::Relaxed);
         last.0.saturating_sub(known) >= EVERY_EVENTS
@@ -89,16 +90,16 @@ impl Checkpoint {
                 .is_ok()
     }
 
-    /// Makes the next one. Without it the next start only takes longer.
+    /// Writes a checkpoint. A failure is only logged, because it merely slows the next startup.
     pub(super) fn make(&self, state: &State) {
         if let Err(error) = self.write(state) {
-            tracing::warn!(%error, "the state could not be kept; the next start reads more of the log");
+            tracing::warn!(%error, "could not write the state checkpoint; the next start will replay more of the log");
         }
     }
 }
 
-/// Checks the events up to `end`, which a start from a checkpoint did not read. An error: one is not as it was written. It leaves half of a
-/// processor to others.
+/// Verifies the hash chain up to `end`, which a startup from a checkpoint skipped. Fails if an
+/// event is missing or was modified. Uses at most half of one CPU core.
 pub async fn check(store: Arc<Store>, end: EventSeq) -> io::Result<()> {
     let mut checked = Links::default();
     while checked.seq() < end {

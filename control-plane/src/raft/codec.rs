@@ -1,4 +1,5 @@
-//! Entries, votes and memberships as bytes on disk: our own format, so that a new openraft does not change it.
+//! The on-disk encoding of Raft entries, votes and memberships. The format is Writ's own, so that
+//! an openraft upgrade cannot change it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -55,14 +56,14 @@ struct MembershipRow {
 struct EntryRow {
     #[prost(message, required, tag = "1")]
     log_id: LogIdRow,
-    /// A JSON [`Batch`]: its events are the very text that the event log keeps.
+    /// A [`Batch`] in JSON. Its events are byte for byte what the event log stores.
     #[prost(bytes = "vec", optional, tag = "2")]
     batch: Option<Vec<u8>>,
     #[prost(message, optional, tag = "3")]
     membership: Option<MembershipRow>,
 }
 
-/// Where the state machine is.
+/// The applied position of the state machine.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct AppliedRow {
     #[prost(message, optional, tag = "1")]
@@ -71,7 +72,8 @@ struct AppliedRow {
     membership_at: Option<LogIdRow>,
     #[prost(message, required, tag = "3")]
     membership: MembershipRow,
-    /// The last event that is in force. Earlier versions did not say: all that there are.
+    /// The last applied event. Earlier versions omitted it, and then all stored events count as
+    /// applied.
     #[prost(uint64, optional, tag = "4")]
     event: Option<u64>,
 }
@@ -168,7 +170,7 @@ pub(super) fn decode_entry(bytes: &[u8]) -> io::Result<Entry> {
             EntryPayload::Normal(serde_json::from_slice::<Batch>(&json).map_err(damaged)?)
         }
         (None, Some(row)) => EntryPayload::Membership(row.try_into()?),
-        (Some(_), Some(_)) => return Err(damaged("an entry with two contents")),
+        (Some(_), Some(_)) => return Err(damaged("an entry has both events and a membership")),
     };
     Ok(Entry { log_id: log_id.into(), payload })
 }
@@ -187,7 +189,7 @@ pub(super) fn encode_applied(
     row.encode_to_vec()
 }
 
-/// Where the state machine is, with its members, and the last event that is in force.
+/// The last applied log id, the membership, and the last applied event.
 pub(super) type Position = (Option<LogId>, StoredMembership, Option<EventSeq>);
 
 pub(super) fn decode_applied(bytes: &[u8]) -> io::Result<Position> {

@@ -1,4 +1,5 @@
-//! Nodes ask each other for their versions and clocks. That also keeps the connections open that a new leader needs.
+//! Periodically probes the other nodes for their feature levels and clocks. This also keeps open
+//! the connections that a new leader needs.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use crate::contact::{Contact, Greeting, is_clock_off};
 use crate::leading::Standing;
 use crate::versions::ALONE;
 
-/// How often the others are asked.
+/// Interval between probes.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Asks the others for as long as the log runs.
+/// Probes the other nodes for as long as Raft runs.
 pub(super) async fn exchange(
     raft: Raft,
     network: Network,
@@ -28,7 +29,8 @@ pub(super) async fn exchange(
             others().map(async |(id, address)| Some((*id, network.greet(*id, address).await?)));
         let mut answers: Vec<(u64, Greeting)> = join_all(ask).await.into_iter().flatten().collect();
         answers.iter().for_each(|(id, greeting)| contact.greets(*id, *greeting));
-        // One that does not answer may be on its way back to the version before.
+        // A node that does not reply counts as level 0: it may be rolling back to the previous
+        // version.
         let level =
             |id: &u64| answers.iter().find(|(its, _)| its == id).map_or(0, |(_, said)| said.level);
         let known = others().map(|(id, _)| level(id)).min();
@@ -42,7 +44,8 @@ pub(super) async fn exchange(
     }
 }
 
-/// A node whose clock is off keeps the log and votes, which takes no clock. It does not lead.
+/// Prevents a node with a skewed clock from leading. It still replicates and votes, which need no
+/// clock.
 async fn heed_clocks(
     raft: &Raft,
     contact: &Contact,
@@ -55,7 +58,7 @@ async fn heed_clocks(
         raft.runtime_config().elect(!is_off);
         if is_off {
             tracing::error!(
-                "this machine's clock is not that of the other nodes; it does not lead until it is set right"
+                "this machine's clock differs from the other nodes'; this node will not lead until the clock is corrected"
             );
         }
     }

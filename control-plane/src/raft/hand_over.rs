@@ -1,4 +1,5 @@
-//! Letting another node lead. A leader that asked one to takes no commands any more, whatever becomes of that: it must not stay.
+//! Leadership transfer. A leader that has started a transfer accepts no more commands, so it must
+//! step down even if the transfer fails.
 
 use std::time::Duration;
 
@@ -6,12 +7,13 @@ use openraft::type_config::async_runtime::WatchReceiver;
 
 use super::Raft;
 
-/// How long the next leader may take.
+/// Time that the chosen node has to take over.
 const TAKEN_WITHIN: Duration = Duration::from_secs(1);
-/// How long this one is silent after that, so that the others elect one.
+/// Maximum time that this node then suspends heartbeats, so that the others hold an election.
 const SILENT_FOR: Duration = Duration::from_secs(5);
 
-/// Lets `next` lead, or else whom the others elect. Returns once this node does not lead, or nobody else can.
+/// Transfers leadership to `next`, or else to whichever node the others elect. Returns once another
+/// node leads, and fails if none takes over in time.
 pub(crate) async fn hand_over(raft: Raft, next: u64) -> Result<(), String> {
     let own = raft.metrics().borrow_watched().id;
     let is_over = |within| {

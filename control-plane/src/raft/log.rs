@@ -1,4 +1,4 @@
-//! openraft's log storage on our store.
+//! The implementation of openraft's log storage on top of the RocksDB store.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -17,18 +17,21 @@ use super::{Entry, LogId, Types, Vote, codec};
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
-/// So many bytes of entries go to another node at one time, and the rest of the last one.
+/// Soft limit on the entries sent to another node in one message, in bytes. The last entry may
+/// exceed it.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// So many of the newest entries are in memory too, unless one has more than [`TAIL_ENTRY_BYTES_MAX`].
+/// The number of recent entries cached in memory. Entries larger than [`TAIL_ENTRY_BYTES_MAX`] are
+/// not cached.
 const TAIL_ENTRIES_MAX: usize = 16;
 const TAIL_ENTRY_BYTES_MAX: usize = 16 * 1024;
 
-/// The newest entries, one behind the other, as the store has them. Each is read at once by who sends it on and by who applies it.
+/// A cache of the newest consecutive entries. Replication and the state machine read each entry
+/// right after it is written.
 #[derive(Debug, Default)]
 struct Tail(VecDeque<Entry>);
 
 impl Tail {
-    /// The store has this entry now, in so many `bytes`.
+    /// Caches an entry that was just stored with a size of `bytes`.
     fn push(&mut self, entry: Entry, bytes: usize) {
         let follows = |last: &Entry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
         if bytes > TAIL_ENTRY_BYTES_MAX || !self.0.back().is_some_and(follows) {
@@ -40,7 +43,7 @@ impl Tail {
         self.0.extend((bytes <= TAIL_ENTRY_BYTES_MAX).then_some(entry));
     }
 
-    /// `None`: not all of them are here.
+    /// Returns the `wanted` entries, or `None` unless all of them are cached.
     fn get(&self, wanted: Range<u64>) -> Option<Vec<Entry>> {
         let (first, last) = (self.0.front()?.log_id.index, self.0.back()?.log_id.index);
         let entries = self.0.iter().filter(|entry| wanted.contains(&entry.log_id.index));
@@ -57,7 +60,7 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// The log in `store`.
+    /// Creates a log backed by `store`.
     #[must_use]
     pub fn new(store: Arc<Store>) -> Self {
         Self { store, tail: Arc::default() }
@@ -186,7 +189,7 @@ impl RaftLogStorage<Types> for LogStore {
         *self.tail.lock() = Tail::default();
         let upto = log_id.index.saturating_add(1);
         let mut batch = WriteBatch::default();
-        // One write: a crash leaves either both or none, so there is never a hole without a reason.
+        // One atomic write, so that a crash never leaves a gap without the purge marker.
         batch.put_cf(self.store.family(META)?, PURGED, codec::encode_log_id(log_id));
         batch.delete_range_cf(self.store.family(LOG)?, 0_u64.to_be_bytes(), upto.to_be_bytes());
         self.store.write(batch)?;

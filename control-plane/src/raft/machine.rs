@@ -1,4 +1,4 @@
-//! openraft's state machine: the event log, and the state that is its fold (C1).
+//! The Raft state machine: the event log, and the state derived by folding it (C1).
 
 use std::io;
 use std::sync::Arc;
@@ -18,42 +18,44 @@ use super::{Answer, Answered, Applied, Batch, LogId, StoredMembership, Types, co
 
 const APPLIED: &str = "applied";
 const SNAPSHOT: &str = "snapshot";
-/// Events that are read at one time.
+/// The number of events read in one page.
 const PAGE_EVENTS: usize = 1_024;
-/// So many entries of the replicated log are looked through at a start for what was answered lately.
+/// The number of Raft log entries scanned at startup to rebuild the deduplication cache.
 const ENTRIES_LOOKED_THROUGH: u64 = 512;
 
 pub(super) type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotRef>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 
-/// A snapshot is a place in the event log, which keeps everything anyway.
+/// A Raft snapshot. It is only a position in the event log, because that log is never truncated.
 #[derive(Debug, Clone)]
 pub struct SnapshotRef {
-    /// Who has the events.
+    /// The store that holds the events.
     pub(super) store: Arc<Store>,
-    /// The last one.
+    /// The last event in the snapshot.
     pub(super) last: EventSeq,
-    /// What was answered lately, as [`Answered`] writes it.
+    /// The results of recent requests, as serialized by [`Answered`].
     pub(super) answered: Vec<u8>,
 }
 
-/// The state that the writer has made already while it decided a batch: nobody has to fold the same events twice.
+/// A slot for the state that the writer computed while deciding a batch, so that the state machine
+/// need not apply the same events again.
 #[derive(Debug, Clone, Default)]
 pub struct Prepared(Arc<Mutex<Option<Arc<State>>>>);
 
 impl Prepared {
-    /// Leaves the state after the batch that is proposed next.
+    /// Stores the state that results from the batch about to be proposed.
     pub fn put(&self, state: Arc<State>) {
         *self.0.lock() = Some(state);
     }
 
-    /// The state after `last`, if it is that. The hash covers all events up to there, and so the state.
+    /// Takes the stored state if it is the state after `last`. The hash covers all earlier events,
+    /// and so identifies the state.
     fn take(&self, last: &EventEnvelope) -> Option<Arc<State>> {
         self.0.lock().take().filter(|state| state.last_hash == last.hash())
     }
 }
 
-/// Applies batches and tells everyone who watches.
+/// The state machine, which applies batches and publishes each new state.
 #[derive(Debug)]
 pub struct Machine {
     store: Arc<Store>,
@@ -67,13 +69,14 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Folds the events in `store` into a state, from the last checkpoint on where there is one.
+    /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
+    /// one.
     pub fn open(store: Arc<Store>) -> io::Result<Self> {
         let (applied, membership, end) = match store.meta(APPLIED)? {
             Some(bytes) => codec::decode_applied(&bytes)?,
             None => (None, StoredMembership::default(), None),
         };
-        // A node that got a log and was stopped before it was whole has the old one.
+        // Discard the events of a snapshot transfer that was interrupted.
         end.map_or(Ok(()), |end| store.forget_after(end))?;
         let answered = Answered::default();
         if membership.nodes().count() > 1 {
@@ -83,7 +86,7 @@ impl Machine {
         let mut state =
             checkpoint.load().and_then(|state| is_of(&store, state)).unwrap_or_else(|error| {
                 if error.kind() != io::ErrorKind::NotFound {
-                    tracing::info!(%error, "the kept state is of no use; reading the whole log");
+                    tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
                 }
                 State::default()
             });
@@ -106,25 +109,25 @@ impl Machine {
         Ok(Self { store, prepared, checkpoint, unchecked, answered, applied, membership, state })
     }
 
-    /// The state, now and whenever it changes.
+    /// Returns a receiver of the current state and its changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<State>> {
         self.state.subscribe()
     }
 
-    /// The last event that was not read at the start. Those up to there are for [`super::check`].
+    /// Returns the last event that startup skipped. [`super::check`] verifies the events up to it.
     #[must_use]
     pub fn unchecked(&self) -> EventSeq {
         self.unchecked
     }
 
-    /// What was answered lately.
+    /// Returns the cache of recent request results.
     #[must_use]
     pub fn answered(&self) -> Answered {
         self.answered.clone()
     }
 
-    /// Where a writer leaves the states that it made.
+    /// Returns the slot where the writer stores precomputed states.
     #[must_use]
     pub fn prepared(&self) -> Prepared {
         self.prepared.clone()
@@ -138,9 +141,10 @@ impl Machine {
         batch: &Batch,
     ) -> io::Result<Applied> {
         if batch.after > state.last {
-            // Who proposed it had applied what comes before, so this node should have it too. Going on would lose events without a word.
+            // The proposer had applied the earlier events, so this node should have them too.
+            // Continuing would silently lose events.
             return Err(io::Error::other(format!(
-                "this node's event log ends at {} where an entry goes on from {}; remove the node, and let its machine join anew",
+                "this node's event log ends at {}, but a replicated entry continues from {}; remove the node and join its machine again",
                 state.last, batch.after
             )));
         }
@@ -159,7 +163,7 @@ impl Machine {
         Ok(Applied::Done)
     }
 
-    /// Where it is now, where `last` is the last event.
+    /// Adds the applied position to `write`, with `last` as the last applied event.
     fn put_applied(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
         let bytes = codec::encode_applied(self.applied, &self.membership, Some(last));
         write.put_cf(self.store.family(META)?, APPLIED, bytes);
@@ -233,7 +237,7 @@ impl RaftStateMachine<Types> for Machine {
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.answered.add_bytes(&snapshot.answered);
-        // One write: whatever happens, the node has the old log or the new one.
+        // One atomic write: after a crash the node has either the old log or the new one.
         let mut write = WriteBatch::default();
         self.put_applied(&mut write, state.last)?;
         write.put_cf(self.store.family(META)?, SNAPSHOT, encode_snapshot(meta, state.last));
@@ -257,14 +261,15 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Folds what comes after `state` in a snapshot, and keeps it in `store`, where that has it not.
+/// Applies the snapshot's events that follow `state`, and copies them into `store` unless they are
+/// already there.
 fn take(store: &Store, mut state: Arc<State>, snapshot: &SnapshotRef) -> io::Result<Arc<State>> {
     // Committed events are a prefix of the leader's: only what is missing here is taken.
     while state.last < snapshot.last {
         let from = EventSeq(state.last.0.saturating_add(1));
         let page = snapshot.store.events(from, PAGE_EVENTS)?;
         if page.is_empty() {
-            return Err(io::Error::other("the snapshot's events are not all there"));
+            return Err(io::Error::other("the snapshot is missing events"));
         }
         let mut write = WriteBatch::default();
         for envelope in page.iter().take_while(|e| e.seq <= snapshot.last) {
@@ -278,7 +283,7 @@ fn take(store: &Store, mut state: Arc<State>, snapshot: &SnapshotRef) -> io::Res
     Ok(state)
 }
 
-/// What was answered by the newest entries that are applied already.
+/// Reads the request results from the newest applied entries.
 fn answers(store: &Store, applied: Option<LogId>) -> io::Result<Vec<Answer>> {
     let Some(LogId { index: last, .. }) = applied else { return Ok(Vec::new()) };
     let mut answers = Vec::new();
@@ -294,15 +299,15 @@ fn answers(store: &Store, applied: Option<LogId>) -> io::Result<Vec<Answer>> {
     Ok(answers)
 }
 
-/// The state, if the log in `store` led to it, and this version makes the same of that log.
+/// Returns `state` if it was derived from the log in `store` and this version supports its level.
 fn is_of(store: &Store, state: State) -> io::Result<State> {
     let invalid = |reason: &str| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     if state.log.level > LEVEL {
-        return invalid("a newer version wrote it");
+        return invalid("the checkpoint was written by a newer version");
     }
     match store.hash(state.last)? {
         Some(hash) if hash == state.last_hash => Ok(state),
-        _ => invalid("it is of another log"),
+        _ => invalid("the checkpoint belongs to a different log"),
     }
 }
 
@@ -312,7 +317,7 @@ fn encode_snapshot(meta: &SnapshotMeta, last: EventSeq) -> Vec<u8> {
     bytes
 }
 
-/// Makes a snapshot of where the machine was.
+/// Builds a snapshot of the state machine's position at the time the builder was created.
 #[derive(Debug)]
 pub struct Builder {
     store: Arc<Store>,

@@ -1,4 +1,4 @@
-//! The replicated log: openraft over RocksDB, behind our own types and our own bytes on disk.
+//! The replicated log: openraft on RocksDB, with Writ's own types and on-disk format.
 
 mod answered;
 mod checkpoint;
@@ -37,14 +37,15 @@ pub(crate) use serve::Replication;
 pub(crate) use start::{Threads, shorten, start};
 pub use store::{Durability, PAGE_BYTES_MAX, Store, StoreError};
 
-/// What one log entry holds: the events of one command, for a state that ends at `after`.
+/// The payload of one Raft entry: the events of one or more commands, decided on the state that
+/// ends at `after`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The last event that the leader had seen when it decided.
     pub after: EventSeq,
-    /// What follows.
+    /// The events that follow `after`.
     pub events: Vec<EventEnvelope>,
-    /// The requests that this answers, where they may be repeated.
+    /// The results of the retryable requests in this batch, for deduplication.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answered: Vec<Answer>,
 }
@@ -55,17 +56,17 @@ impl fmt::Display for Batch {
     }
 }
 
-/// What became of a batch.
+/// The result of applying a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// It is in the event log.
+    /// The batch is in the event log.
     Done,
-    /// Something else came first: nothing of it is in the event log.
+    /// Another batch was applied first, so none of this batch is in the event log.
     Superseded,
 }
 
 openraft::declare_raft_types!(
-    /// The types of this log.
+    /// The openraft type configuration.
     pub Types:
         D = Batch,
         R = Applied,
@@ -73,26 +74,26 @@ openraft::declare_raft_types!(
         Node = openraft::BasicNode,
 );
 
-/// The replicated log as it runs.
+/// A handle to the running Raft instance.
 pub type Raft = openraft::Raft<Types, Machine>;
 
-/// A running node.
+/// The handles of a running Raft node.
 pub struct Node {
-    /// Its log.
+    /// The Raft instance.
     pub raft: Raft,
-    /// What the log adds up to, now and whenever it changes.
+    /// The current state and its changes.
     pub state: watch::Receiver<Arc<State>>,
-    /// Where its writer leaves the states that it made.
+    /// The slot where the writer stores precomputed states.
     pub prepared: Prepared,
-    /// The last event that its start did not read: those up to there are for [`check`].
+    /// The last event that startup skipped. [`check`] verifies the events up to it.
     pub unchecked: EventSeq,
-    /// Requests that were answered lately.
+    /// The results of recent requests.
     pub answered: Answered,
-    /// How new an event may be.
+    /// The highest event level that all other nodes support.
     pub known_to_all: KnownToAll,
-    /// What it hears of the others.
+    /// This node's observations of its peers.
     pub contact: Contact,
-    /// Its copy of the log.
+    /// The node's copy of the log.
     pub store: Arc<Store>,
 }
 

@@ -1,4 +1,4 @@
-//! Raft's calls to the other nodes of the control plane.
+//! The client side of Raft's RPCs to the other control plane nodes.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,32 +29,35 @@ use super::{SnapshotRef, Types, Vote, codec, wire};
 use crate::contact::Greeting;
 use crate::nodes::{CHANNEL_LASTS, Nodes};
 
-/// How long another node may take to keep entries that are sent to it.
+/// Timeout for another node to persist the entries sent to it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long another node may take to say that it is there.
+/// Timeout for a probe of another node.
 const GREETED_WITHIN: Duration = Duration::from_secs(2);
-/// How long a machine may take to refuse a connection.
+/// Time to wait for a machine to refuse a connection.
 const REFUSED_WITHIN: Duration = Duration::from_millis(250);
-/// How long the news that entries are committed waits for the next entries, which say it too: a client that writes one thing after the other
-/// then makes half the calls. Nobody is answered by what a follower has applied.
+/// Time that a commit notification waits for the next entries, which carry the commit index too.
+/// This halves the RPCs for a client that writes sequentially. The delay is safe because no reply
+/// depends on what a follower has applied.
 const NOTICE_WAITS: Duration = Duration::from_millis(10);
-/// So much of the event log goes into one message, in bytes, and the rest of the last event.
+/// Soft limit on the events in one snapshot message, in bytes. The last event may exceed it.
 const PART_BYTES: usize = 1024 * 1024;
 
 type Client = ReplicationServiceClient<Channel>;
 type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// What a connection is for: nothing large is in the way of what has to be in time.
+/// The kind of traffic on a connection. Separate connections keep large messages from delaying
+/// urgent ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Load {
     Small,
     Large,
 }
 
-/// A connection, to which address, since when.
+/// A cached client, with its address and creation time.
 type Open = (Client, String, Instant);
 
-/// Makes connections, and keeps them: a new leader has no time for that, where nodes are far apart.
+/// A cache of connections to the other nodes. They are kept open because a new leader has no time
+/// to connect across regions.
 #[derive(Clone)]
 pub struct Network {
     nodes: Nodes,
@@ -80,7 +83,7 @@ impl Network {
         Ok(client)
     }
 
-    /// `None`: no answer within `within`.
+    /// Probes node `id`. Returns `None` if it does not reply within `within`.
     async fn ask(
         &self,
         (id, address): (u64, &str),
@@ -93,7 +96,7 @@ impl Network {
         Some(reply.map(Response::into_inner))
     }
 
-    /// Opens all connections to a node, and hears what it says of itself.
+    /// Opens both connections to a node, and returns its feature level and clock offset.
     pub(super) async fn greet(&self, id: u64, address: &str) -> Option<Greeting> {
         let asked = (self.nodes.clock)();
         let ask = |load| self.ask((id, address), load, GREETED_WITHIN);
@@ -102,7 +105,8 @@ impl Network {
         Some(Greeting::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)())))
     }
 
-    /// Whether its machine says that the node is not there. One that is slow, or cannot be reached, says nothing.
+    /// Returns true if a probe fails promptly, as when the machine refuses the connection. A slow
+    /// or unreachable node yields false.
     pub(super) async fn is_gone(&self, id: u64, address: &str) -> bool {
         matches!(self.ask((id, address), Load::Small, REFUSED_WITHIN).await, Some(Err(_)))
     }
@@ -116,7 +120,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The way to one node.
+/// The Raft client for one other node.
 #[derive(Clone)]
 pub struct ToNode {
     network: Network,
@@ -151,11 +155,12 @@ impl ToNode {
         self.network.nodes.call(self.id)
     }
 
-    /// The next answer, and whether all was taken. That entries are committed is said by a message without any, and the next entries do not wait
-    /// for its answer: between regions, that would be one more round trip for each write.
+    /// Sends the next request. Returns its reply, and true if all entries were accepted.
     ///
-    /// That answer is then dropped. Raft takes one for all that it has handed out up to the same entry, and would believe that the node
-    /// had heard it later than it did.
+    /// A commit notification is a request without entries. The next entries do not wait for its
+    /// reply, which would add a cross-region round trip to every write. That reply is then dropped:
+    /// Raft would count it for every request issued up to the same entry, and believe that the node
+    /// heard from the leader later than it did.
     async fn append_next(
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
@@ -221,7 +226,7 @@ impl ToNode {
                 Ok(AppendEntriesResponse::HigherVote(vote))
             }
             Outcome::Unspecified => {
-                Err(RPCError::Unreachable(unreachable("it gives an answer that is not known here")))
+                Err(RPCError::Unreachable(unreachable("the node replied with an unknown outcome")))
             }
         }
     }
@@ -246,7 +251,8 @@ impl ToNode {
         Ok(VoteResponse { vote, vote_granted: granted, last_log_id: last.map(wire::log_id) })
     }
 
-    /// Sends what the node lacks of the event log, and then where that is in the replicated one.
+    /// Installs a snapshot on the node: sends the events that it lacks, and their position in the
+    /// Raft log.
     async fn install(
         mut client: Client,
         (call, vote): (v1::NodeCall, Vote),
@@ -258,11 +264,11 @@ impl ToNode {
         let internal = |error: std::io::Error| Status::internal(error.to_string());
         let held = EventSeq(event);
         if held.0 > 0 && held <= snapshot.last {
-            // What was committed is the same everywhere (C1).
+            // Committed events are identical on every node (C1).
             let own = snapshot.store.hash(held).map_err(internal)?;
             if own.is_none_or(|own| own.0 != hash[..]) {
-                let reason = format!("node {} has another event {held} than this one", call.to);
-                tracing::error!(%reason, "remove that node, and let it join anew");
+                let reason = format!("event {held} on node {} differs from this node's", call.to);
+                tracing::error!(%reason, "event logs have diverged; remove that node and join it again");
                 return Err(Status::data_loss(reason));
             }
         }
@@ -281,7 +287,7 @@ impl ToNode {
             let (mut after, mut part) = (held, first);
             while parts.blocking_send(part).is_ok() {
                 let page = snapshot.store.stored(after, snapshot.last, PART_BYTES);
-                // Who gets less than was said takes nothing.
+                // After a read error the stream ends early, and the receiver rejects the snapshot.
                 let events = page.unwrap_or_default();
                 if events.is_empty() {
                     return;
@@ -320,7 +326,7 @@ impl RaftNetworkV2<Types> for ToNode {
             async move {
                 let mut requests = requests?;
                 let (reply, is_whole) = node.append_next(&mut requests, option).await?;
-                // What is not taken whole is the last: Raft begins anew from there.
+                // End the stream after a partial or failed append. Raft restarts from there.
                 Some((reply, is_whole.then_some(requests)))
             }
         });
@@ -375,9 +381,9 @@ impl RaftNetworkV2<Types> for ToNode {
         };
         let v1::HandOverReply { refused } =
             answer(option.hard_ttl(), client.hand_over(wire)).await?;
-        // Why it did not is for the log: whoever asked looks who leads.
+        // A refusal is only logged: the caller checks which node leads.
         if !refused.is_empty() {
-            tracing::warn!(node = self.id, %refused, "a node does not take over");
+            tracing::warn!(node = self.id, %refused, "a node refused the leadership transfer");
         }
         Ok(Ok(()))
     }

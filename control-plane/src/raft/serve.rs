@@ -1,4 +1,4 @@
-//! What other nodes of the control plane ask of this one's copy of the log.
+//! The server side of Raft's RPCs from the other control plane nodes.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::{Contact, Raft, SnapshotRef, Store, codec, wire};
 use crate::ca::Subject;
 use crate::member::Member;
 
-/// Answers them.
+/// The implementation of `ReplicationService`.
 pub(crate) struct Replication {
     pub(crate) raft: Raft,
     pub(crate) store: Arc<Store>,
@@ -28,7 +28,7 @@ pub(crate) struct Replication {
     pub(crate) state: watch::Receiver<Arc<State>>,
     pub(crate) contact: Contact,
     pub(crate) clock: Clock,
-    /// Made anew at each start.
+    /// A random id of this process, generated at each start.
     pub(crate) process: Vec<u8>,
 }
 
@@ -37,7 +37,8 @@ fn failed(error: impl std::fmt::Display) -> Status {
 }
 
 impl Replication {
-    /// C6: who calls is who its certificate names, keeps the same log, and was not removed.
+    /// C6: checks that the caller is the node named in its certificate, holds the same log, and has
+    /// not been removed.
     fn check<T>(&self, request: &Request<T>, call: Option<&v1::NodeCall>) -> Result<(), Status> {
         let certificates = request.peer_certs().unwrap_or_default();
         let subject = certificates.first().and_then(Subject::of);
@@ -49,14 +50,14 @@ impl Replication {
         subject: Option<Subject>,
         call: Option<&v1::NodeCall>,
     ) -> Result<(), Status> {
-        let call = call.ok_or_else(|| Status::invalid_argument("nobody calls"))?;
+        let call = call.ok_or_else(|| Status::invalid_argument("the request does not identify its caller"))?;
         let v1::NodeCall { log, from, to } = call;
         if subject != Some(Subject::ControlPlane(*from)) {
-            return Err(Status::permission_denied(format!("this is for node {from}")));
+            return Err(Status::permission_denied(format!("the client certificate does not belong to node {from}")));
         }
         if *log != self.own.log || *to != self.own.id {
             return Err(Status::failed_precondition(format!(
-                "node {from} and this one keep different logs: one of them was restored, or is of another cluster; let it join anew"
+                "node {from} and this node have different logs: one of them was restored or belongs to another cluster; join it again as a new node"
             )));
         }
         if self.state.borrow().log.nodes.removed.contains(from) {
@@ -65,7 +66,8 @@ impl Replication {
         Ok(())
     }
 
-    /// Takes the events of a snapshot, each behind the one before. They are in force once Raft says so.
+    /// Stores the events of a snapshot and verifies their hash chain. They take effect only once
+    /// Raft installs the snapshot.
     async fn take(
         &self,
         mut parts: Streaming<v1::InstallPart>,
@@ -79,11 +81,11 @@ impl Replication {
             links = tokio::task::spawn_blocking(put).await.map_err(failed)?.map_err(failed)?;
         }
         let is_whole = links.seq() == last && links.hash().0[..] == last_hash[..];
-        // This node may have got further meanwhile.
+        // This node may already be past the snapshot.
         if is_whole || last <= held {
             return Ok(());
         }
-        Err(Status::data_loss(format!("the events end at {} and not at {last}", links.seq())))
+        Err(Status::data_loss(format!("the snapshot's events end at {}, expected {last}", links.seq())))
     }
 }
 
@@ -176,7 +178,7 @@ impl ReplicationService for Replication {
         let subject = certificates.first().and_then(Subject::of);
         let mut parts = request.into_inner();
         let first = parts.next().await.transpose()?;
-        let first = first.ok_or_else(|| Status::invalid_argument("nothing was sent"))?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         self.check_call(subject, first.call.as_ref())?;
         let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
         let (vote, last) = (wire::of_vote(vote)?, EventSeq(last_event));

@@ -1,4 +1,4 @@
-//! Starting this node's copy of the log.
+//! Starts this node's Raft instance.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -17,25 +17,28 @@ use super::{
 use crate::app::StartError;
 use crate::nodes::Nodes;
 
-/// How long a log of one node may take to come up.
+/// Timeout for a single-node cluster to elect itself.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a leader says that it is there, in milliseconds; also how long a node may take to answer that. Regions are 150 ms apart, there and
-/// back.
+/// Interval between the leader's heartbeats, in milliseconds, and also the timeout for their
+/// replies. It allows for a 150 ms round trip between regions.
 const HEARTBEAT_MS: u64 = 225;
-/// How long a node waits for its leader beyond [`ELECTION_MS_MAX`], in milliseconds, at the least. So a new one leads within a second.
+/// Minimum time that a node waits for its leader in addition to [`ELECTION_MS_MAX`], in
+/// milliseconds. A new leader is therefore elected within a second.
 const ELECTION_MS_MIN: u64 = 350;
-/// And at the most. A leader that a majority does not answer for so long takes no commands.
+/// The maximum of that wait. A leader that has no reply from a majority for this long accepts no
+/// commands.
 const ELECTION_MS_MAX: u64 = 450;
-/// For so long after it heard its leader a node votes for no other.
+/// A node grants no vote to another candidate for this long after it last heard from its leader.
 pub(super) const LEASE: Duration = Duration::from_millis(ELECTION_MS_MAX);
-/// A leader without a majority is silent for so long, and then speaks for as long, in milliseconds: others need about one to elect another one.
+/// A leader without a majority alternates between silence and heartbeats for this long each, in
+/// milliseconds. The others need about one second to elect a new leader.
 const SILENT_MS: u64 = 2_000;
 
-/// How many threads Raft has.
+/// The number of Raft's worker threads.
 const THREADS: usize = 2;
-/// How long they may take to end.
+/// Timeout for those threads to shut down.
 const THREADS_END_WITHIN: Duration = Duration::from_secs(5);
-/// How long the replicated log may take to give way to a snapshot.
+/// Timeout for building a snapshot, and for purging the Raft log after it.
 const SHORTENED_WITHIN: Duration = Duration::from_secs(10);
 
 type State = openraft::RaftState<Types>;
@@ -52,14 +55,16 @@ fn settings() -> Result<openraft::Config, StartError> {
         heartbeat_interval: HEARTBEAT_MS,
         quorum_loss_probe_interval: Some(SILENT_MS),
         enable_pre_vote: Some(true),
-        // What is applied is not synced: whoever led before must hear from the others how far the log is.
+        // Applied state is not synced, so a former leader must learn the commit index from the
+        // others.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
     settings.validate().map_err(failed)
 }
 
-/// Raft's own threads: however busy those are that answer requests, heartbeats are in time.
+/// A dedicated runtime for Raft, so that heartbeats are on time however busy the request handlers
+/// are.
 pub(crate) struct Threads(Option<Runtime>);
 
 impl Threads {
@@ -69,7 +74,7 @@ impl Threads {
         threads.build().map(|threads| Self(Some(threads))).map_err(failed)
     }
 
-    /// Runs `work` there, with all that it begins.
+    /// Runs `work`, and every task that it spawns, on this runtime.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StartError>> + Send + 'static,
@@ -84,13 +89,15 @@ impl Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         if let Some(threads) = self.0.take() {
-            // Waited for, on a thread that may wait: the store closes with its last task, and RocksDB aborts where the process ends meanwhile.
+            // Wait for the shutdown, on a thread that may block. The store closes with its last
+            // task, and RocksDB aborts if the process exits meanwhile.
             let _ = std::thread::spawn(move || threads.shutdown_timeout(THREADS_END_WITHIN)).join();
         }
     }
 }
 
-/// Starts it at `address`. One that is alone answers when this returns; the others as soon as they hear of a leader.
+/// Starts Raft for the node at `address`. A single node is ready when this returns. A node in a
+/// cluster is ready once it learns of a leader.
 pub(crate) async fn start(
     store: Arc<Store>,
     nodes: Nodes,
@@ -112,18 +119,18 @@ pub(crate) async fn start(
         raft.initialize(members).await.map_err(failed)?;
     }
     let known_to_all = KnownToAll::default();
-    // Asked of Raft itself: its metrics are a moment behind.
+    // Query Raft's state directly, because its metrics lag.
     let voters = |state: &State| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
     if raft.with_raft_state(voters).await.map_err(failed)? != [own.id] {
         known_to_all.set(0);
     } else {
-        // Nobody else could lead: there is nothing to wait for.
+        // This is the only voter, so it need not wait for an election timeout.
         raft.trigger().elect(false).await.map_err(failed)?;
         let wait = raft.wait(Some(RECOVERY_TIMEOUT));
         wait.current_leader(own.id, "this node leads").await.map_err(failed)?;
-        // Everything that was acknowledged before this start is in the state after this.
+        // After this, the state contains every write that was acknowledged before the restart.
         raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map_err(failed)?;
-        // Those that join will look for it where it is now.
+        // Register the current address, which joining nodes will connect to.
         let known = raft.metrics().borrow_watched().membership_config.clone();
         if !known.nodes().any(|(_, node)| node.addr == address) {
             let own = BTreeMap::from([(own.id, BasicNode { addr: address })]);
@@ -137,8 +144,9 @@ pub(crate) async fn start(
     Ok(Node { raft, state, prepared, unchecked, answered, known_to_all, contact, store })
 }
 
-/// Sees to it that a node which is new gets the event log itself. The replicated one may have begun later: that of a log which was restored
-/// has nothing of what came before.
+/// Takes a snapshot and purges the Raft log, so that a new node receives the whole event log as a
+/// snapshot. The Raft log alone may not be enough: after a restore it contains none of the earlier
+/// events.
 pub(crate) async fn shorten(raft: &Raft) -> Result<(), String> {
     let metrics = raft.metrics().borrow_watched().clone();
     let (None, Some(last)) = (metrics.purged, metrics.last_applied) else { return Ok(()) };

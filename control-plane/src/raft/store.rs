@@ -1,7 +1,8 @@
-//! One RocksDB for everything that must survive: the Raft log, the vote, and the event log.
+//! A single RocksDB database for all durable data: the Raft log, the vote and the event log.
 //!
-//! The write-ahead log is flushed by hand, so that nothing reaches the disk by accident: what was not synced
-//! before it was acknowledged is missing after a crash, and in the test that looks for it (C3).
+//! The write-ahead log is flushed manually, so that nothing reaches the disk by accident. A write
+//! that is acknowledged without a sync is therefore lost in a crash, which the durability test
+//! detects (C3).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,53 +17,54 @@ use writ_model::EventSeq;
 
 use super::synced::{self, Synced};
 
-/// Raft log entries by index.
+/// The column family of Raft log entries, keyed by index.
 pub(super) const LOG: &str = "log";
-/// Single values: vote, positions.
+/// The column family of single values, such as the vote and log positions.
 pub(super) const META: &str = "meta";
-/// The event log by sequence number.
+/// The column family of events, keyed by sequence number.
 const EVENTS: &str = "events";
 const SHIPPED: &str = "shipped";
 const MEMBER: &str = "member";
 const FAMILIES: [&str; 3] = [LOG, META, EVENTS];
-/// The most write-ahead log that is kept before memory is written to tables.
+/// Maximum size of the write-ahead log before memtables are flushed, in bytes.
 const WAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// So many bytes of events are read at one time, and the rest of the last one. What is sent on of them fits into one message.
+/// Soft limit on a page of events, in bytes. The last event may exceed it. A page fits into one
+/// gRPC message.
 pub const PAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Whether acknowledged writes are on the disk.
+/// The durability of acknowledged writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// C3: fsync before anything is acknowledged. The only choice outside tests.
     Synced,
-    /// No fsync: acknowledged writes can be lost. What the tests for C3 must find.
+    /// No fsync, so acknowledged writes can be lost. The tests of C3 must detect this.
     Lost,
 }
 
-/// Why the store does not open.
+/// An error from opening the store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Another process holds it.
+    /// Another process holds the store's lock.
     #[error("{0} is in use by another control plane; stop it first")]
     InUse(PathBuf),
-    /// C3: something that was acknowledged cannot be read any more.
+    /// C3: acknowledged data can no longer be read.
     #[error(
-        "the control plane's store at {path} is damaged, and going on would forget what was acknowledged: {reason}; check the disk, \
+        "the control plane's store at {path} is damaged, and continuing would lose acknowledged writes: {reason}; check the disk, \
          then restore the last backup"
     )]
     Damaged {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
-        /// How it shows.
+        /// The damage that was detected.
         reason: String,
     },
-    /// RocksDB says no.
-    #[error("the control plane's store at {path} does not open: {reason}")]
+    /// RocksDB failed to open the store for another reason.
+    #[error("could not open the control plane's store at {path}: {reason}")]
     Open {
-        /// Where.
+        /// The store's directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         reason: String,
     },
 }
@@ -87,7 +89,8 @@ pub(super) fn failed(error: rocksdb::Error) -> io::Error {
     io::Error::other(error)
 }
 
-/// An event that cannot be read. `Unsupported`: only a newer version can.
+/// Converts an error from reading an event. The kind is `Unsupported` if the event needs a newer
+/// version.
 fn unreadable(error: ReadError) -> io::Error {
     match error {
         ReadError::Newer(_) => io::Error::new(io::ErrorKind::Unsupported, error),
@@ -95,7 +98,8 @@ fn unreadable(error: ReadError) -> io::Error {
     }
 }
 
-/// An event that does not go on with the state, in the same way.
+/// Converts an error from applying an event. The kind is `Unsupported` if the event needs a newer
+/// version.
 pub(super) fn unfoldable(error: ChainError) -> io::Error {
     match error {
         ChainError::Newer(_) => io::Error::new(io::ErrorKind::Unsupported, error),
@@ -111,7 +115,7 @@ fn options(recovery: DBRecoveryMode) -> Options {
     options.set_max_total_wal_size(WAL_BYTES_MAX);
     options.enable_statistics();
     options.set_statistics_level(rocksdb::statistics::StatsLevel::ExceptHistogramOrTimers);
-    // All families of one write stand or fall together.
+    // Flush all column families atomically.
     options.set_atomic_flush(true);
     options.set_wal_recovery_mode(recovery);
     options
@@ -121,14 +125,16 @@ fn families() -> [ColumnFamilyDescriptor; 3] {
     FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, Options::default()))
 }
 
-/// Opens the database without forgetting anything that was synced. By itself, RocksDB drops everything behind a damaged record.
+/// Opens the database, and fails rather than lose synced data. By default, RocksDB drops everything
+/// after a corrupt record.
 fn recover(path: &Path) -> Result<(DB, Options), rocksdb::Error> {
     let strict = options(DBRecoveryMode::TolerateCorruptedTailRecords);
     let damage = match DB::open_cf_descriptors(&strict, path, families()) {
         Err(error) if error.kind() == ErrorKind::Corruption => error,
         opened => return opened.map(|db| (db, strict)),
     };
-    // A power failure leaves such records too, where nobody was told yet that they are there. Looking changes nothing.
+    // A power failure can also leave corrupt records that were never acknowledged. A read-only open
+    // checks this without changing anything.
     let lenient = options(DBRecoveryMode::PointInTime);
     let readable = DB::open_cf_descriptors_read_only(&lenient, path, families(), false)?;
     let upto = readable.latest_sequence_number();
@@ -154,7 +160,7 @@ impl Store {
         })?;
         let found = db.latest_sequence_number();
         if let Some(synced) = synced::known(path).filter(|synced| *synced > found) {
-            return Err(damaged(format!("it ends at write {found} of {synced}")));
+            return Err(damaged(format!("it ends at write {found}, but {synced} writes were synced")));
         }
         let synced = Synced::open(path).map_err(|error| StoreError::Open {
             path: path.to_owned(),
@@ -163,13 +169,14 @@ impl Store {
         Ok(Self { db, options, durability, synced, closed: watch::Sender::new(()) })
     }
 
-    /// Its sender is gone once the database is closed and its lock is free.
+    /// Returns a receiver whose sender is dropped once the database is closed and its lock is
+    /// released.
     #[must_use]
     pub fn closed(&self) -> watch::Receiver<()> {
         self.closed.subscribe()
     }
 
-    /// How often the write-ahead log was synced, as RocksDB counts.
+    /// Returns RocksDB's count of write-ahead log syncs.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.options.get_ticker_count(rocksdb::statistics::Ticker::WalFileSynced)
@@ -207,7 +214,7 @@ impl Store {
         self.db.delete_cf(self.family(META)?, key).map_err(failed)
     }
 
-    /// Rows of `family` from `from` on, in order.
+    /// Iterates over the rows of `family` in order, starting at key `from`.
     pub(super) fn rows(
         &self,
         family: &'static str,
@@ -222,7 +229,7 @@ impl Store {
         }))
     }
 
-    /// The last row of `family`.
+    /// Returns the last row of `family`.
     pub(super) fn last_row(&self, family: &'static str) -> io::Result<Option<(u64, Box<[u8]>)>> {
         let mut rows = self.db.iterator_cf(self.family(family)?, IteratorMode::End);
         let Some(row) = rows.next() else { return Ok(None) };
@@ -230,28 +237,28 @@ impl Store {
         Ok(Some((number(&key)?, value)))
     }
 
-    /// How far events are shipped, in the words of who ships them.
+    /// Returns the shipping position, in the shipper's own encoding.
     pub fn shipped(&self) -> io::Result<Option<Vec<u8>>> {
         self.meta(SHIPPED)
     }
 
-    /// Keeps that. Not synced: what is lost of it is found out again.
+    /// Stores the shipping position. It is not synced, because a lost position can be recomputed.
     pub fn keep_shipped(&self, position: &[u8]) -> io::Result<()> {
         self.put_meta(SHIPPED, position)
     }
 
-    /// Whose copy of the log this is, in the words of who keeps that.
+    /// Returns the serialized identity of the node that owns this store.
     pub(crate) fn member(&self) -> io::Result<Option<Vec<u8>>> {
         self.meta(MEMBER)
     }
 
-    /// Keeps that: it is on the disk.
+    /// Durably stores the node's serialized identity.
     pub(crate) fn keep_member(&self, member: &[u8]) -> io::Result<()> {
         self.put_meta(MEMBER, member)?;
         self.sync()
     }
 
-    /// Takes events away behind `last`: they came from another node, and not all of them.
+    /// Deletes the events after `last`, which remain from an incomplete snapshot transfer.
     pub(super) fn forget_after(&self, last: EventSeq) -> io::Result<()> {
         if self.last_row(EVENTS)?.is_none_or(|(found, _)| found <= last.0) {
             return Ok(());
@@ -266,19 +273,19 @@ impl Store {
         self.db.path()
     }
 
-    /// The hash that this event names as its own; `None`: there is no such event.
+    /// Returns the hash stored in event `seq`, or `None` if there is no such event.
     pub(crate) fn hash(&self, seq: EventSeq) -> io::Result<Option<EventHash>> {
         Ok(self.links(seq)?.map(|links| links.hash()))
     }
 
-    /// An event's place in the chain; `None`: there is no such event.
+    /// Returns the position of event `seq` in the hash chain, or `None` if there is no such event.
     pub(crate) fn links(&self, seq: EventSeq) -> io::Result<Option<Links>> {
         let row = self.db.get_cf(self.family(EVENTS)?, seq.0.to_be_bytes()).map_err(failed)?;
         row.map(|text| Links::read(&text).map_err(io::Error::other)).transpose()
     }
 
-    /// Checks at most `limit` events after `checked`: that each is as it was written, and follows the one before. The last of them;
-    /// `checked` itself: there are no more up to `end`.
+    /// Verifies that up to `limit` events after `checked` are intact and correctly chained. Returns
+    /// the last verified position, which is `checked` itself if no events remain up to `end`.
     pub fn check(&self, checked: Links, end: EventSeq, limit: usize) -> io::Result<Links> {
         let rows = self.rows(EVENTS, checked.seq().0.saturating_add(1))?;
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
@@ -298,7 +305,8 @@ impl Store {
         Ok(())
     }
 
-    /// Events after `after` up to `end` as they are stored, in order: no more after `bytes_max` bytes. None: there are none.
+    /// Returns the events after `after` and up to `end`, in order and in their stored form. Stops
+    /// once `bytes_max` bytes are reached. The result is empty only if there are no such events.
     pub(crate) fn stored(
         &self,
         after: EventSeq,
@@ -317,7 +325,8 @@ impl Store {
         Ok(page)
     }
 
-    /// Takes events of another store as they were stored there, after `last`; returns the place of the last one. Not synced.
+    /// Verifies and appends events copied from another store, which must follow `last`. Returns the
+    /// chain position of the final event. Does not sync.
     pub(crate) fn put_stored(&self, last: Links, events: &[String]) -> io::Result<Links> {
         let mut batch = WriteBatch::default();
         let last = events.iter().try_fold(last, |last, text| {
@@ -330,7 +339,8 @@ impl Store {
         Ok(last)
     }
 
-    /// Events from `from` on, in order: at most `limit`, and no more after [`PAGE_BYTES_MAX`]. None: there are none.
+    /// Returns at most `limit` events in order, starting at `from`. Stops once [`PAGE_BYTES_MAX`]
+    /// is reached. The result is empty only if there are no such events.
     pub fn events(&self, from: EventSeq, limit: usize) -> io::Result<Vec<EventEnvelope>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         for row in self.rows(EVENTS, from.0)?.take(limit) {
@@ -338,7 +348,8 @@ impl Store {
             bytes += text.len();
             match EventEnvelope::read(&text) {
                 Ok(envelope) => page.push(envelope),
-                // Those before it come first: they may say which version it takes.
+                // Return the earlier events first: one of them may name the version that is
+                // required.
                 Err(_) if !page.is_empty() => break,
                 Err(error) => return Err(unreadable(error)),
             }

@@ -1,5 +1,8 @@
-//! A leader whose process has ended is replaced sooner than one that is only silent: its machine says so at once, by refusing connections. The
-//! others then need not wait out an election's time-out, only the lease that they gave it.
+//! Fast failover after the leader's process exits.
+//!
+//! The leader's machine then refuses connections, which distinguishes it from a leader that is
+//! merely silent. The followers wait only for the leader's lease to expire instead of a full
+//! election timeout.
 
 use std::time::Duration;
 
@@ -9,10 +12,12 @@ use super::start::LEASE;
 use super::{Network, Raft};
 use crate::contact::Contact;
 
-/// How often a node asks for votes then: the others' leases end a moment sooner or later than its own.
+/// Interval between election attempts. The other nodes' leases expire slightly before or after this
+/// node's.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// Watches whoever leads, for as long as the log runs. Being wrong does no harm: it begins with a pre-vote, which nobody grants who hears a leader.
+/// Monitors the leader for as long as Raft runs. A false alarm is harmless: the election starts
+/// with a pre-vote, which no node grants while it hears from a leader.
 pub(super) async fn watch(raft: Raft, network: Network, contact: Contact) {
     let mut metrics = raft.server_metrics();
     loop {
@@ -31,7 +36,7 @@ pub(super) async fn watch(raft: Raft, network: Network, contact: Contact) {
             }
             Some((id, address)) => {
                 let is_gone = contact.may_lead() && network.is_gone(id, &address).await;
-                // Not where an election began meanwhile.
+                // Skip this if an election has started in the meantime.
                 let is_last = metrics.borrow_watched().current_leader == Some(id);
                 if is_gone && is_last && raft.trigger().elect(true).await.is_err() {
                     return;

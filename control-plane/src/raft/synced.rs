@@ -1,5 +1,5 @@
-//! How far the store was synced, in a file beside it. RocksDB cannot tell a log that was cut or damaged from one that never was
-//! longer: only this can (C3).
+//! Records, in a separate file, how far the store has been synced. RocksDB alone cannot distinguish
+//! a truncated or damaged write-ahead log from a shorter one (C3).
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,14 +11,14 @@ use parking_lot::Mutex;
 /// The file's name in the store's directory.
 const FILE: &str = "synced";
 
-/// The last of RocksDB's sequence numbers that is known to be on the disk.
+/// The highest RocksDB sequence number that is known to be durable.
 #[derive(Debug)]
 pub(super) struct Synced {
     file: File,
     upto: Mutex<u64>,
 }
 
-/// The number, then its complement: a file that is half written says nothing.
+/// Encodes the number followed by its complement, so that a torn write is detected.
 fn encode(upto: u64) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&upto.to_be_bytes());
@@ -31,7 +31,8 @@ fn decode(bytes: &[u8]) -> Option<u64> {
     (bytes == encode(upto)).then_some(upto)
 }
 
-/// What was synced before; `None`: an earlier version wrote the store, or the file did not survive.
+/// Returns the recorded sequence number, or `None` if an earlier version wrote the store or the
+/// file was lost.
 pub(super) fn known(store: &Path) -> Option<u64> {
     decode(&std::fs::read(store.join(FILE)).ok()?)
 }
@@ -43,8 +44,8 @@ impl Synced {
         Ok(Self { file, upto: Mutex::new(known(store).unwrap_or(0)) })
     }
 
-    /// Everything up to this number is on the disk. Written before anybody hears that it is, and not synced itself: after a power
-    /// failure it may say less than is true, never more.
+    /// Records that all writes up to `upto` are durable, before they are acknowledged. The file
+    /// itself is not synced: after a power failure it may be too low, but never too high.
     pub(super) fn advance(&self, upto: u64) -> io::Result<()> {
         let mut known = self.upto.lock();
         if upto > *known {

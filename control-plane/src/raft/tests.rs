@@ -1,4 +1,4 @@
-//! The store against openraft's own suite, and C3: what was acknowledged is on the disk.
+//! Tests of the store against openraft's suite, and of C3: acknowledged writes are on the disk.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,8 +67,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Appends entries; after each acknowledgement takes what is on the disk, as after a power failure, and counts
-/// the entries and votes that were acknowledged but are not there, and the syncs.
+/// Appends entries and simulates a power failure after each acknowledgement by copying the files.
+/// Returns the number of acknowledged entries and votes that were lost, and the number of syncs.
 async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(dir.path(), durability).expect("opened"));
@@ -107,7 +107,7 @@ async fn a_store_that_does_not_sync_is_found_out() {
     assert_eq!(syncs, 0);
 }
 
-/// A store with five acknowledged entries that was closed, and its write-ahead log.
+/// Returns a closed store with five acknowledged entries, and the path of its write-ahead log.
 async fn closed() -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
@@ -151,7 +151,7 @@ async fn damage_in_what_was_acknowledged_is_not_passed_over() {
     }
 }
 
-/// A power failure leaves half of what was being written. Nobody was told that it is there.
+/// A power failure can leave a torn write that was never acknowledged.
 #[tokio::test]
 async fn a_torn_end_that_nobody_was_told_of_stops_nothing() {
     let (dir, log) = closed().await;
@@ -164,7 +164,7 @@ async fn a_torn_end_that_nobody_was_told_of_stops_nothing() {
     assert_eq!(found.len(), 5);
 }
 
-/// Nobody else is there.
+/// Returns the network of a node without peers.
 fn network(dir: &Path) -> Network {
     let Ports { clock, random, .. } = Ports::standard();
     let keys = Keys::load_or_make(&dir.join("keys"), clock(), &random).expect("keys");
@@ -316,7 +316,7 @@ fn person(name: &str, groups: &[&str]) -> Principal {
     }
 }
 
-/// On one thread, so that all of them wait before the first is decided.
+/// Runs on one thread, so that all commands are queued before the first is decided.
 #[tokio::test]
 async fn commands_that_wait_share_an_entry() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -393,7 +393,7 @@ async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so(
     invite("final").await.expect("the log may hold it");
 }
 
-/// As many events as a checkpoint is made after; they change nothing but the state's place in the log.
+/// Writes enough events to trigger a checkpoint. They change only the state's position in the log.
 fn long_log(store: &Store) -> EventSeq {
     let submission = Submission {
         actor: ActorName::System,
@@ -467,7 +467,7 @@ fn kept(dir: &Path) -> Arc<Store> {
     Arc::new(Store::open(dir, Durability::Synced).expect("opened"))
 }
 
-/// A leader's log of three groups, as it goes to a node that has none of it.
+/// Returns a snapshot of a log with three groups, as a leader sends it to an empty node.
 async fn snapshot(store: &Arc<Store>) -> super::machine::Snapshot {
     let mut machine = Machine::open(Arc::clone(store)).expect("a machine");
     let mut state = State::default();

@@ -1,4 +1,4 @@
-//! What Raft says, as it goes to other nodes.
+//! Conversions between openraft's types and protobuf messages.
 
 use openraft::impls::leader_id_adv::LeaderId;
 use tonic::Status;
@@ -20,10 +20,10 @@ pub(super) fn vote(vote: &Vote) -> v1::LeaderVote {
     v1::LeaderVote { term: leader_id.term, node: leader_id.node_id, committed: *committed }
 }
 
-/// Nothing goes on without one.
+/// Converts a vote, which every message must have.
 pub(super) fn of_vote(wire: Option<v1::LeaderVote>) -> Result<Vote, Status> {
     let v1::LeaderVote { term, node, committed } =
-        wire.ok_or_else(|| Status::invalid_argument("there is no vote in it"))?;
+        wire.ok_or_else(|| Status::invalid_argument("the message contains no vote"))?;
     Ok(Vote { leader_id: LeaderId { term, node_id: node }, committed })
 }
 

@@ -165,7 +165,7 @@ async fn what_cannot_be_restored_whole_leaves_nothing() {
     std::fs::write(dir.join("restoring"), "").expect("written");
     let config = writ_control_plane::app::Config::loopback(dir.clone(), 0);
     let refused = writ_control_plane::app::start(config, ports()).await.expect_err("half");
-    assert!(refused.to_string().contains("did not end"), "{refused}");
+    assert!(refused.to_string().contains("did not finish"), "{refused}");
     restore(&file, &key, &dir, None, &ports()).await.expect("control: it is good");
     assert!(!dir.join("keys/half").exists() && !dir.join("restoring").exists());
     let twice = restore(&file, &key, &dir, None, &ports()).await.expect_err("it is there now");

@@ -86,7 +86,7 @@ async fn an_edge_passes_for_no_other_plane() {
     };
     for role in [Role::Lake, Role::ControlPlane] {
         let refused = ask(role).await.expect_err("an edge");
-        assert!(format!("{refused:?}").contains("something else answers there"), "{refused:?}");
+        assert!(format!("{refused:?}").contains("a different service is listening"), "{refused:?}");
     }
     ask(Role::Edge).await.expect("it is reached as what it is");
 }
