@@ -1,4 +1,4 @@
-//! What is taken in, and from whom.
+//! Validates the records that sources ship to the lake.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,11 @@ use writ_audit::{
 use crate::error::IngestError;
 use crate::peer::{CONTROL_PLANE_PREFIX, LAKE_PREFIX};
 
-/// The most streams of one node that have no number.
+/// The maximum number of unnumbered streams per node.
 const LONE_STREAMS_MAX: usize = 256;
 
-/// Each stream is in every checkpoint for ever: one node must not make them without end. `heads` are the streams that there are.
+/// Fails if `source` would exceed its node's limit of unnumbered streams. Every stream appears in
+/// all later checkpoints, so their number must be bounded. `heads` holds the existing streams.
 pub(crate) fn check_streams(
     heads: &BTreeMap<String, ChainState>,
     source: &str,
@@ -28,7 +29,8 @@ pub(crate) fn check_streams(
     Err(IngestError::Streams(node.to_owned()))
 }
 
-/// The record that a source ships.
+/// Decodes a shipped record, and checks that it is complete, matches its frame, and is of a kind
+/// that `source` may send.
 pub(crate) fn decode(source: &str, frame: &Framed) -> Result<Record, IngestError> {
     let record = Record::decode(&frame.bytes).map_err(|error| IngestError::Malformed {
         source_name: source.to_owned(),
@@ -43,7 +45,8 @@ pub(crate) fn decode(source: &str, frame: &Framed) -> Result<Record, IngestError
             error,
         });
     }
-    // C6: what the control plane did, only its own nodes say, and what was asked here only the lake.
+    // C6: only control-plane nodes may send control events, and only the lake may send query and
+    // retention records.
     let is_theirs = match record.body {
         Body::ControlEvent(_) => source.starts_with(CONTROL_PLANE_PREFIX),
         Body::Question(_) | Body::Retention(_) => source.starts_with(LAKE_PREFIX),

@@ -1,5 +1,5 @@
-//! The actions of the table's log: each as the lake writes it, and whether one that is there is so. Readers believe every
-//! field of them.
+//! Builds Delta log actions, and checks that stored actions are exactly as the lake writes them.
+//! Readers trust every field of an action.
 
 use arrow::datatypes::{DataType, Fields, TimeUnit};
 use arrow::error::ArrowError;
@@ -12,12 +12,13 @@ use crate::table::{DataFile, Position};
 
 /// The tag of an add action that holds the file's SHA-256.
 pub(crate) const SHA256_TAG: &str = "writ.sha256";
-/// The tag of an add action that says how long the canonical bytes of the file's records are together.
+/// The tag of an add action that holds the total length of the canonical bytes of the file's
+/// records.
 pub(crate) const RECORD_BYTES_TAG: &str = "writ.record_bytes";
-/// The one that says how long its long values are, where it has any.
+/// The tag of an add action that holds the sizes of the file's long values, if it has any.
 const LONG_TAG: &str = "writ.long_bytes";
 
-/// The action that makes a file visible.
+/// Returns the add action that makes a file visible.
 pub(crate) fn add(listed: &Listed, millis: i64, data_change: bool) -> Value {
     let Listed { file, sha256 } = listed;
     let mut tags = json!({ SHA256_TAG: sha256 });
@@ -38,7 +39,7 @@ pub(crate) fn add(listed: &Listed, millis: i64, data_change: bool) -> Value {
     } })
 }
 
-/// The action that takes a file away; `data_change`: its records go with it.
+/// Returns the remove action for a file. `data_change` is true if its records leave the table too.
 pub(crate) fn remove(file: &DataFile, millis: i64, data_change: bool) -> Value {
     json!({ "remove": {
         "path": file.path,
@@ -50,12 +51,12 @@ pub(crate) fn remove(file: &DataFile, millis: i64, data_change: bool) -> Value {
     } })
 }
 
-/// What readers and writers of the table have to know: no more than the first ones did.
+/// Returns the protocol action, which requires only the basic Delta reader and writer features.
 pub(crate) fn protocol() -> Value {
     json!({ "minReaderVersion": 1, "minWriterVersion": 2 })
 }
 
-/// The table's columns as Delta has them.
+/// Returns the Delta schema for a column version.
 fn schema(version: u32) -> Result<Value, ArrowError> {
     struct_type(columns::schema_of(version).fields())
 }
@@ -108,7 +109,7 @@ pub(crate) fn create_table(id: &str, millis: i64) -> Result<[Value; 3], ArrowErr
     ])
 }
 
-/// What the table is, with the columns of today.
+/// Returns the table metadata with the current schema.
 pub(crate) fn with_new_columns(metadata: &Value) -> Result<Value, ArrowError> {
     let mut metadata = metadata.clone();
     metadata["schemaString"] = schema(columns::VERSION)?.to_string().into();
@@ -120,16 +121,16 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Vec<Value>, String> {
     let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
     let action = |line: &str| {
         let action: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
-        // Of a field that is there twice, one reader takes the first and another the last.
+        // Reject duplicate keys: some readers take the first, others the last.
         if letters(line) != letters(&action.to_string()) {
-            return Err("it says something twice, or in other words than the lake".to_owned());
+            return Err("it has a duplicate field, or is not serialized as the lake writes it".to_owned());
         }
         Ok(action)
     };
     text.lines().filter(|line| !line.is_empty()).map(action).collect()
 }
 
-/// How often each byte is there, white space apart: the same for the same fields in another order.
+/// Counts each byte value, ignoring white space. The result does not depend on the order of fields.
 fn letters(text: &str) -> [usize; 256] {
     let mut counts = [0; 256];
     for byte in text.bytes().filter(|byte| !byte.is_ascii_whitespace()) {
@@ -140,7 +141,8 @@ fn letters(text: &str) -> [usize; 256] {
     counts
 }
 
-/// Readers believe every field of an action (statistics, values of partitions): so each is as the lake writes it (L2).
+/// Checks that an action equals the one the lake would write (L2). Readers trust every field,
+/// including statistics and partition values.
 pub(crate) fn as_written(found: &Value, written: &Value) -> Result<(), String> {
     if found == written {
         return Ok(());
@@ -152,18 +154,18 @@ pub(crate) fn as_written(found: &Value, written: &Value) -> Result<(), String> {
     Err(format!("`{field}` of its file is not what the lake wrote"))
 }
 
-/// The one field of an action that only its writer knows.
+/// Returns an action's timestamp, the only field that a verifier cannot recompute.
 pub(crate) fn moment(action: &Value, field: &str) -> i64 {
     action.get(field).and_then(Value::as_i64).unwrap_or_default()
 }
 
-/// The one action of this kind.
+/// Returns the action of this kind, if there is exactly one.
 fn one<'a>(actions: &'a [Value], kind: &str) -> Option<&'a Value> {
     let mut found = actions.iter().filter_map(|action| action.get(kind));
     found.next().filter(|_| found.next().is_none())
 }
 
-/// An error where there is an action of another kind than these.
+/// Fails if any action is of a kind that is not in `known`.
 pub(crate) fn only(actions: &[Value], known: &[&str]) -> Result<(), String> {
     let kinds = actions.iter().filter_map(Value::as_object).flat_map(|action| action.keys());
     match kinds.into_iter().find(|kind| !known.contains(&kind.as_str())) {
@@ -172,27 +174,28 @@ pub(crate) fn only(actions: &[Value], known: &[&str]) -> Result<(), String> {
     }
 }
 
-/// What the first commit says that the table is.
+/// Returns the table metadata in the first commit.
 pub(crate) fn table_of(actions: &[Value]) -> Result<&Value, String> {
     only(actions, &["protocol", "metaData", "commitInfo"])?;
     let (Some(protocol), Some(metadata)) = (one(actions, "protocol"), one(actions, "metaData"))
     else {
-        return Err("it does not say once what the table is".to_owned());
+        return Err("it must have exactly one protocol and one metaData action".to_owned());
     };
     as_written(protocol, &self::protocol())?;
     Ok(metadata)
 }
 
-/// What a later commit says that the table is, where it says so: then it says nothing else.
+/// Returns the table metadata in a later commit, if any. Such a commit must change nothing else.
 pub(crate) fn changed_table(actions: &[Value]) -> Result<Option<&Value>, String> {
     if !actions.iter().any(|action| action.get("metaData").is_some()) {
         return Ok(None);
     }
     only(actions, &["metaData", "commitInfo"])?;
-    one(actions, "metaData").map(Some).ok_or_else(|| "it says twice what the table is".to_owned())
+    one(actions, "metaData").map(Some).ok_or_else(|| "it has more than one metaData action".to_owned())
 }
 
-/// The version of a table's columns. Everything else about it must be plain, apart from its names.
+/// Returns the column version of the table metadata. Fails if the table has partitions,
+/// configuration or format options.
 pub(crate) fn version_of(metadata: &Value) -> Result<u32, String> {
     let of = |field: &str| metadata.get(field).cloned().unwrap_or_default();
     let plain = json!({
@@ -210,7 +213,8 @@ pub(crate) fn version_of(metadata: &Value) -> Result<u32, String> {
     version.ok_or_else(|| "its schema is not the lake's".to_owned())
 }
 
-/// Each source's application sequence must be where its chain is: appends are idempotent by it (L1).
+/// Checks that each source's `txn` version equals its chain's sequence number. This makes appends
+/// idempotent (L1).
 pub(crate) fn check_sequences(position: &Position, actions: &[Value]) -> Result<(), String> {
     let mut said: Vec<(&str, u64)> = actions
         .iter()
@@ -222,15 +226,15 @@ pub(crate) fn check_sequences(position: &Position, actions: &[Value]) -> Result<
     if said.into_iter().eq(heads) {
         Ok(())
     } else {
-        Err("its txn actions disagree with where it says the lake is".to_owned())
+        Err("its txn actions disagree with the lake position that it records".to_owned())
     }
 }
 
-/// The file that an add action makes visible, with columns of this version.
+/// Returns the file that an add action makes visible. `schema` is its column version.
 pub(crate) fn data_file(add: &Value, schema: u32) -> Result<Listed, String> {
     let path = add.get("path").and_then(Value::as_str).ok_or("its file has no path")?;
     let (first, count) =
-        parse_name(path).ok_or_else(|| format!("`{path}` is not a file of a lake"))?;
+        parse_name(path).ok_or_else(|| format!("`{path}` is not a valid data file name"))?;
     if add.get("deletionVector").is_some_and(|vector| !vector.is_null()) {
         return Err("a deletion vector hides records of its file".to_owned());
     }

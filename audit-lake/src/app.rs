@@ -30,59 +30,61 @@ use crate::storage::{Lake, StorageConfig};
 use crate::workers::{Roster, Team};
 use crate::{grpc, listen, metrics, pg, tls};
 
-/// Why a lake does not start.
+/// An error that prevents the lake from starting.
 pub type StartError = LakeError;
 
-/// The directory of tables and checkpoints below the data directory: what `writ audit verify` reads.
+/// The directory of tables and checkpoints, relative to the data directory. `writ audit verify`
+/// reads it.
 pub const TABLES_DIRECTORY: &str = "tables";
-/// What only the lake itself writes, below the data directory.
+/// The directory that only the lake itself may write, relative to the data directory.
 const KEYS_DIRECTORY: &str = "keys";
-/// The checkpoint key below the data directory; its public half is beside it with `.pub`.
+/// The checkpoint key file, relative to the data directory. The public key is next to it, with the
+/// extension `.pub`.
 pub const CHECKPOINT_KEY_FILE: &str = "keys/checkpoint.key";
-/// Orders to end sessions that wait for the sessions to see them.
+/// The maximum number of queued commands to end sessions.
 const END_SESSIONS_MAX: usize = 256;
 
-/// Everything that a lake is told.
+/// The lake's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The lake's name, as enrolled.
     pub name: String,
     /// Holds the tables, the keys and the certificate.
     pub data_dir: PathBuf,
-    /// The bucket that the lake lies in; `None`: it lies in the data directory alone.
+    /// The bucket that stores the lake. With `None`, the lake is stored only in the data directory.
     pub bucket: Option<Arc<Bucket>>,
-    /// Where records come in (gRPC, mTLS).
+    /// The listen address for ingest (gRPC, mTLS).
     pub ingest_listen: SocketAddr,
-    /// Where auditors connect (PostgreSQL protocol, TLS).
+    /// The listen address for auditors (PostgreSQL protocol, TLS).
     pub sql_listen: SocketAddr,
-    /// Where metrics and health are; `None`: nowhere.
+    /// The listen address for metrics and health checks. `None` disables them.
     pub metrics_listen: Option<SocketAddr>,
-    /// Names and addresses that clients reach it under, for its certificate.
+    /// The host names and addresses to put in the lake's certificate.
     pub host_names: Vec<String>,
     /// `https://host:port` of the control plane.
     pub control_plane: String,
     /// The control plane's CA certificate, PEM.
     pub ca_file: PathBuf,
-    /// Needed once, at the first start.
+    /// The join token, needed only at the first start.
     pub join_token: Option<String>,
-    /// How often to commit and to seal.
+    /// The commit and checkpoint intervals.
     pub cadence: Cadence,
-    /// How long records stay.
+    /// The retention rule for records.
     pub retention: Retention,
-    /// The workers that large questions are spread over.
+    /// The workers across which large queries are distributed.
     pub workers: Team,
 }
 
-/// What the outside world supplies.
+/// The lake's external dependencies.
 #[derive(Clone)]
 pub struct Ports {
-    /// What time it is.
+    /// The wall clock.
     pub clock: Clock,
-    /// Where auditors' SQL runs.
+    /// The host that runs auditors' SQL.
     pub sql: SqlHost,
 }
 
-/// A serving lake. Dropping it stops it without order; [`Running::shutdown`] stops it in order.
+/// A running lake. Dropping it stops the lake abruptly; [`Running::shutdown`] stops it gracefully.
 pub struct Running {
     ingest_address: SocketAddr,
     sql_address: SocketAddr,
@@ -111,7 +113,7 @@ impl Drop for Running {
     }
 }
 
-/// Starts a lake; returns when both ports serve.
+/// Starts a lake, and returns once both ports are serving.
 pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> {
     // Another part of the same process may have installed it already: the same one.
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -173,7 +175,7 @@ fn node_config(config: &Config) -> NodeConfig {
 }
 
 impl Config {
-    /// Where and how this lake keeps its files.
+    /// Returns the lake's storage configuration.
     #[must_use]
     pub fn storage(&self) -> StorageConfig {
         let directory = self.data_dir.join(TABLES_DIRECTORY);
@@ -204,11 +206,12 @@ pub(crate) fn address(
 }
 
 impl Running {
-    /// Keeps the process for SQL running, where there is one, and tells whoever runs SQL of its workers.
+    /// Supervises the SQL process, if there is one, and sends the worker roster to whichever
+    /// process runs SQL.
     fn run_sql(&self, engine: &SqlEngine, supervisor: Option<Supervisors>, team: Team) {
         let (rosters, roster) = watch::channel(Roster::default());
         let here = supervisor.is_none().then(|| Arc::clone(engine.workers()));
-        // Without workers that process needs no key.
+        // Without workers, the SQL process needs no private key.
         if !team.addresses.is_empty() {
             self.spawn(Roster::follow(team, &self.followed, move |roster| match &here {
                 Some(workers) => workers.set(roster),
@@ -269,19 +272,19 @@ impl Running {
         self.tasks.spawn(async move { stop.run_until_cancelled(task).await });
     }
 
-    /// Where records come in.
+    /// Returns the bound ingest address.
     #[must_use]
     pub fn ingest_address(&self) -> SocketAddr {
         self.ingest_address
     }
 
-    /// Where auditors connect.
+    /// Returns the bound SQL address.
     #[must_use]
     pub fn sql_address(&self) -> SocketAddr {
         self.sql_address
     }
 
-    /// Where metrics and health are.
+    /// Returns the bound address for metrics and health checks.
     #[must_use]
     pub fn metrics_address(&self) -> Option<SocketAddr> {
         self.metrics_address
@@ -293,13 +296,13 @@ impl Running {
         self.public_key
     }
 
-    /// The numbers at this moment, for metrics and health.
+    /// Returns the current status, for metrics and health checks.
     #[must_use]
     pub fn status(&self) -> Option<LakeStatus> {
         self.lake.as_ref().map(Lake::status)
     }
 
-    /// Whether a configuration is in force: before that nobody can log in.
+    /// Returns true once the lake has a configuration. Nobody can log in before that.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.followed.config.borrow().epoch.0 > 0
@@ -310,7 +313,8 @@ impl Running {
         self.tasks.wait().await;
     }
 
-    /// Returns when another lake has taken this one's place in the bucket, with what to tell the operator.
+    /// Waits until another lake has taken over the bucket, and returns the error to show the
+    /// operator.
     pub async fn superseded(&self) -> StoreError {
         match &self.lake {
             Some(lake) => lake.superseded().await,
@@ -318,7 +322,8 @@ impl Running {
         }
     }
 
-    /// Stops in order: takes nothing more, acknowledges what it has, commits and seals it.
+    /// Stops gracefully: stops accepting records, then acknowledges, commits and seals those
+    /// already received.
     pub async fn shutdown(mut self) -> Result<(), LakeError> {
         self.stop.cancel();
         self.tasks.wait().await;
@@ -344,7 +349,7 @@ async fn end_sessions_on_command(
     end_sessions: broadcast::Sender<PrincipalId>,
 ) {
     while let Some(command) = commands.recv().await {
-        // What operators ask of edges is not asked of a lake.
+        // The other commands apply only to edges.
         let NodeCommand::EndSessions(principal) = command else { continue };
         // No session is there: nothing to end.
         let _none = end_sessions.send(principal);

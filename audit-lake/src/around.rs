@@ -1,4 +1,5 @@
-//! Steps of a plan that hand on the rows of their input as they are, and only change how it is run.
+//! Plan nodes that pass their input's rows through unchanged, and change only how the input is
+//! executed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,21 +18,22 @@ use datafusion::physical_plan::{
     PlanProperties, ReplaceChildrenOptions, StatisticsArgs,
 };
 
-/// How an input is run.
+/// A strategy for executing the input of a pass-through node.
 pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
-    /// What the step is called in a plan.
+    /// The node's name in a plan.
     const NAME: &'static str;
-    /// Whether the steps above it are not told how its rows are ordered, and which of their columns are constant or equal.
+    /// If true, hides the input's ordering, constants and column equivalences from the nodes above.
     const IS_OPAQUE: bool = false;
-    /// Whether filters go on to its input: by them, what a join learns of its keys while it runs reaches the files.
+    /// If true, filters are pushed down to the input. This is how a join's dynamic filters reach
+    /// the file scans.
     const PASSES_FILTERS: bool = true;
 
-    /// Filters of its own that it offers to its input.
+    /// Returns additional filters to push down to the input.
     fn filters(&self) -> Vec<Arc<dyn PhysicalExpr>> {
         Vec::new()
     }
 
-    /// The rows of one partition.
+    /// Executes one partition of the input.
     fn run(
         &self,
         input: &dyn ExecutionPlan,
@@ -41,7 +43,7 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
         input.execute(partition, context)
     }
 
-    /// `input`, run in this way.
+    /// Wraps `input` in a node that executes it with this strategy.
     fn around(self, input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
         let mut properties = Arc::clone(input.properties());
         if Self::IS_OPAQUE {
@@ -52,7 +54,7 @@ pub(crate) trait Way: Clone + fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// Such a step.
+/// A pass-through node that executes its input with the strategy `W`.
 #[derive(Debug)]
 pub(crate) struct Around<W> {
     input: Arc<dyn ExecutionPlan>,
@@ -91,7 +93,8 @@ impl<W: Way> ExecutionPlan for Around<W> {
         vec![ChildStats::At(partition)]
     }
 
-    /// Those of its input: without them a join above it would gather whichever side is named first.
+    /// Returns the input's statistics. Without them, a join above would always build on its first
+    /// side.
     fn statistics_from_inputs(
         &self,
         inputs: &[Arc<Statistics>],

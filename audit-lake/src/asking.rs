@@ -1,19 +1,21 @@
-//! Whether a statement reads the lake. Nobody else can know: whoever reads what a client says, in place of what is planned, will one day
-//! understand it otherwise. So each scan of the lake's files says it to the session that it is for.
+//! Detects whether a statement reads the lake.
+//!
+//! Inspecting the client's SQL could disagree with what is planned, so each scan of the lake's
+//! files sets a flag in its session instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use datafusion::prelude::SessionConfig;
 
-/// Noted by all scans of one session.
+/// A per-session flag that every scan of the lake sets.
 #[derive(Debug, Default)]
 pub(crate) struct Asking(AtomicBool);
 
 impl Asking {
-    /// A session of this configuration reads the lake, or will.
+    /// Notes that the session with this configuration reads the lake, or is about to.
     pub(crate) fn note(config: &SessionConfig) {
-        // The lake's own queries are nobody's question.
+        // The lake's internal queries have no flag, and are not recorded.
         if let Some(asking) = config.get_extension::<Self>() {
             asking.set();
         }
@@ -23,14 +25,14 @@ impl Asking {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Has the sessions of this configuration say it here.
+    /// Installs a new flag in the configuration, and returns it.
     pub(crate) fn of(config: &mut SessionConfig) -> Arc<Self> {
         let asking = Arc::<Self>::default();
         config.set_extension(Arc::clone(&asking));
         asking
     }
 
-    /// Whether it was noted since this was asked last.
+    /// Clears the flag, and returns true if it was set.
     pub(crate) fn take(&self) -> bool {
         self.0.swap(false, Ordering::Relaxed)
     }

@@ -1,4 +1,5 @@
-//! How many rows a statement works on at once: few where they may be long, and many where nothing in it can get long.
+//! Chooses a statement's batch size: small if its rows may be long, and large if no value can be
+//! long.
 
 use std::sync::Arc;
 
@@ -16,17 +17,18 @@ use crate::bounded::{Bounds, ROWS_AT_ONCE};
 use crate::long::Long;
 use crate::provider::Files;
 
-/// So many where the statement has no long value or constant, and makes none.
+/// The batch size for a statement that neither reads nor produces long values, and has no long
+/// constants.
 const MANY_ROWS: usize = 8_192;
-/// A constant of more bytes is long.
+/// The size above which a constant counts as long.
 const CONSTANT_BYTES_MAX: usize = 1_024;
 
-/// Runs its input as a session does that works on another number of rows at once.
+/// Executes its input in the task context of a session with a different batch size.
 #[derive(Debug, Clone)]
 pub(crate) struct AtOnce(Arc<TaskContext>);
 
 impl AtOnce {
-    /// As this session does.
+    /// Uses the task context of this session.
     pub(crate) fn of(state: &SessionState) -> Self {
         Self(state.task_ctx())
     }
@@ -49,7 +51,7 @@ impl Way for AtOnce {
     }
 }
 
-/// How many rows that is for `plan`, in a session that takes so many as a `rule`.
+/// Returns the batch size for `plan`, in a session whose default batch size is `rule`.
 pub(crate) fn rows(plan: &LogicalPlan, rule: usize) -> Result<usize> {
     let long = long_values(plan)?;
     if !long.is_none() || rule != ROWS_AT_ONCE {
@@ -72,7 +74,7 @@ pub(crate) fn rows(plan: &LogicalPlan, rule: usize) -> Result<usize> {
     Ok(if has_long { rule } else { MANY_ROWS })
 }
 
-/// Those that a plan may read.
+/// Returns the sizes of the long values that a plan may read.
 fn long_values(plan: &LogicalPlan) -> Result<Long> {
     let mut long = Long::default();
     plan.apply_with_subqueries(|node| {

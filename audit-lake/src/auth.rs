@@ -1,4 +1,5 @@
-//! Who may read the lake: holders of a valid token, and so much as the followed configuration says at that moment.
+//! Authenticates readers of the lake by token, and limits them to the scope that the current
+//! configuration grants.
 
 use std::sync::Arc;
 
@@ -11,44 +12,44 @@ use writ_proto::token::{Audience, TokenError, TokenVerifier};
 use crate::pg::{AuthError, Authenticator, Identity};
 use crate::scope::{OF_ENVIRONMENT, READER_GROUPS, Reach, Scope};
 
-/// How old the configuration may get before nobody reads any more: it may have been said meanwhile who may not.
+/// The maximum age of the configuration. Beyond it all reads are refused, because access may have
+/// been revoked in the meantime.
 pub(crate) const CONFIGURATION_AGE_MAX: DurationMs = DurationMs::from_seconds(3_600);
 
 /// Checks tokens against the followed configuration.
 pub(crate) struct TokenAuthenticator {
     pub(crate) config: watch::Receiver<Arc<EdgeConfig>>,
-    /// When the control plane was last heard.
+    /// The time of the last contact with the control plane.
     pub(crate) last_heard: watch::Receiver<Heard>,
-    /// That this lake is out of the fleet: it hears no more who may read.
+    /// Set once this lake is removed from the fleet, after which it gets no more access updates.
     pub(crate) removed: watch::Receiver<Option<Removal>>,
 }
 
 impl TokenAuthenticator {
-    /// One that goes by what is followed.
+    /// Creates an authenticator that uses the followed configuration.
     pub(crate) fn of(followed: &Followed) -> Self {
         let Followed { config, last_heard, removed, .. } = followed;
         Self { config: config.clone(), last_heard: last_heard.clone(), removed: removed.clone() }
     }
 
-    /// The configuration, where it is fresh enough to decide by.
+    /// Returns the configuration, if it is fresh enough to authorize readers.
     pub(crate) fn current(&self, now: Timestamp) -> Result<Arc<EdgeConfig>, AuthError> {
         if let Some(removal) = *self.removed.borrow() {
             let text = format!(
-                "this lake serves nobody any more: {removal}; whoever runs it reads in its log how it comes back"
+                "this lake no longer accepts queries: {removal}; its log tells the operator how to restore it"
             );
             return Err(AuthError::NotAllowed(text));
         }
         let config = Arc::clone(&self.config.borrow());
         if config.epoch.0 == 0 {
             let text = "the lake has no configuration yet and cannot check tokens; \
-                        check that it reaches its control plane";
+                        check its connection to the control plane";
             return Err(AuthError::NotAllowed(text.to_owned()));
         }
         let age = now.since(self.last_heard.borrow().by(now));
         if age > CONFIGURATION_AGE_MAX {
             let text = format!(
-                "the lake has not heard from its control plane for {} minutes and cannot know who may still read; \
-                 check that it reaches it",
+                "the lake has not heard from its control plane for {} minutes and cannot check access; check its connection to the control plane",
                 age.0 / 60_000
             );
             return Err(AuthError::NotAllowed(text));
@@ -69,9 +70,9 @@ impl Authenticator for TokenAuthenticator {
         let token = token.map_err(refused)?;
         let id = token.principal();
         if user != id.to_string() && user != id.name() {
-            // It may be the token, given in the wrong place.
+            // Truncate the user name: it may be the token, passed in the wrong field.
             let text =
-                format!("this token is {id}'s; connect as {} or {id}, not `{user:.63}`", id.name());
+                format!("this token belongs to {id}; connect as {} or {id}, not `{user:.63}`", id.name());
             return Err(AuthError::BadToken(text));
         }
         let scope = scope(token.actor(), &config)?;
@@ -81,13 +82,14 @@ impl Authenticator for TokenAuthenticator {
     fn still_reads(&self, identity: &Identity, now: Timestamp) -> Result<(), AuthError> {
         let config = self.current(now)?;
         let Identity { token, scope: begun_with } = identity;
-        // C6: no more is read with a token that has ended, with its time too, or by whoever left the group.
+        // C6: reading stops when the token is revoked or expires, or when the reader leaves the
+        // group.
         token.holds(&*config, now).map_err(refused)?;
         let actor = config.actor(token.principal()).map_err(TokenError::Actor).map_err(refused)?;
         if scope(&actor, &config)?.covers(begun_with) {
             return Ok(());
         }
-        let text = "you may read less than when you logged in; connect again";
+        let text = "your access was reduced after you logged in; reconnect";
         Err(AuthError::NotAllowed(text.to_owned()))
     }
 }
@@ -99,15 +101,15 @@ fn refused(error: TokenError) -> AuthError {
     }
 }
 
-/// What somebody reads. An agent reads only what everyone whom it acts for may read too.
+/// Returns the scope that an actor may read. An agent may read only what every principal in its
+/// chain may read.
 fn scope(actor: &Actor, config: &EdgeConfig) -> Result<Scope, AuthError> {
     let all = std::iter::once(&actor.principal).chain(&actor.chain);
     let limited = all.filter_map(|principal| Some((principal, Reach::of(principal, config)?)));
     let checked = limited.map(|(principal, reach)| match reach.is_empty() {
         false => Ok(reach),
         true => Err(AuthError::NotAllowed(format!(
-            "{0} is in none of the groups {1} and {OF_ENVIRONMENT}ENVIRONMENT that read this, and owns no database; an administrator can \
-             change that with `writ identities groups {0} auditors`, naming all groups that they are to have",
+            "{0} is in none of the groups that may read the lake ({1}, {OF_ENVIRONMENT}ENVIRONMENT) and owns no database; an administrator can grant access with `writ identities groups {0} auditors`, listing all groups to keep",
             principal.id,
             READER_GROUPS.join(", ")
         ))),
@@ -129,7 +131,7 @@ mod tests {
         Timestamp(NOW.0 + seconds * 1_000_000)
     }
 
-    /// Erin, an auditor, and who decides on her.
+    /// A fixture with an auditor, Erin, and an authenticator.
     struct World {
         config: watch::Sender<Arc<EdgeConfig>>,
         heard: watch::Sender<Heard>,
@@ -170,7 +172,7 @@ mod tests {
             Self { config, heard, removed, authenticator, token }
         }
 
-        /// The control plane says something else about Erin.
+        /// Changes Erin's principal in the configuration.
         fn change(&self, change: impl Fn(&mut Principal)) {
             self.config.send_modify(|config| {
                 Arc::make_mut(config).principals.values_mut().for_each(&change);
@@ -192,7 +194,7 @@ mod tests {
 
         world.change(|erin| erin.groups.clear());
         let refused = reads().expect_err("no auditor any more").to_string();
-        assert!(refused.contains("you may read less"), "{refused}");
+        assert!(refused.contains("your access was reduced"), "{refused}");
         world.change(|erin| erin.groups = ["admins".parse().expect("a group")].into());
         assert_eq!(reads(), Ok(()), "the other group reads too");
 
@@ -224,7 +226,7 @@ mod tests {
         assert_eq!(reads(&of_two), Ok(()));
         groups(&["auditors-prod", "dba"]);
         let refused = reads(&of_two).expect_err("it shows more");
-        assert!(refused.to_string().contains("you may read less"), "{refused}");
+        assert!(refused.to_string().contains("your access was reduced"), "{refused}");
         let of_one = log_in().expect("an auditor of one");
         owns(&["shop", "crm"]);
         assert_eq!(reads(&of_one), Ok(()), "who may read more goes on");

@@ -1,6 +1,8 @@
-//! Tables of which somebody reads a part. The engine is free to evaluate a reader's expressions on any row that it comes across, and an
-//! error, a count of rows or a plan would tell of it. So the rows that are not theirs are taken out in a plan of its own, into which the
-//! engine does not look, and of the reader's expressions only those get there that cannot tell anything.
+//! Security barriers for tables that a reader may see only in part.
+//!
+//! DataFusion may evaluate a reader's expressions on any row, and an error, a row count or a plan
+//! could then leak that row. Hidden rows are therefore filtered out in a separate plan that the
+//! optimizer cannot see into. Only leakproof predicates are pushed into that plan.
 
 use std::fmt;
 use std::sync::Arc;
@@ -31,16 +33,16 @@ use datafusion::physical_plan::{
 
 use crate::dialect::optimizer::physical::hinted;
 
-/// Columns that list names, and are asked whether they have one.
+/// The columns that hold lists of names, and may be searched behind the barrier.
 const LISTS: [&str; 4] = ["statement_kinds", "on_behalf_of", "relations_read", "relations_written"];
-/// The longest pattern that is looked for in them, in bytes.
+/// The maximum length of a search pattern for those columns, in bytes.
 const PATTERN_BYTES_MAX: usize = 128;
-/// How much a reader's conditions may do behind the barrier, in comparisons, and what a search counts as. With more, the time that they take
-/// where somebody else's row meets a guess would stand out.
+/// The cost budget for a reader's predicates behind the barrier, in comparisons. A search costs
+/// `SEARCH_WORK`. With a larger budget, timing could reveal that a hidden row matches a guess.
 const WORK_MAX: usize = 64;
 const SEARCH_WORK: usize = 16;
 
-/// A table that shows the rows of one plan, and nothing else of it.
+/// A table that exposes the rows of a plan and nothing else about it.
 #[derive(Debug)]
 pub(crate) struct Barrier(ViewTable);
 
@@ -49,7 +51,7 @@ impl Barrier {
         Self(ViewTable::new(plan, None))
     }
 
-    /// What is behind it.
+    /// Returns the plan behind the barrier.
     pub(crate) fn plan(&self) -> &LogicalPlan {
         self.0.logical_plan()
     }
@@ -87,18 +89,18 @@ impl TableProvider for Barrier {
         let filters = let_in(filters, &self.schema());
         let state = state.as_any().downcast_ref::<SessionState>();
         let mut state = state.cloned().ok_or_else(|| {
-            DataFusionError::Internal("a session of another kind reads the lake".to_owned())
+            DataFusionError::Internal("unexpected session type in a scan of the lake".to_owned())
         })?;
-        // Times get the session's zone outside.
+        // Timestamps are converted to the session's time zone outside the barrier.
         state.config_mut().options_mut().execution.time_zone = None;
-        // Nobody outside has weighed the sides of these joins.
+        // The outer optimizer has not chosen build sides for these joins.
         state.config_mut().options_mut().optimizer.join_reordering = true;
         let behind = self.0.scan(&state, projection, &filters, limit).await?;
         Ok(Arc::new(BarrierExec { behind, hints: Vec::new() }))
     }
 }
 
-/// The conditions that go behind the barrier, the cheapest first.
+/// Returns the predicates to push behind the barrier, cheapest first.
 fn let_in(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
     let mut all: Vec<_> = filters.iter().filter_map(|it| Some((work(it, schema)?, it))).collect();
     all.sort_by_key(|(work, _)| *work);
@@ -109,15 +111,16 @@ fn let_in(filters: &[Expr], schema: &SchemaRef) -> Vec<Expr> {
     within.collect()
 }
 
-/// What an expression takes that has a value for each row, whatever is in it: comparisons of columns with constants, and searches for names in
-/// lists. `None`: it is something else, and could tell of a row.
+/// Returns the cost of a leakproof expression: a comparison of columns and constants, or a search
+/// for a name in a list. These cannot fail on any row. Returns `None` for any other expression,
+/// which could leak a row.
 fn work(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
     use Operator::{RegexMatch, RegexNotMatch};
     let all =
         |parts: &[&Expr]| parts.iter().try_fold(1, |sum, part| Some(sum + work(part, schema)?));
     match filter {
         Expr::Column(_) | Expr::Literal(..) => Some(0),
-        // That it is well formed was seen when it was read.
+        // The pattern was already validated during parsing.
         Expr::BinaryExpr(BinaryExpr { left, op: RegexMatch | RegexNotMatch, right }) => {
             search(left, right, "_,|()^$")
         }
@@ -145,14 +148,16 @@ fn work(filter: &Expr, schema: &SchemaRef) -> Option<usize> {
     }
 }
 
-/// Of a list, by a short pattern of letters, digits and these `signs`: it neither fails nor takes long.
+/// Returns the cost of searching a list column for a short pattern of letters, digits and `signs`.
+/// Such a search can neither fail nor be slow.
 fn search(list: &Expr, pattern: &Expr, signs: &str) -> Option<usize> {
     let pattern = pattern.as_literal()?.try_as_str()?.filter(|it| it.len() <= PATTERN_BYTES_MAX)?;
     let is_plain = pattern.chars().all(|it| it.is_alphanumeric() || signs.contains(it));
     (is_plain && LISTS.contains(&list.try_as_col()?.name())).then_some(SEARCH_WORK)
 }
 
-/// What a sort or a join finds out while it runs compares its keys with values. That tells nothing either, where these keys are columns.
+/// Returns true for a dynamic filter of a sort or join whose keys are plain columns. It only
+/// compares them with values, so it is leakproof.
 fn is_hint_of_columns(filter: &Arc<dyn PhysicalExpr>) -> bool {
     filter.is::<DynamicFilterPhysicalExpr>()
         && filter.children().iter().all(|key| key.is::<Column>())
@@ -167,11 +172,13 @@ fn compares(op: Operator) -> bool {
     matches!(op, And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom)
 }
 
-/// Runs the plan behind a barrier. To the engine it is a source of rows like a file: without inputs, statistics or metrics.
+/// Executes the plan behind a barrier. DataFusion sees a leaf node with no inputs, statistics or
+/// metrics.
 #[derive(Debug)]
 struct BarrierExec {
     behind: Arc<dyn ExecutionPlan>,
-    /// Those that it has passed on: a join makes its hint only for somebody who has taken it.
+    /// The dynamic filters that were pushed into the plan. A join computes its filter only if some
+    /// node holds it.
     hints: Vec<Arc<dyn PhysicalExpr>>,
 }
 

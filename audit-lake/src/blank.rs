@@ -1,5 +1,7 @@
-//! Columns of texts that are all empty. Arrow gives them an address that leads nowhere, where C's `memcmp` is slow even for no bytes on
-//! processors with AVX-512. Most of the lake's rows have several such texts.
+//! A workaround for string columns whose values are all empty.
+//!
+//! Arrow gives such a column a dangling buffer pointer, on which `memcmp` is slow on AVX-512
+//! processors, even for zero bytes. Most of the lake's rows have several empty strings.
 
 use std::sync::Arc;
 
@@ -7,7 +9,7 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArr
 use arrow::buffer::Buffer;
 use arrow::error::ArrowError;
 
-/// The same rows, where such columns have one byte that no text uses.
+/// Returns the same rows, with a one-byte unused buffer behind each all-empty string column.
 pub(crate) fn with_addresses(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let column = |column: &ArrayRef| -> Result<ArrayRef, ArrowError> {
         let Some(texts) = column.as_string_opt::<i32>().filter(|texts| texts.values().is_empty())

@@ -1,6 +1,8 @@
-//! How long the results of functions may get. A sort or a join asks for its memory, a function takes it: `repeat('x', 2000000000)` would
-//! end the process, with everybody's sessions. So a call says before it runs how long its result can be, and what is made of several
-//! texts is measured.
+//! Limits the size of function results.
+//!
+//! Sorts and joins reserve memory from the pool, but functions allocate directly: `repeat('x',
+//! 2000000000)` would kill the process and all its sessions. Each call is therefore checked against
+//! a limit before it runs, and concatenated strings are measured afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,14 +24,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::dialect::functions;
 
-/// How many rows statements work on at once.
+/// The default batch size, in rows.
 pub(crate) const ROWS_AT_ONCE: usize = 2_048;
-/// What all calls of a statement together make for so many rows, in bytes.
+/// The limit on the results of all calls in a statement, in bytes per batch.
 const RESULTS_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// What the constants of a statement take in so many rows, in bytes.
+/// The limit on a statement's constants, in bytes per batch.
 const CONSTANTS_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Functions whose result is no longer than what it is made of, and those that the engine writes in another way before they run.
+/// Functions whose result is no longer than their arguments, or that DataFusion rewrites before
+/// execution.
 const SHORT: &[&str] = &[
     functions::PLAIN,
     "array_element",
@@ -52,12 +55,14 @@ const SHORT: &[&str] = &[
     "uuid",
 ];
 
-/// How many rows a statement works on at once whose text and values have so many bytes: each constant is there once for each row.
+/// Returns the batch size for a statement whose SQL and parameters total `bytes`. Each constant is
+/// repeated for every row of a batch.
 pub(crate) fn rows_at_once(bytes: usize) -> usize {
     (CONSTANTS_BYTES_MAX / bytes.max(1)).clamp(1, ROWS_AT_ONCE)
 }
 
-/// Bounds all calls of a plan. Stands after the rules that give calls their types.
+/// An analyzer rule that limits the result size of every call in a plan. It must run after type
+/// coercion.
 #[derive(Debug)]
 pub(crate) struct BoundResults;
 
@@ -91,7 +96,8 @@ impl AnalyzerRule for BoundResults {
     }
 }
 
-/// Which functions of a plan are bounded, and to how many bytes: for whoever knows its functions by their names alone.
+/// The byte limit of each bounded function in a plan, for a process that receives the plan's
+/// functions only by name.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Bounds(BTreeMap<String, usize>);
 
@@ -114,7 +120,7 @@ impl Bounds {
         self.0.is_empty()
     }
 
-    /// These functions as that plan has them.
+    /// Wraps `functions` with the limits that they have in the plan.
     pub(crate) fn around(
         &self,
         functions: impl Iterator<Item = Arc<ScalarUDF>>,
@@ -128,7 +134,7 @@ impl Bounds {
     }
 }
 
-/// What the expressions of a node are about.
+/// Returns the schema against which a node's expressions resolve.
 pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
     match &node.inputs()[..] {
         [] => node.schema().as_ref().clone(),
@@ -145,11 +151,11 @@ fn may_be_long(expr: &Expr, schema: &DFSchema) -> bool {
         Expr::BinaryExpr(BinaryExpr { op, .. }) => *op == Operator::StringConcat,
         _ => false,
     };
-    // Where the type is not known here, the expression is about rows of the query around it.
+    // An expression whose type is unknown here refers to the outer query.
     is_candidate && expr.get_type(schema).map_or(true, |kind| !is_short(&kind))
 }
 
-/// Whether all values of a type have the same few bytes.
+/// Returns true for a small fixed-width type.
 fn is_short(kind: &DataType) -> bool {
     kind.is_primitive() || matches!(kind, DataType::Boolean | DataType::Null)
 }
@@ -179,7 +185,7 @@ fn is_bound_twice(call: &ScalarFunction) -> bool {
     is_itself(call) && matches!(&call.args[..], [Expr::ScalarFunction(inner)] if is_itself(inner))
 }
 
-/// Stands around an operator, which cannot be bounded itself.
+/// An identity function that wraps an operator, because only functions can be bounded.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Itself(Signature);
 
@@ -196,7 +202,7 @@ impl ScalarUDFImpl for Itself {
         Self::NAME
     }
 
-    /// The column is called as it would be without this.
+    /// Keeps the column name of the wrapped expression.
     fn schema_name(&self, args: &[Expr]) -> Result<String> {
         Ok(args.iter().map(|arg| arg.schema_name().to_string()).collect())
     }
@@ -220,12 +226,13 @@ impl ScalarUDFImpl for Itself {
     }
 }
 
-/// A function whose results have so many bytes at most, for all rows that are worked on at once.
+/// A function with a limit on the size of its results per batch.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Bounded {
     call: Arc<ScalarUDF>,
     bytes_max: usize,
-    /// Keeps the list of a series from becoming a constant, which could be there for any rows: mostly it is made for one.
+    /// A volatile signature that prevents constant folding of a series. A constant is charged for a
+    /// whole batch, but a series is usually built for one row.
     unfolded: Option<Signature>,
 }
 
@@ -238,8 +245,7 @@ impl Bounded {
         let name =
             if [Itself::NAME, functions::GROWING].contains(&name) { "a function" } else { name };
         let text = format!(
-            "{name} makes texts or lists of {bytes} bytes for the rows that are worked on at once, {most} are the most here; ask for \
-             shorter ones, or for fewer in one statement"
+            "{name} would produce {bytes} bytes of strings or arrays per batch of rows, but the limit is {most}; use shorter values or fewer calls in one statement"
         );
         Err(DataFusionError::ResourcesExhausted(text))
     }
@@ -277,13 +283,14 @@ impl ScalarUDFImpl for Bounded {
             {
                 args.number_rows
             }
-            // Files without long values are read in larger parts than the others.
+            // Files without long values are read in larger batches than the others.
             _ => args.config_options.execution.batch_size.get().max(args.number_rows),
         };
         let result = match self.call.name() {
-            // These count while they make it.
+            // These enforce the limit while they build the result.
             functions::GROWING => functions::invoke(&args, self.bytes_max)?,
-            // The engine's that auditors can call make about as much as they are given.
+            // The DataFusion functions that auditors can call return about as many bytes as they
+            // receive.
             _ => {
                 self.check(
                     args.args.iter().map(|arg| bytes(arg, rows)).fold(0, usize::saturating_add),
@@ -296,7 +303,7 @@ impl ScalarUDFImpl for Bounded {
     }
 }
 
-/// How many bytes a value has in so many `rows`. A constant is there once for each.
+/// Returns the size of a value in a batch of `rows` rows. A constant counts once per row.
 fn bytes(value: &ColumnarValue, rows: usize) -> usize {
     match value {
         ColumnarValue::Array(array) => bytes_of(array),
@@ -304,7 +311,7 @@ fn bytes(value: &ColumnarValue, rows: usize) -> usize {
     }
 }
 
-/// How many bytes the values of an array have, which may be a part of a larger one.
+/// Returns the size in bytes of an array's values. The array may be a slice of a larger one.
 pub(crate) fn bytes_of(array: &dyn Array) -> usize {
     array.to_data().get_slice_memory_size().unwrap_or_else(|_| array.get_array_memory_size())
 }
@@ -318,7 +325,7 @@ mod tests {
     use super::*;
     use crate::sql::tests::empty;
 
-    /// Far more than anybody wants, and little enough to be seen where nobody refuses it.
+    /// A size far above any real need, but small enough to survive if nothing refuses it.
     const MANY: &str = "20000000";
 
     #[tokio::test]
@@ -336,7 +343,7 @@ mod tests {
                         assert!(bytes < 1024 * 1024, "{sql}: {bytes} bytes");
                         answered += 1;
                     }
-                    Err(error) if error.to_string().contains("worked on at once") => {
+                    Err(error) if error.to_string().contains("per batch of rows") => {
                         refused.push(name)
                     }
                     Err(_) => {}
@@ -359,7 +366,7 @@ mod tests {
         };
         engine.query(&series(3)).await.expect("three lists");
         let error = engine.query(&series(2_000)).await.expect_err("two thousand");
-        assert!(error.to_string().contains("worked on at once"), "{error}");
+        assert!(error.to_string().contains("per batch of rows"), "{error}");
     }
 
     #[tokio::test]
@@ -374,7 +381,7 @@ mod tests {
             let first = "s0 AS (SELECT 'a' AS x FROM generate_series(1, 3))";
             let sql = format!("WITH {first}{steps} SELECT sum(length(x)) FROM s24");
             let error = run(sql).await.expect_err(twice);
-            assert!(error.to_string().contains("worked on at once"), "{twice}: {error}");
+            assert!(error.to_string().contains("per batch of rows"), "{twice}: {error}");
         }
         let rows = "FROM generate_series(1, 5000) AS t(n)";
         for sql in [

@@ -1,5 +1,7 @@
-//! Older checkpoints, many in one file: `checkpoints/FIRST-LAST.jsonl`. Each line is one of them, and says what changed since the
-//! line before. What was signed is made again from that, so every signature still holds.
+//! Packs older checkpoints into bundles, `checkpoints/FIRST-LAST.jsonl`.
+//!
+//! Each line holds one checkpoint as a delta from the previous line. The signed bytes can be
+//! rebuilt from it, so every signature still verifies.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
@@ -16,11 +18,12 @@ use crate::error::StoreError;
 use crate::log;
 use crate::table::{file_error, sync};
 
-/// So many of the last checkpoints stay files of their own, for people who keep one elsewhere.
+/// The number of recent checkpoints that stay in separate files, so that people can copy one
+/// elsewhere.
 const SINGLES_KEPT: usize = 50;
-/// So many more are there before they are bundled.
+/// The number of additional checkpoint files that triggers bundling.
 const SINGLES_BUNDLED: usize = 200;
-/// A bundle takes no more once it has so many bytes.
+/// The size at which a bundle is closed, in bytes.
 const BUNDLE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// One checkpoint in a bundle.
@@ -30,11 +33,12 @@ struct Line {
     tree_size: u64,
     root: String,
     at_us: i64,
-    /// Those that are not as in the line before.
+    /// The source heads that changed since the previous line.
     heads: Vec<Head>,
     key: String,
     signature: String,
-    /// Only in the first line: of the others it is the same, and the hash is that of the line before.
+    /// Set only in the first line, like `previous`. Later lines have the same lake, and follow the
+    /// line before them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lake: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +50,8 @@ fn digest(text: &str) -> Option<[u8; 32]> {
 }
 
 impl Line {
-    /// `this` as it follows `before`; `None`: it does not, so a new bundle begins with it.
+    /// Encodes `this` as a delta from `before`. Returns `None` if it does not follow `before`, and
+    /// so must start a new bundle.
     fn of(before: Option<&Checkpoint>, this: &SignedCheckpoint) -> Option<Self> {
         let Checkpoint { lake, number, tree_size, root, heads, at, previous } = &this.content;
         let follows = |before: &Checkpoint| {
@@ -101,14 +106,15 @@ impl Line {
     }
 }
 
-/// The checkpoint that a line says, after `before`. Only what is written as the lake writes it is one.
+/// Parses the line that follows `before`. Accepts only the exact serialization that the lake
+/// writes.
 fn parse(line: &str, before: Option<&Checkpoint>) -> Option<SignedCheckpoint> {
     let signed = serde_json::from_str::<Line>(line).ok()?.read(before)?;
     let again = serde_json::to_string(&Line::of(before, &signed)?).ok()?;
     (again == line).then_some(signed)
 }
 
-/// The numbers of the checkpoints in a file of this name.
+/// Returns the range of checkpoint numbers that a file name denotes.
 pub(crate) fn numbers(name: &str) -> Option<RangeInclusive<u64>> {
     if let Some(number) = log::version_of(name) {
         return Some(number..=number);
@@ -130,7 +136,7 @@ struct Part {
 }
 
 impl Part {
-    /// Whether `other` has all that this has, and more.
+    /// Returns true if `other` is a different file that covers all checkpoints of this one.
     fn is_inside(&self, other: &Self) -> bool {
         let (from, to) = (
             other.numbers.contains(self.numbers.start()),
@@ -144,7 +150,7 @@ impl Part {
     }
 }
 
-/// The files of a lake's checkpoints, by their numbers.
+/// Lists a lake's checkpoint files, sorted by number.
 fn parts(lake: &Path) -> Result<Vec<Part>, StoreError> {
     let directory = lake.join(DIRECTORY);
     let names = match log::names(&directory) {
@@ -153,12 +159,12 @@ fn parts(lake: &Path) -> Result<Vec<Part>, StoreError> {
     };
     let part = |name: &String| Some(Part { path: directory.join(name), numbers: numbers(name)? });
     let mut parts: Vec<Part> = names.iter().filter_map(part).collect();
-    // An interruption may leave what is in a larger bundle by now: that one comes first.
+    // After a crash, a file may overlap a larger bundle. The larger one sorts first.
     parts.sort_by_key(|part| (*part.numbers.start(), std::cmp::Reverse(*part.numbers.end())));
     Ok(parts)
 }
 
-/// The checkpoints in one file, in their order, up to the first that cannot be read.
+/// An iterator over the checkpoints in one file. It ends after the first unreadable one.
 pub(crate) struct Reading {
     path: PathBuf,
     lines: Option<Lines<BufReader<File>>>,
@@ -166,7 +172,7 @@ pub(crate) struct Reading {
     before: Option<SignedCheckpoint>,
 }
 
-/// Reads a file of checkpoints, one after the other.
+/// Opens a checkpoint file or bundle for iteration.
 pub(crate) fn read(path: &Path) -> io::Result<Reading> {
     let lines = Some(BufReader::new(File::open(path)?).lines());
     let single = path.extension().is_some_and(|extension| extension == "json");
@@ -191,7 +197,7 @@ impl Iterator for Reading {
         let damaged = || StoreError::Checkpoint {
             path: self.path.clone(),
             reason: match before {
-                Some(before) => format!("what comes after checkpoint {} is damaged", before.number),
+                Some(before) => format!("the line after checkpoint {} is damaged", before.number),
                 None => "its first line is damaged".to_owned(),
             },
         };
@@ -199,7 +205,7 @@ impl Iterator for Reading {
     }
 }
 
-/// All checkpoints of a lake, oldest first, each read when it is asked for. They may be bundled meanwhile.
+/// A lazy iterator over all checkpoints of a lake, oldest first. It tolerates concurrent bundling.
 pub(crate) struct All {
     lake: PathBuf,
     /// The next number; smaller ones were returned.
@@ -208,7 +214,7 @@ pub(crate) struct All {
     reading: Option<Reading>,
 }
 
-/// All checkpoints of the lake in `lake`.
+/// Returns an iterator over all checkpoints of the lake in `lake`.
 pub(crate) fn all(lake: &Path) -> Result<All, StoreError> {
     Ok(All { lake: lake.to_owned(), next: 0, parts: parts(lake)?.into(), reading: None })
 }
@@ -224,7 +230,7 @@ impl All {
                     self.reading = Some(reading);
                     return Ok(true);
                 }
-                // It is in a bundle by now.
+                // The file was bundled after it was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     self.parts = parts(&self.lake)?.into();
                 }
@@ -257,7 +263,7 @@ impl Iterator for All {
     }
 }
 
-/// The checkpoints that seal so many records or more, oldest first.
+/// Returns the checkpoints that seal at least `records` records, oldest first.
 pub(crate) fn sealing(
     lake: &Path,
     records: u64,
@@ -276,7 +282,7 @@ pub(crate) fn sealing(
     Ok(all.skip_while(seals_fewer))
 }
 
-/// A lake's last checkpoint.
+/// Returns a lake's latest checkpoint.
 pub(crate) fn last(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> {
     let Some(part) = parts(lake)?.into_iter().max_by_key(|part| *part.numbers.end()) else {
         return Ok(None);
@@ -284,7 +290,7 @@ pub(crate) fn last(lake: &Path) -> Result<Option<SignedCheckpoint>, StoreError> 
     read(&part.path).map_err(file_error(&part.path))?.last().transpose()
 }
 
-/// Puts older checkpoints into bundles, where there are many.
+/// Moves older checkpoints into bundles, once there are enough of them.
 pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
     let (singles, bundles): (Vec<Part>, Vec<Part>) =
         parts(lake)?.into_iter().partition(Part::is_single);
@@ -306,10 +312,10 @@ pub(crate) fn pack(lake: &Path) -> Result<(), StoreError> {
         packing.put(&checkpoints::read(&single.path)?)?;
     }
     packing.close()?;
-    // An interruption may have left a bundle that a larger one stands for.
+    // A crash may have left a bundle that a larger one supersedes.
     let is_inside = |part: &&Part| newest.is_some_and(|newest| part.is_inside(newest));
     old.extend(bundles.iter().filter(is_inside).cloned());
-    // All of them are elsewhere now, and will be after a power loss.
+    // Their checkpoints are now durable in the new bundles.
     for part in old.iter().filter(|part| !packing.written.contains(&part.path)) {
         std::fs::remove_file(&part.path).map_err(file_error(&part.path))?;
     }
@@ -336,7 +342,7 @@ impl Packing {
         Self { directory, open: None, written: Vec::new() }
     }
 
-    /// The file has this name until it is whole.
+    /// Returns the temporary path of the open bundle.
     fn beside(&self) -> PathBuf {
         self.directory.join("bundle.tmp")
     }
@@ -363,7 +369,7 @@ impl Packing {
         Ok(())
     }
 
-    /// Ends the bundle that is open; it is durable then.
+    /// Finishes the open bundle and makes it durable.
     fn close(&mut self) -> Result<(), StoreError> {
         let Some(Open { file, first, last, .. }) = self.open.take() else { return Ok(()) };
         let last = last.map_or(first, |last| last.number);

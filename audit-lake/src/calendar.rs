@@ -1,5 +1,7 @@
-//! The time that retention goes by. A clock may be wrong for a while, and what was removed does not come back when it is right again: so
-//! this time follows the machine's clock from some distance and at a bounded pace, and is kept over a restart.
+//! The clock that retention uses.
+//!
+//! The system clock can be wrong for a while, and deleted records cannot be restored. This clock
+//! therefore lags the system clock, moves at a bounded rate, and persists across restarts.
 
 use std::fmt;
 use std::io;
@@ -12,17 +14,19 @@ use writ_model::Timestamp;
 
 use crate::kept_file;
 
-/// The file that keeps it, beside the checkpoint key: whoever may write the tables must not say what day it is.
+/// The state file. It is next to the checkpoint key, so that write access to the tables gives no
+/// control over the date.
 const FILE: &str = "calendar.json";
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
-/// How far it stays behind the clock. While a clock has been wrong for less than this, nothing goes that would have stayed.
+/// The lag behind the system clock. A clock error that lasts less than this deletes nothing early.
 pub(crate) const BEHIND_US: i64 = 3 * DAY_US;
-/// How much faster than the process lives it catches up with the clock, after a stop or where the clock was set.
+/// The maximum rate, as a multiple of process uptime, at which it catches up after downtime or a
+/// clock change.
 const PACE_MAX: i64 = 2;
-/// How far the clock may be ahead of what all sources say that it is.
+/// The maximum by which the system clock may be ahead of the time that all sources report.
 const AHEAD_MAX_US: i64 = 3_600 * 1_000_000;
 
-/// How long the process has been running, by a clock that nobody sets.
+/// A monotonic clock that measures how long the process has been running.
 #[derive(Clone)]
 pub struct Uptime(Arc<dyn Fn() -> Duration + Send + Sync>);
 
@@ -33,12 +37,12 @@ impl fmt::Debug for Uptime {
 }
 
 impl Uptime {
-    /// As this function counts it.
+    /// Creates a clock that calls `count`.
     pub fn new(count: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         Self(Arc::new(count))
     }
 
-    /// As the machine counts it.
+    /// Creates a clock that uses the system's monotonic time.
     #[must_use]
     pub fn of_the_machine() -> Self {
         let begun = Instant::now();
@@ -50,26 +54,26 @@ impl Uptime {
     }
 }
 
-/// What is kept.
+/// The contents of the state file.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Kept {
     reached_us: i64,
 }
 
-/// The time up to which this lake believes the clock.
+/// The retention clock: the time up to which this lake trusts the system clock.
 #[derive(Debug)]
 pub(crate) struct Calendar {
     path: PathBuf,
     reached: Timestamp,
-    /// How long the process had been running when it was last moved.
+    /// The process uptime at the last advance.
     moved: Duration,
-    /// The newest time that a source has said since then.
+    /// The latest time that a source has reported since the last advance.
     heard: Option<Timestamp>,
 }
 
 impl Calendar {
-    /// Goes on where the lake with its keys in `private` was. One that has not kept it begins at the clock's time, or at that of its last
-    /// checkpoint.
+    /// Resumes from the state file in the key directory `private`. Without one, starts from `now`
+    /// or the time of the last checkpoint, whichever is earlier.
     pub(crate) fn open(
         private: &Path,
         uptime: Duration,
@@ -84,7 +88,8 @@ impl Calendar {
         Self { path, reached, moved: uptime, heard: None }
     }
 
-    /// When records come in while the clock says `now`: machines without a clock of their own begin long ago.
+    /// Returns the receive time for records that arrive at `now`. Corrects for machines without a
+    /// hardware clock, which boot with a time far in the past.
     pub(crate) fn received(&self, now: Timestamp) -> Timestamp {
         match self.heard {
             Some(heard) if heard >= self.reached => now.max(self.reached),
@@ -92,12 +97,12 @@ impl Calendar {
         }
     }
 
-    /// A source says that it is `at`.
+    /// Notes that a source reported the time `at`.
     pub(crate) fn hear(&mut self, at: Timestamp) {
         self.heard = self.heard.max(Some(at));
     }
 
-    /// Moves towards the clock, which says `now`, and returns the time that is certainly past.
+    /// Advances towards the system time `now`, and returns a time that has certainly passed.
     pub(crate) fn advance(&mut self, uptime: Duration, now: Timestamp) -> Timestamp {
         let mut clock = behind(now);
         if let Some(heard) = self.heard.take() {
@@ -106,12 +111,13 @@ impl Calendar {
                 let days = (now.0 - heard.0) / DAY_US;
                 tracing::warn!(
                     days,
-                    "the clock is ahead of what all sources say; no record goes by it"
+                    "the system clock is ahead of all sources; retention ignores it"
                 );
-                // Of records that come late it says nothing.
+                // The records may just be late, so this never moves the clock back.
                 clock = clock.min(behind(most).max(self.reached));
             } else if now.max(heard) < self.reached {
-                // All say that it is earlier: it was wrong when this lake began.
+                // The system clock and all sources are earlier, so the clock was wrong when this
+                // lake started.
                 self.reached = behind(now.max(heard));
             }
         }
@@ -122,7 +128,7 @@ impl Calendar {
         self.reached = Timestamp(self.reached.0.saturating_add(step));
         self.moved = uptime;
         if let Err(error) = self.keep() {
-            tracing::warn!(%error, path = %self.path.display(), "the lake cannot keep what day it is; after a restart records stay for longer");
+            tracing::warn!(%error, path = %self.path.display(), "could not save the retention clock; records will be kept longer after a restart");
         }
         self.reached.min(clock)
     }

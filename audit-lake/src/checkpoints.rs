@@ -1,5 +1,5 @@
-//! Signed checkpoints as files, `checkpoints/NNNNNNNNNNNNNNNNNNNN.json`: readable fields for people, and the
-//! exact bytes that are signed. Older ones are in [bundles](crate::bundles).
+//! Signed checkpoint files, `checkpoints/NNNNNNNNNNNNNNNNNNNN.json`. Each holds human-readable
+//! fields and the exact signed bytes. Older checkpoints are in [bundles](crate::bundles).
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::error::StoreError;
 /// The directory of checkpoints inside a lake.
 pub const DIRECTORY: &str = "checkpoints";
 
-/// Where one source's chain was, as it is written.
+/// The serialized head of one source's hash chain.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Head {
     source: String,
@@ -32,7 +32,8 @@ impl Head {
     }
 }
 
-/// The file's content. Only `signed` counts; the rest must repeat what it says.
+/// The contents of a checkpoint file. Only `signed` is authoritative; the other fields must agree
+/// with it.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct File {
     lake: String,
@@ -53,7 +54,7 @@ pub fn file_name(number: u64) -> String {
     format!("{number:020}.json")
 }
 
-/// The file's text for a checkpoint.
+/// Returns the file contents for a checkpoint.
 #[must_use]
 pub fn render(signed: &SignedCheckpoint) -> String {
     let checkpoint = &signed.content;
@@ -72,7 +73,7 @@ pub fn render(signed: &SignedCheckpoint) -> String {
     serde_json::to_string_pretty(&file).unwrap_or_default() + "\n"
 }
 
-/// Reads a file's text; refuses one whose readable fields say something else than what is signed.
+/// Parses a checkpoint file. Fails if its readable fields differ from the signed bytes.
 pub fn parse(text: &str) -> Result<SignedCheckpoint, String> {
     let file: File = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let bytes = hex::decode(&file.signed).map_err(|_| "`signed` is not hexadecimal".to_owned())?;
@@ -84,7 +85,7 @@ pub fn parse(text: &str) -> Result<SignedCheckpoint, String> {
     }
 }
 
-/// Writes a checkpoint, durable before this returns: the directory entry too.
+/// Writes a checkpoint. The file and its directory entry are durable when this returns.
 pub fn write(lake: &Path, signed: &SignedCheckpoint) -> Result<(), StoreError> {
     let directory = lake.join(DIRECTORY);
     let path = directory.join(file_name(signed.content.number));

@@ -1,4 +1,4 @@
-//! The physical columns of the `records` table: one list from which the schema and the data are both made.
+//! The physical columns of the `records` table. One list defines both the schema and the data.
 
 use std::sync::Arc;
 
@@ -19,10 +19,11 @@ enum Column {
     Time(fn(&Row) -> Option<i64>),
 }
 
-/// The version of the columns that files get today.
+/// The column version of newly written files.
 pub const VERSION: u32 = 3;
 
-/// Name, and where its values come from. All columns are nullable, as Delta readers expect the least of that.
+/// Each column's name and accessor. All columns are nullable, which demands the least of Delta
+/// readers.
 const COLUMNS: &[(&str, Column)] = &[
     ("lake_index", Column::Integer(|r| Some(r.lake_index))),
     ("source", Column::Text(|r| Some(&r.source))),
@@ -78,10 +79,11 @@ pub const RECORD_COLUMN: &str = "record";
 /// The one nested column: every column of every relation that a statement used.
 pub const ACCESS_COLUMN: &str = "access";
 
-/// When the lake committed a record, by its own clock.
+/// The column that holds the time at which the lake committed a record, by the lake's clock.
 pub const RECEIVED_COLUMN: &str = "received_at";
 
-/// Columns that came later, each with the version of its first files. Files stay as they were written.
+/// Columns that were added later, each with the version that introduced it. Existing files are not
+/// rewritten.
 const LATER: &[(u32, &str, Column)] = &[
     (2, RECEIVED_COLUMN, Column::Time(|r| r.received_at)),
     (3, "facts", Column::Text(|r| r.facts.as_deref())),
@@ -93,9 +95,9 @@ fn later(version: u32) -> impl Iterator<Item = (&'static str, &'static Column)> 
     LATER.iter().filter(is_there).map(|(_, name, column)| (*name, column))
 }
 
-/// How many columns files of a version have.
+/// Returns the number of columns in files of this version.
 pub(crate) fn count_of(version: u32) -> usize {
-    // The nested one is in no list.
+    // The nested column is in neither list.
     COLUMNS.len() + 1 + later(version).count()
 }
 

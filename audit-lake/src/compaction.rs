@@ -1,23 +1,28 @@
-//! Which small files become a larger one. Files come at the end, and neighbours of a size are merged when there are enough of
-//! them, so that a record is written a few times and there are few files, however small commits are.
+//! The compaction policy: chooses which small files to merge.
+//!
+//! Files are appended, and adjacent files of the same level are merged once there are enough of
+//! them. Each record is therefore rewritten only a few times, and the file count stays low however
+//! small commits are.
 
 use std::ops::AddAssign;
 
 use crate::columns;
 use crate::table::DataFile;
 
-/// So many neighbouring files of one size become one of the next.
+/// The number of adjacent files of one level that are merged into a file of the next level.
 pub(crate) const MERGE_FILES: usize = 16;
-/// How large a merged file gets on the disk, in bytes.
+/// The maximum size of a merged file on disk, in bytes.
 pub(crate) const MERGED_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// How many bytes the records of a merged file have: whoever reads it may have all of them in memory.
+/// The maximum total size of the records in a merged file, in bytes. A reader may hold all of them
+/// in memory.
 pub(crate) const MERGED_RECORD_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// A file that is so full, in hundredths, is not merged again.
+/// The fill percentage at which a file is no longer merged.
 const FULL_PERCENT: u64 = 60;
-/// Files that are so full together become one. That one is smaller than they were, by their footers, and has to be full all the same.
+/// The combined fill percentage at which files are merged. It exceeds `FULL_PERCENT` because the
+/// result loses their footers and must still count as full.
 const DUE_PERCENT: u64 = 75;
 
-/// What several files have together.
+/// The combined size of one or more files.
 #[derive(Debug, Clone, Copy, Default)]
 struct Size {
     bytes: u64,
@@ -33,7 +38,7 @@ impl Size {
         Self { bytes: file.size_bytes, record_bytes }
     }
 
-    /// How full a file of this size is, in hundredths.
+    /// Returns how full a file of this size is, in percent.
     fn percent(self) -> u64 {
         let of = |size: u64, max: u64| size.saturating_mul(100) / max;
         of(self.bytes, MERGED_BYTES_MAX).max(of(self.record_bytes, MERGED_RECORD_BYTES_MAX))
@@ -47,14 +52,15 @@ impl AddAssign for Size {
     }
 }
 
-/// The last of `files` that are to be one; `None`: it is not worth it yet.
+/// Returns the trailing `files` to merge next, or `None` if no merge is worthwhile yet.
 pub(crate) fn next_merge(files: &[DataFile]) -> Option<&[DataFile]> {
     let open = files.iter().rev().take_while(|file| Size::of(file).percent() < FULL_PERCENT);
     let levels = open.map(DataFile::level).max()?;
     (0..=levels).find_map(|level| run(files, level))
 }
 
-/// The last files up to this size, where there are enough of exactly this size or all of them fill a file.
+/// Returns the trailing files up to `level`, if enough of them are of exactly that level or
+/// together they fill a file.
 fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
     let (mut size, mut same, mut is_due) = (Size::default(), 0, false);
     let mut from = files.len();
@@ -66,7 +72,7 @@ fn run(files: &[DataFile], level: u32) -> Option<&[DataFile]> {
         }
         from -= 1;
         same += usize::from(file.level() == level);
-        // Smaller ones before them come along: nothing else would ever take them.
+        // Include smaller files before them, which would otherwise never be merged.
         is_due |= same >= MERGE_FILES || size.percent() >= DUE_PERCENT;
     }
     files.get(from..).filter(|_| is_due)
@@ -79,7 +85,8 @@ mod tests {
     /// What a file takes without any record.
     const FOOTER_BYTES: u64 = 16 * 1024;
 
-    /// Commits these many records, each of so many bytes, which take so many times less on the disk; returns the files, and how often a byte was written.
+    /// Simulates commits, each a record count and a record size, at a compression ratio of
+    /// `packed_times`. Returns the files and the write amplification.
     fn commits(
         commits: impl Iterator<Item = (u64, u64)>,
         packed_times: u64,

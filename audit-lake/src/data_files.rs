@@ -1,5 +1,5 @@
-//! The Parquet files of the table: written whole or not at all, and read in parts that fit into memory however long the
-//! statements in them are.
+//! The table's Parquet files. They are written completely or not at all, and read in batches that
+//! fit in memory however long the statements are.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -24,25 +24,26 @@ use crate::log::Listed;
 use crate::long::Long;
 use crate::table::{DataFile, file_error, sync};
 
-/// How many bytes of records are read at once.
+/// The target size of a read batch, in bytes of records.
 const PART_BYTES: u64 = 4 * 1024 * 1024;
-/// How many records are read at once at most.
+/// The maximum number of records in a read batch.
 const PART_RECORDS_MAX: u64 = 8_192;
 
-/// What of a file waits in memory to be written, in bytes.
+/// The maximum size of a row group that is buffered in memory, in bytes.
 const GROUP_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Row groups of so many bytes on the disk are merged as they are.
+/// The average size on disk above which row groups are copied unchanged in a merge.
 const GROUP_BYTES_MIN: u64 = 1024 * 1024;
-/// Fewer short rows than these are not packed: to get ready for that takes longer than all else.
+/// Files with fewer short rows than this are not compressed, because setting up the compressor
+/// would dominate.
 const FEW_ROWS: u64 = 64;
-/// Columns of numbers that are near those before them.
+/// Numeric columns whose consecutive values are close, and so are delta-encoded.
 const RISING: [&str; 5] = ["lake_index", "seq", "at", "time", "ended_at"];
-/// Columns whose least and greatest value help no question.
+/// Columns whose min/max statistics help no query.
 const UNORDERED: [&str; 5] =
     ["chain", columns::RECORD_COLUMN, "statement_text", "bind_values", "payload"];
 
-/// Counts and hashes what goes into a file.
+/// A writer that counts and hashes the bytes of a file.
 struct Hashing {
     file: SteadyFile,
     sha256: Sha256,
@@ -62,8 +63,8 @@ impl Write for Hashing {
     }
 }
 
-/// Writes the records `first` to `first + count - 1` into a new file of `directory`, which nobody sees yet. Where it cannot be
-/// written to its end, nothing is left of it.
+/// Writes the records `first` to `first + count - 1` to a new, uncommitted file in `directory`.
+/// Removes the file on failure.
 pub(crate) fn write(
     directory: &Path,
     (first, count): (u64, u64),
@@ -72,7 +73,7 @@ pub(crate) fn write(
     listed(directory, (first, count), |path| write_parts(path, columns::schema(), count, parts))
 }
 
-/// The same with the records of these neighbours.
+/// Writes the records of the adjacent files `run` to a new, uncommitted file.
 pub(crate) fn merge(directory: &Path, run: &[DataFile]) -> Result<Listed, StoreError> {
     let records =
         (run.first().map_or(0, |file| file.first), run.iter().map(|file| file.count).sum());
@@ -105,14 +106,14 @@ fn listed(
             Ok(Listed { file, sha256 })
         }
         Err(error) => {
-            // A disk that is full must not be filled by what is tried on it. The error that counts is the first one.
+            // Failed attempts must not fill the disk. Report the original error.
             let _removed = std::fs::remove_file(&path);
             Err(error)
         }
     }
 }
 
-/// What was written into a file.
+/// The hash and sizes of a newly written file.
 pub(crate) struct Written {
     pub(crate) sha256: String,
     pub(crate) size_bytes: u64,
@@ -120,7 +121,8 @@ pub(crate) struct Written {
     record_bytes: u64,
 }
 
-/// How files are written. Nothing is tried on a column that can come to nothing there.
+/// Returns the Parquet writer properties. They disable encodings and statistics on columns that
+/// cannot benefit.
 fn properties(is_few: bool) -> Result<WriterProperties, StoreError> {
     let mut all = WriterProperties::builder().set_statistics_enabled(EnabledStatistics::Chunk);
     all = match is_few {
@@ -154,7 +156,7 @@ impl Hashing {
     }
 }
 
-/// Writes so many `rows` of `schema` into a new file, which may be there in part after an error.
+/// Writes `parts`, `rows` rows in total, to a new file. An error may leave a partial file.
 pub(crate) fn write_parts(
     path: &Path,
     schema: SchemaRef,
@@ -180,7 +182,8 @@ pub(crate) fn write_parts(
     Ok(Written { long, record_bytes, ..writer.into_inner()?.finish(path)? })
 }
 
-/// The row groups of some files with the same columns, where they are so large that nothing is gained by making larger ones of them.
+/// The row groups of files with the same schema that are large enough to be copied without
+/// re-encoding.
 struct Groups(Vec<(File, ArrowReaderMetadata)>);
 
 impl Groups {
@@ -196,7 +199,7 @@ impl Groups {
         }
         let mut all = Vec::new();
         for file in files {
-            // They are copied only where they are read in full.
+            // Encoding statistics are copied only if they are read in full.
             let options = ArrowReaderOptions::new().with_encoding_stats_as_mask(false);
             let footer = ArrowReaderMetadata::load(&file, options)?;
             groups += footer.metadata().num_row_groups() as u64;
@@ -205,7 +208,7 @@ impl Groups {
         Ok((bytes >= GROUP_BYTES_MIN * groups).then_some(Self(all)))
     }
 
-    /// Writes them into one new file as they are: nothing is unpacked.
+    /// Copies the row groups into one new file without decoding them.
     fn copy(&self, path: &Path) -> Result<Written, StoreError> {
         let writer = ArrowWriter::try_new(Hashing::create(path)?, columns::schema(), None)?;
         let (mut writer, _) = writer.into_serialized_writer()?;
@@ -230,7 +233,7 @@ impl Groups {
     }
 }
 
-/// How long the canonical bytes of a batch's records are together.
+/// Returns the total length of the canonical bytes of a batch's records.
 pub(crate) fn bytes_of_records(batch: &RecordBatch) -> u64 {
     let records = batch.column_by_name(columns::RECORD_COLUMN);
     let records = records.and_then(|records| records.as_any().downcast_ref::<BinaryArray>());
@@ -241,7 +244,7 @@ pub(crate) fn bytes_of_records(batch: &RecordBatch) -> u64 {
     records.map_or(0, lengths)
 }
 
-/// Reads files in the table's `directory` one after the other, in parts.
+/// Reads `files` in the table's `directory` in order, in batches.
 pub(crate) fn read<'a>(
     directory: &'a Path,
     files: &'a [DataFile],
@@ -260,19 +263,21 @@ pub(crate) fn read<'a>(
     })
 }
 
-/// How many records of a file are read at once.
+/// Returns the batch size for reading a file, in records.
 pub(crate) fn part_records(file: &DataFile) -> usize {
     let each = file.record_bytes.unwrap_or(file.size_bytes) / file.count.max(1);
     let records = (PART_BYTES / each.max(1)).clamp(1, PART_RECORDS_MAX);
     usize::try_from(records).unwrap_or(1).min(file.long.rows_at_once())
 }
 
-/// The random part keeps a retry from meeting a file that an interrupted commit left behind.
+/// Returns a new file name. Its random part keeps a retry from colliding with a file left by an
+/// interrupted commit.
 fn file_name(first: u64, count: u64) -> String {
     format!("records-{first:020}-{count}-{}.parquet", ulid::Ulid::new())
 }
 
-/// The first index and the count in a file's name. `None`: no lake gives it; so it is with all that could lead out of the table's directory.
+/// Returns the first lake index and the record count in a file name. Returns `None` for a name that
+/// the lake never generates, including any that could escape the table's directory.
 pub(crate) fn parse_name(path: &str) -> Option<(u64, u64)> {
     let path = Some(path).filter(|path| !path.contains(['/', '\\', '%']))?;
     let mut parts = path.strip_prefix("records-")?.strip_suffix(".parquet")?.split('-');

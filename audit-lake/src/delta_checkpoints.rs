@@ -1,5 +1,5 @@
-//! Checkpoints of the table's log as Delta has them: all files of the table in one place, for programs that read the table without
-//! the lake. The lake itself goes by its snapshots.
+//! Delta log checkpoints, which list all files of the table for external readers. The lake itself
+//! uses its snapshots instead.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,23 +15,24 @@ use crate::log::{self, Log};
 use crate::table::{file_error, sync};
 use crate::{actions, data_files};
 
-/// So many actions are written at once.
+/// The number of actions per written batch.
 const ACTIONS_AT_ONCE: usize = 1_024;
-/// What comes after the version in a checkpoint's name.
+/// The suffix after the version in a checkpoint's name.
 const ENDING: &str = ".checkpoint.parquet";
-/// Says which checkpoint is the newest.
+/// The file that points to the newest checkpoint.
 pub(crate) const NEWEST: &str = "_last_checkpoint";
 
 fn path(table: &Path, version: u64) -> PathBuf {
     table.join(log::DIRECTORY).join(format!("{version:020}{ENDING}"))
 }
 
-/// After which commit a checkpoint was made, by its name.
+/// Returns the commit version in a checkpoint's file name.
 pub(crate) fn version_of(name: &str) -> Option<u64> {
     name.strip_suffix(ENDING)?.parse().ok()
 }
 
-/// Whether a file of the table's log is a checkpoint or says which is the newest. What it says is another question.
+/// Returns true if `name` is that of a checkpoint or of `_last_checkpoint`. Does not check the
+/// contents.
 pub(crate) fn is_one(name: &str) -> bool {
     name == NEWEST || version_of(name).is_some()
 }
@@ -66,8 +67,10 @@ fn schema() -> Schema {
     ])
 }
 
-/// Makes the checkpoint of the table as `log` says it is, at a time in milliseconds. It names no file that went: the library's would
-/// name each for a week, which are a million, and only for programs that remove such files. The lake does that itself.
+/// Writes a checkpoint of `log`, with the timestamp `millis`.
+///
+/// It has no tombstones. `deltalake` would keep one for each removed file for a week, about a
+/// million in all. Only vacuum needs them, and the lake removes files itself.
 pub(crate) fn create(table: &Path, log: &Log, millis: i64) -> Result<(), StoreError> {
     let mut all =
         vec![json!({ "protocol": actions::protocol() }), json!({ "metaData": log.metadata })];
@@ -96,15 +99,15 @@ pub(crate) fn create(table: &Path, log: &Log, millis: i64) -> Result<(), StoreEr
     sync(&directory)
 }
 
-/// Whether there is one for this commit.
+/// Returns true if a checkpoint exists for this commit.
 pub(crate) fn exists(table: &Path, version: u64) -> bool {
     path(table, version).exists()
 }
 
-/// Removes what the log has from before `version`: its checkpoint stands for that.
+/// Removes the commits and checkpoints before `version`, whose checkpoint supersedes them.
 pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
     let directory = table.join(log::DIRECTORY);
-    // In their order, so that what is left by an interruption has no hole.
+    // Remove in order, so that a crash leaves no gap.
     for name in log::names(&directory)? {
         if log::version_of(&name).or_else(|| version_of(&name)).is_some_and(|old| old < version) {
             std::fs::remove_file(directory.join(name))?;
@@ -113,7 +116,8 @@ pub(crate) fn remove_before(table: &Path, version: u64) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Whether the checkpoint after `log`'s last commit, where there is one, says what the commits say. An error: its name.
+/// Checks that the checkpoint of `log`'s last commit, if there is one, agrees with the commits. The
+/// error is the checkpoint's file name.
 pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
     let path = path(table, log.version);
     if !path.exists() || says(&path, log).is_some_and(|says| says) {
@@ -122,7 +126,7 @@ pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
     Err(format!("{:020}{ENDING}", log.version))
 }
 
-/// `None`: it cannot be read.
+/// Returns true if the checkpoint at `path` agrees with `log`, or `None` if it is unreadable.
 fn says(path: &Path, log: &Log) -> Option<bool> {
     let file = std::fs::File::open(path).ok()?;
     let rows = ParquetRecordBatchReaderBuilder::try_new(file).ok()?.build().ok()?;

@@ -1,12 +1,13 @@
-//! How much is written ahead of the disk. A commit waits for all that the disk was given before it, so nobody gives it much at once.
+//! Limits the amount of unsynced data in the page cache. A commit's fsync waits for all earlier
+//! writes to the disk, so every writer syncs in small pieces.
 
 use std::fs::File;
 use std::io::{self, Write};
 
-/// What one writer may have written that is not on the disk yet, in bytes: 70 ms of a disk that takes 125 MB a second.
+/// The maximum unsynced data per writer, in bytes. This is 70 ms of work for a 125 MB/s disk.
 pub(crate) const DIRTY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// A file of any size that goes to the disk while it is written.
+/// A file writer that syncs after every `DIRTY_BYTES_MAX` bytes.
 #[derive(Debug)]
 pub(crate) struct SteadyFile {
     file: File,
@@ -18,7 +19,7 @@ impl SteadyFile {
         Self { file, dirty_bytes: 0 }
     }
 
-    /// Makes all of it durable.
+    /// Makes the whole file durable.
     pub(crate) fn sync_all(self) -> io::Result<()> {
         self.file.sync_all()
     }
@@ -49,14 +50,15 @@ pub(crate) mod tests {
 
     pub(crate) const MUCH_BYTES: usize = 5 * DIRTY_BYTES_MAX;
 
-    /// Whether little of what is written into a directory is still ahead of the disk when that is removed. The kernel counts it.
+    /// Returns true if `write` leaves little unsynced data, as the kernel counts it when the
+    /// directory is removed.
     pub(crate) fn is_bounded(write: impl Fn(&Path)) -> bool {
         let never_written = || {
             let said = std::fs::read_to_string("/proc/thread-self/io").expect("Linux counts");
             let bytes = said.lines().find_map(|it| it.strip_prefix("cancelled_write_bytes: "));
             bytes.expect("a line").parse::<usize>().expect("a number")
         };
-        // Temporary files may have no disk; what was built has one.
+        // The temporary directory may be in memory, but the build directory is on a disk.
         let program = std::env::current_exe().expect("a path");
         let directory = tempfile::tempdir_in(program.parent().expect("a directory"));
         let (directory, before) = (directory.expect("a directory"), never_written());
@@ -66,7 +68,8 @@ pub(crate) mod tests {
         never_written() - before <= 2 * DIRTY_BYTES_MAX
     }
 
-    /// The opposite. Once is enough: the kernel is free to write at any moment.
+    /// Returns true if `write` leaves much unsynced data in at least one attempt. The kernel may
+    /// flush at any time.
     pub(crate) fn piles_up(write: impl Fn(&Path)) -> bool {
         (0..100).any(|_| !is_bounded(&write))
     }

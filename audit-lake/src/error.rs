@@ -1,86 +1,82 @@
-//! Errors of the lake, one enum per operation, each with its next step.
+//! The lake's errors: one enum per operation. Each message says what to do next.
 
 use std::path::PathBuf;
 
 use writ_audit::{ChainError, ChainHash, DecodeError};
 use writ_model::EnvironmentName;
 
-/// Why records were not taken in.
+/// An error that causes a batch of records to be rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IngestError {
-    /// The batch does not follow what the lake has of this source (L1).
+    /// The batch does not continue the source's hash chain (L1).
     #[error("source {source_name}: {error}")]
     Chain {
-        /// Whose records.
+        /// The source's name.
         source_name: String,
-        /// What is wrong.
+        /// The chain violation.
         error: ChainError,
     },
     /// A record's bytes are not canonical.
     #[error("source {source_name}, record {seq}: {error}")]
     Malformed {
-        /// Whose record.
+        /// The source's name.
         source_name: String,
-        /// Which record.
+        /// The record's sequence number.
         seq: u64,
-        /// What is wrong.
+        /// The decoding error.
         error: DecodeError,
     },
-    /// A record says that it is another source's or another number.
+    /// A record's bytes contain a different source or sequence number than its frame.
     #[error(
-        "source {source_name}, record {seq}: its bytes say source `{said_source}`, record {said_seq}; ship it as what it is"
+        "source {source_name}, record {seq}: its bytes contain source `{said_source}`, record {said_seq}; ship it under that source and number"
     )]
     Mislabelled {
-        /// As shipped.
+        /// The source that shipped it.
         source_name: String,
-        /// As shipped.
+        /// The sequence number in the frame.
         seq: u64,
-        /// As its bytes say.
+        /// The source in the record's bytes.
         said_source: String,
-        /// As its bytes say.
+        /// The sequence number in the record's bytes.
         said_seq: u64,
     },
-    /// An event of the control plane, or a question to the lake, from somebody else.
+    /// A control event or a lake query record came from a source that may not send it.
     #[error(
-        "source {source_name}, record {seq} says what happened elsewhere: only the control plane's nodes ship its events, and only the lake \
-         says what it was asked"
+        "source {source_name}, record {seq} is of a kind that this source may not send: only control-plane nodes ship control events, and only the lake records its queries"
     )]
     NotItsEvent {
-        /// Whose record.
+        /// The source's name.
         source_name: String,
-        /// Which record.
+        /// The record's sequence number.
         seq: u64,
     },
     /// A record of an environment that the source does not serve.
     #[error(
-        "source {source_name} serves {serves}, and record {seq} is of {said}: an edge writes of the environment that it is enrolled for; \
-         one that begins anew elsewhere needs an empty data directory"
+        "source {source_name} serves {serves}, but record {seq} belongs to {said}: an edge may ship records only for the environment it is enrolled in; to move an edge, give it an empty data directory"
     )]
     NotItsEnvironment {
-        /// Whose record.
+        /// The source's name.
         source_name: String,
-        /// Which record.
+        /// The record's sequence number.
         seq: u64,
-        /// As its bytes say.
+        /// The environment in the record.
         said: String,
-        /// As the control plane says.
+        /// The environment for which the source is enrolled.
         serves: EnvironmentName,
     },
-    /// It has begun anew too often while the lake was away.
+    /// A node has started too many new streams while the lake was unreachable.
     #[error(
-        "{0} has too many streams: it began so often with an empty disk while the lake was away; give it a data directory that stays, or \
-         another name"
+        "{0} has too many streams: it started too often with an empty disk while the lake was unreachable; give it a persistent data directory, or another name"
     )]
     Streams(String),
-    /// The source ships another record under a number that the lake has already.
+    /// The source shipped a different record under a sequence number that is already committed.
     #[error(
-        "source {source_name}: record {seq} is in the lake already with another content (its chain hash there is \
-         {committed}, here {shipped}); this source has forked, for instance from a restored disk: give it a new name"
+        "source {source_name}: record {seq} is in the lake already with different content (committed chain hash {committed}, shipped {shipped}); this source has forked, for instance from a restored disk: give it a new name"
     )]
     Forked {
-        /// Whose record.
+        /// The source's name.
         source_name: String,
-        /// Which record.
+        /// The record's sequence number.
         seq: u64,
         /// The chain hash in the lake.
         committed: ChainHash,
@@ -91,77 +87,75 @@ pub enum IngestError {
     #[error("the lake could not commit: {0}; ship the batch again")]
     Commit(String),
     /// The lake is shutting down.
-    #[error("the lake is shutting down; ship the batch again to the next one")]
+    #[error("the lake is shutting down; ship the batch again once a lake is running")]
     Stopping,
 }
 
-/// Why the lake cannot open or write its files.
+/// An error in opening or writing the lake's files.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// A file of the lake.
+    /// An I/O error on one of the lake's files.
     #[error("{path}: {source}; check that the directory exists and that this user may write it")]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Parquet.
+    /// An error from the Parquet library.
     #[error("Parquet: {0}")]
     Parquet(#[from] parquet::errors::ParquetError),
-    /// Arrow.
+    /// An error from the Arrow library.
     #[error("Arrow: {0}")]
     Arrow(#[from] arrow::error::ArrowError),
-    /// What the table's last commit says of itself is not usable.
+    /// The state in the table's last commit is unusable.
     #[error("the lake's last commit is damaged ({0}); run `writ audit verify`")]
     State(String),
-    /// The options say both of one legal hold.
+    /// The options both set and lift the same legal hold.
     #[error(
-        "`{0}` is in legal_hold and in legal_hold_lifted; take it out of one, in the file or the variables"
+        "`{0}` is in both legal_hold and legal_hold_lifted; remove it from one, in the configuration file or the environment"
     )]
     HeldAndLifted(String),
-    /// Somebody else has written the commit that was due.
+    /// Another program has written the next commit.
     #[error(
-        "_delta_log/{0} was written by another program; nothing is taken in until that program is stopped and this file is moved \
-         away: only the lake may write its table"
+        "_delta_log/{0} was written by another program; ingest is paused until that program is stopped and this file is moved away: only the lake may write its table"
     )]
     Foreign(String),
-    /// The bucket does not answer, or says no.
+    /// A bucket request failed or timed out.
     #[error("{object}: {reason}")]
     Bucket {
-        /// What was asked for.
+        /// The requested object.
         object: String,
-        /// What came of it.
+        /// The cause of the failure.
         reason: String,
     },
-    /// The bucket is not one for this lake.
+    /// The bucket is misconfigured, or belongs to another lake.
     #[error("the bucket `{address}`: {reason}")]
     BucketSetup {
-        /// Which.
+        /// The bucket's address.
         address: String,
-        /// What is wrong, and what to do.
+        /// The problem and its remedy.
         reason: String,
     },
-    /// Another process has written the commit or the checkpoint that was due.
+    /// Another lake has written the next commit or checkpoint to the bucket.
     #[error(
-        "another lake has written to {0}, so this one writes no more; nothing that was acknowledged is lost. Run one lake on a bucket: the \
-         one that is started goes on from what is there"
+        "another lake has written to {0}, so this one has stopped writing; no acknowledged record is lost. Run only one lake per bucket: a lake resumes from the bucket when it starts"
     )]
     Superseded(String),
     /// A checkpoint file is not usable.
     #[error("checkpoint {path}: {reason}; run `writ audit verify`")]
     Checkpoint {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong.
+        /// The problem with the file.
         reason: String,
     },
     /// The key file is not usable.
     #[error("{path}: {reason}")]
     Key {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong.
+        /// The problem with the file.
         reason: String,
     },
     /// Tables could not be derived from the records.
@@ -170,16 +164,17 @@ pub enum StoreError {
     /// Another process has the lake's lock.
     #[error("{0} is in use by another lake process; stop that first")]
     InUse(PathBuf),
-    /// Texts may not be erased.
-    #[error("nothing is erased: {0}")]
+    /// An erasure was refused.
+    #[error("nothing was erased: {0}")]
     NotErased(String),
 }
 
 impl From<StoreError> for IngestError {
-    /// Auditors hear it too: where the bucket is, and what it says, is for the lake's log.
+    /// Hides bucket addresses and responses, because auditors see this error too. The lake's log
+    /// has the details.
     fn from(error: StoreError) -> Self {
         Self::Commit(match error {
-            StoreError::Bucket { .. } => "its bucket takes nothing at the moment".to_owned(),
+            StoreError::Bucket { .. } => "its bucket is not accepting writes".to_owned(),
             StoreError::Superseded(_) => "another lake has written to its bucket".to_owned(),
             error => error.to_string(),
         })
@@ -192,10 +187,10 @@ impl From<StoreError> for datafusion::error::DataFusionError {
     }
 }
 
-/// Why the lake cannot start or serve.
+/// An error that prevents the lake from starting or serving.
 #[derive(Debug, thiserror::Error)]
 pub enum LakeError {
-    /// Its files.
+    /// A storage error.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A port cannot be listened on.
@@ -207,7 +202,7 @@ pub enum LakeError {
         address: String,
         /// The option that sets it.
         option: &'static str,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// The certificate cannot be used: the lake does not serve without one.
@@ -215,17 +210,17 @@ pub enum LakeError {
         "TLS: {0}; the lake does not serve without TLS: remove identity.pb from its data directory and enrol again"
     )]
     Tls(String),
-    /// Enrolment, or the configuration to follow.
+    /// Enrolment or the configuration watch failed.
     #[error(transparent)]
     Node(#[from] writ_proto::node::NodeError),
-    /// One of `workers` is no address.
+    /// An entry in `workers` is not a valid address.
     #[error(
-        "`{0}` in `workers` is no address; write HOST:PORT, with a name that the worker has in its `host_names`"
+        "`{0}` in `workers` is not a valid address; write HOST:PORT, with a host from the worker's `host_names`"
     )]
     Worker(String),
-    /// A worker does not find the lake's files.
+    /// A worker cannot find the lake's files.
     #[error(
-        "{0} has no records/ and derived/; mount the `tables` of the lake's data directory there, to be read only"
+        "{0} has no records/ and derived/; mount the lake's `tables` directory there, read-only"
     )]
     NoTables(PathBuf),
     /// The SQL engine could not be set up.

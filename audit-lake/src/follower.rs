@@ -1,5 +1,5 @@
-//! The lake's files as another process sees them. It writes nothing: before each scan it reads the commits that came since the
-//! last one, so what was acknowledged is found.
+//! A read-only view of the lake for another process. Before each scan it reads any new commits, so
+//! every acknowledged record is visible.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) struct Follower {
     seen: Mutex<Seen>,
 }
 
-/// What was read up to now.
+/// The log state that has been read so far.
 #[derive(Debug)]
 struct Seen {
     log: Log,
@@ -31,14 +31,14 @@ struct Seen {
 }
 
 impl Follower {
-    /// Opens the lake in `directory`, which must be there and signs with this key.
+    /// Opens the existing lake in `directory`. `key` is its public checkpoint key.
     pub(crate) fn open(directory: &Path, key: PublicKey) -> Result<Self, StoreError> {
         let records = directory.join(table::DIRECTORY);
         let seen = Mutex::new(Seen::begin(&records)?);
         Ok(Self { directory: directory.to_owned(), key, seen })
     }
 
-    /// Reads what is new.
+    /// Reads any new commits.
     pub(crate) fn catch_up(&self) -> Result<(), StoreError> {
         self.seen.lock().catch_up(&self.directory.join(table::DIRECTORY))
     }
@@ -61,7 +61,7 @@ impl Seen {
         if self.log.version > before {
             return self.show();
         }
-        // Whoever is far behind does not find the next commit any more.
+        // For a follower that is far behind, the next commit may already have been removed.
         let newest = snapshots::versions(table).map_err(file_error(table))?.pop();
         if newest.is_some_and(|newest| newest > before) {
             *self = Self::begin(table)?;
@@ -79,7 +79,7 @@ impl Seen {
     }
 }
 
-/// The bytes of a file; `None`: there is none yet.
+/// Returns a file's bytes, or `None` if it does not exist yet.
 fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),

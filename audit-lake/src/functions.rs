@@ -1,4 +1,4 @@
-//! The functions that the engine is given beside its own. Auditors call none of them by these names.
+//! Internal functions that the lake adds to DataFusion. Auditors cannot call them by these names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +16,13 @@ use writ_proto::places;
 use crate::dialect::functions::Calls;
 use crate::to_char::ToChar;
 
-/// Makes those known to a session that are looked up by their names.
+/// Registers the functions that are resolved by name.
 pub(crate) fn register(context: &SessionContext) {
     context.register_udf(ToChar::new().into());
 }
 
-/// All that a plan may call: those of sessions, and those that stand in plans alone.
+/// Returns every function that a plan may call: those registered in sessions, and those that appear
+/// only in plans.
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     let context = SessionContext::new();
     register(&context);
@@ -29,7 +30,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     context.state().scalar_functions().values().cloned().chain(of_plans).collect()
 }
 
-/// The leaf of a record in the lake's Merkle tree.
+/// Returns a function that computes a record's leaf hash in the lake's Merkle tree.
 pub(crate) fn leaf() -> ScalarUDF {
     let leaves = |arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;
@@ -44,7 +45,7 @@ pub(crate) fn leaf() -> ScalarUDF {
     create_udf("leaf", vec![bytes.clone()], bytes, Volatility::Immutable, Arc::new(leaves))
 }
 
-/// What an event says of a database without where it is.
+/// Returns a function that redacts a database's location from an event payload.
 pub(crate) fn without_place() -> ScalarUDF {
     let shown = |arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;
@@ -60,13 +61,14 @@ pub(crate) fn without_place() -> ScalarUDF {
     create_udf("without_place", vec![text.clone()], text, Volatility::Immutable, Arc::new(shown))
 }
 
-/// A row of `ocsf_datastore_activity` as the event that streams send.
+/// Returns an expression that renders a row of `ocsf_datastore_activity` as the OCSF event that
+/// streams send.
 pub(crate) fn ocsf_event() -> Expr {
     let texts = of_an_event().map(|(_, value)| cast(value, DataType::Utf8));
     ocsf().call(texts.collect())
 }
 
-/// What such an event is made of, by name.
+/// Returns the named inputs of an OCSF event.
 fn of_an_event() -> impl Iterator<Item = (&'static str, Expr)> {
     let millis = cast(ident("time"), DataType::Int64) / lit(1_000_i64);
     let cut =

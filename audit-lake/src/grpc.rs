@@ -1,5 +1,5 @@
-//! The ingest port: mTLS in front of the writer. A client ships only as the source that its certificate names,
-//! or as one of its streams.
+//! The ingest port: gRPC with mTLS in front of the writer. A client may ship only as the source in
+//! its certificate, or as one of that source's streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,12 +30,12 @@ use crate::listen;
 use crate::peer::{self, NotTaken};
 use crate::read_back;
 
-/// How many batches of one source wait for their commit; more make the source wait.
+/// The maximum number of uncommitted batches per source, before backpressure applies.
 const BATCHES_IN_FLIGHT_MAX: usize = 32;
-/// Accepted connections on their way to the server.
+/// The maximum number of accepted connections queued for the server.
 const ACCEPTED_MAX: usize = 64;
-/// How long after a stop a client may take to hear the rest and to leave. One that is frozen or cut off never does; what it did not hear
-/// acknowledged, it finds at its next `resume`.
+/// The time that a client has after shutdown to read the remaining acknowledgements and disconnect.
+/// A frozen or partitioned client never does, and learns what was committed at its next `resume`.
 const GOODBYE_MAX: Duration = Duration::from_secs(5);
 
 struct Service {
@@ -59,7 +59,7 @@ fn status(error: &IngestError) -> Status {
     }
 }
 
-/// Whose certificate a request came with, and the SHA-256 of its key.
+/// Returns the peer in a request's client certificate, and the SHA-256 of its key.
 pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(Peer, [u8; 32]), Status> {
     let certificates = request.peer_certs().unwrap_or_default();
     let leaf = certificates.first().ok_or_else(|| {
@@ -69,10 +69,10 @@ pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(Peer, [u8; 32]), Statu
     Ok((Peer::of(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
 }
 
-/// Who ships over a connection, and whether it still may.
+/// An authenticated client that ships records.
 pub(crate) struct Shipper {
     pub(crate) peer: Peer,
-    /// The SHA-256 of the key that it came with.
+    /// The SHA-256 of the key in its certificate.
     key: [u8; 32],
     /// The source that it ships as.
     pub(crate) source: String,
@@ -86,7 +86,7 @@ impl Shipper {
     ) -> Result<Self, Status> {
         let (peer, key) = peer_of(request)?;
         let source = peer::source_of(&peer).ok_or_else(|| {
-            let text = format!("{peer} ships no records; only edges and control-plane nodes do");
+            let text = format!("{peer} may not ship records; only edges and control-plane nodes may");
             Status::permission_denied(text)
         })?;
         let shipper = Self { peer, key, source, config: config.clone() };
@@ -94,7 +94,8 @@ impl Shipper {
         Ok(shipper)
     }
 
-    /// C6: a certificate is good for a day, the right to write records ends with the enrolment.
+    /// C6: checks that the peer is still enrolled. A certificate is valid for a day, but the right
+    /// to ship ends with the enrolment.
     fn check(&self) -> Result<(), Status> {
         peer::may_ship(&self.config.borrow(), &self.peer, &self.key).map_err(
             |refusal| match refusal {
@@ -106,7 +107,7 @@ impl Shipper {
 }
 
 impl Shipper {
-    /// The environment that the control plane has it enrolled for, where it says so.
+    /// Returns the environment for which the peer is enrolled, if the configuration has one.
     fn environment(&self) -> Option<EnvironmentName> {
         let name =
             self.peer.name.parse::<EdgeId>().ok().filter(|_| self.peer.role == Role::Edge)?;
@@ -118,7 +119,7 @@ pub(crate) fn check_source(certified: &str, said: &str) -> Result<(), Status> {
     if peer::may_ship_as(certified, said) {
         return Ok(());
     }
-    let text = format!("the certificate is {certified}'s; it cannot ship as `{said}`");
+    let text = format!("the certificate belongs to {certified}; it cannot ship as `{said}`");
     Err(Status::permission_denied(text))
 }
 
@@ -144,7 +145,8 @@ async fn submit(
     ingest.submit(&said, shipper.environment(), records).await.map_err(|error| status(&error))
 }
 
-/// Reads batches until the client or the lake stops. Nothing is read ahead of [`BATCHES_IN_FLIGHT_MAX`].
+/// Reads batches until the client or the lake stops, at most [`BATCHES_IN_FLIGHT_MAX`] ahead of the
+/// acknowledgements.
 async fn read_batches(
     ingest: Ingest,
     shipper: Shipper,
@@ -218,7 +220,7 @@ impl IngestService for Service {
     }
 }
 
-/// Serves record sources until `stop`; every batch that was taken in is still acknowledged.
+/// Serves ingest until `stop` is cancelled. Every batch already received is still acknowledged.
 pub(crate) async fn serve(
     listener: TcpListener,
     ingest: Ingest,
@@ -247,7 +249,8 @@ pub(crate) async fn serve(
 /// A connection after its handshake.
 type Accepted = std::io::Result<Prefaced<TlsStream<TcpStream>>>;
 
-/// What accepts connections until `stop`, and these.
+/// Returns a future that accepts connections until `stop` is cancelled, and the stream of those
+/// connections.
 pub(crate) fn connections(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
@@ -284,7 +287,7 @@ async fn accept(
                     let _stopped = accepted.send(Ok(Prefaced::new(stream).until(goodbye))).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),
-                None => tracing::info!(%peer, "no TLS handshake in time"),
+                None => tracing::info!(%peer, "TLS handshake timed out"),
             }
         });
     }

@@ -1,4 +1,5 @@
-//! Legal holds. What goes does not come back, so no option that was forgotten or replaced ends one: each stays until it is lifted by its text.
+//! Legal holds. Deletion is irreversible, so omitting or replacing an option never ends a hold.
+//! Each hold lasts until it is lifted by its exact text.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,10 +15,12 @@ use crate::retention::Retention;
 use crate::sql::SqlEngine;
 use crate::table::file_error;
 
-/// Beside the keys: the holds of the last start. The record has them too, but a start reads no history.
+/// The file, next to the keys, that stores the holds of the last start. They are also in the
+/// records, but startup does not scan those.
 const FILE: &str = "legal_hold.txt";
 
-/// What holds for a lake that starts with these options and has its keys in `private`. `records`: `None` where it has none.
+/// Returns the effective retention rule for a lake that starts with `options` and keeps its keys in
+/// `private`. `records` is `None` if the lake has no records.
 pub(crate) async fn in_force(
     options: &Retention,
     private: &Path,
@@ -57,7 +60,7 @@ async fn recorded(records: &SqlEngine) -> Result<Option<String>, LakeError> {
     }
 }
 
-/// Several are one text, with semicolons between them.
+/// Splits a semicolon-separated list of holds.
 fn each(holds: Option<&str>) -> BTreeSet<&str> {
     holds.unwrap_or_default().split(';').map(str::trim).filter(|hold| !hold.is_empty()).collect()
 }
@@ -71,12 +74,12 @@ fn after(before: Option<&str>, options: &Retention) -> Result<String, StoreError
     }
 }
 
-/// Says that there are these holds, and how they end.
+/// Returns a message that names the holds and explains how to lift them.
 pub(crate) fn until_lifted(holds: &str) -> String {
-    // TOML reads a text of JSON.
+    // A JSON string is also a valid TOML string.
     let quoted = serde_json::Value::from(holds);
     format!(
-        "the lake is under a legal hold ({holds}), until it is started with legal_hold_lifted = {quoted} in the place of legal_hold"
+        "the lake is under a legal hold ({holds}); to lift it, start the lake with legal_hold_lifted = {quoted} instead of legal_hold"
     )
 }
 

@@ -1,5 +1,7 @@
-//! Taking records in. One writer holds the table: it checks each batch, gathers batches of all sources, and
-//! commits them together. Order: receive → check → Parquet → commit → acknowledge.
+//! Record ingestion. A single writer owns the table: it validates each batch, and commits the
+//! batches of all sources together.
+//!
+//! Order: receive → check → Parquet → commit → acknowledge.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,52 +28,55 @@ use crate::sealing::Sealing;
 use crate::table::{Change, Position, Table};
 use crate::upkeep;
 
-/// How many batches may wait for the writer; more make their senders wait.
+/// The maximum number of batches queued for the writer, before backpressure applies.
 pub const QUEUE_BATCHES_MAX: usize = 256;
-/// How many kibibytes of records may wait for the writer; more make their senders wait.
+/// The maximum size of the records queued for the writer, in KiB, before backpressure applies.
 pub const QUEUE_KIB_MAX: u32 = 64 * 1024;
-/// A commit is made at the latest when this many records wait.
+/// The number of staged records that triggers a commit.
 pub const COMMIT_RECORDS_MAX: usize = 32_768;
 
-/// A commit is made at the latest when records of this many bytes wait: while it is written they are in memory several times.
+/// The size of staged records that triggers a commit, in bytes. A commit holds several copies of
+/// them in memory.
 pub const COMMIT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A commit is made when so many bytes of one source wait. An edge sends twice that ahead and no more until it is acknowledged: were the lake
-/// to wait for its time, an edge that is behind would never catch up.
+/// The size of one source's staged records that triggers a commit, in bytes. An edge sends at most
+/// twice this much unacknowledged, so a lagging edge would never catch up if the lake waited for
+/// the commit interval.
 pub const SOURCE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// By how much the clock may be off from one commit to the next, in microseconds; more: it was set meanwhile.
+/// The largest clock change between two commits that does not count as a clock jump, in
+/// microseconds.
 const CLOCK_SET_US: u64 = 600 * 1_000_000;
 
-/// A lake that takes nothing in looks so often whether records are too old.
+/// The interval at which an idle lake checks for expired records.
 const IDLE: Duration = Duration::from_secs(60);
-/// Up to this number, a source's records are committed.
+/// The sequence number up to which a source's records are committed.
 pub type AckedSeq = u64;
 
-/// Where a source's records go in.
+/// The interface through which sources append records.
 #[async_trait]
 pub trait IngestPort: Send + Sync {
-    /// Takes records of `source` in; returns when they are committed and durable. Records that the lake
-    /// has already are acknowledged and dropped; a hole is refused, naming the number that must come next.
+    /// Appends records of `source`, and returns once they are committed and durable. Duplicates are
+    /// acknowledged and dropped. A gap is rejected with the expected sequence number.
     async fn append(&self, source: &str, framed: Vec<Framed>) -> Result<AckedSeq, IngestError>;
 
-    /// Where the lake is with `source`; seq 0: nothing yet.
+    /// Returns the committed head of `source`. Sequence number 0 means that it has no records yet.
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError>;
 }
 
 pub(crate) struct Append {
     source: String,
-    /// The environment that it serves; `None`: not known.
+    /// The environment that the source serves, if known.
     serves: Option<EnvironmentName>,
     framed: Vec<Framed>,
-    /// How long its commit may wait for other records.
+    /// The longest that its commit may wait for other records.
     patience: Duration,
     reply: oneshot::Sender<Result<AckedSeq, IngestError>>,
-    /// Its part of what may wait.
+    /// Its share of the queue's size limit.
     _room: OwnedSemaphorePermit,
 }
 
-/// The way in to the writer; cheap to clone. The writer stops when all of them are gone.
+/// A handle to the writer that is cheap to clone. The writer stops when all handles are dropped.
 #[derive(Clone)]
 pub struct Ingest {
     appends: mpsc::Sender<Append>,
@@ -85,7 +90,7 @@ impl std::fmt::Debug for Ingest {
     }
 }
 
-/// A batch that the writer has, and whose commit is still to come.
+/// A queued batch that is not yet committed.
 #[derive(Debug)]
 pub struct Pending(oneshot::Receiver<Result<AckedSeq, IngestError>>);
 
@@ -97,13 +102,13 @@ impl Pending {
 }
 
 impl Ingest {
-    /// What the lake has.
+    /// Returns the lake's shared state.
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// Queues a batch; batches that are queued one after the other are taken in that order. `serves`: the one environment whose records
-    /// the source may write.
+    /// Queues a batch. Batches are processed in the order in which they are queued. `serves` is the
+    /// only environment whose records the source may write.
     pub async fn submit(
         &self,
         source: &str,
@@ -113,7 +118,7 @@ impl Ingest {
         self.queue(source, serves, framed, Duration::MAX).await
     }
 
-    /// Queues records that somebody waits for.
+    /// Queues records with a short commit delay, because a client is waiting for them.
     pub(crate) async fn submit_soon(
         &self,
         source: &str,
@@ -152,11 +157,11 @@ impl IngestPort for Ingest {
     }
 }
 
-/// From the first waiting record to its commit, at most, unless configured.
+/// The default maximum delay from the first staged record to its commit.
 pub const COMMIT_INTERVAL: Duration = Duration::from_millis(300);
-/// The same for records that somebody waits for.
+/// The maximum commit delay for records that a client is waiting for.
 const SOON: Duration = Duration::from_millis(10);
-/// From the first unsealed commit to its checkpoint, at most, unless configured.
+/// The default maximum delay from the first unsealed commit to its checkpoint.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Default for Cadence {
@@ -165,29 +170,29 @@ impl Default for Cadence {
     }
 }
 
-/// How often the writer commits and seals.
+/// The intervals at which the writer commits and seals.
 #[derive(Debug, Clone, Copy)]
 pub struct Cadence {
-    /// From the first waiting record to its commit, at most.
+    /// The maximum delay from the first staged record to its commit.
     pub commit: Duration,
-    /// From the first unsealed commit to its checkpoint, at most.
+    /// The maximum delay from the first unsealed commit to its checkpoint.
     pub checkpoint: Duration,
 }
 
-/// Records that follow what the lake has of their source.
+/// Validated records that continue their source's chain.
 struct Checked {
-    /// Where the source is after them.
+    /// The source's chain head after these records.
     head: ChainState,
     fresh: Vec<Framed>,
     records: Vec<Record>,
 }
 
-/// How long the canonical bytes of the records are that wait.
+/// The size of the staged records' canonical bytes, in total and per source.
 #[derive(Default)]
 struct Bytes {
     all: usize,
     of_sources: HashMap<String, usize>,
-    /// Of the source that has the most.
+    /// The largest size of any one source.
     most: usize,
 }
 
@@ -204,7 +209,7 @@ impl Bytes {
     }
 }
 
-/// The one task that writes.
+/// The only task that writes to the table.
 pub(crate) struct Writer {
     table: Table,
     shared: Arc<Shared>,
@@ -216,7 +221,7 @@ pub(crate) struct Writer {
     retiring: Retiring,
     upkeep: Option<JoinHandle<()>>,
     committed: Position,
-    /// When the last records were committed.
+    /// The receive time of the last committed records.
     received: Timestamp,
     staged: Position,
     rows: Vec<Row>,
@@ -226,7 +231,7 @@ pub(crate) struct Writer {
     checkpoint_at: Option<Instant>,
 }
 
-/// What a writer starts from.
+/// The state and dependencies from which a writer is built.
 pub(crate) struct WriterParts {
     pub(crate) table: Table,
     pub(crate) position: Position,
@@ -235,12 +240,12 @@ pub(crate) struct WriterParts {
     pub(crate) sealing: Sealing,
     pub(crate) clock: Clock,
     pub(crate) cadence: Cadence,
-    /// When the last records were committed.
+    /// The receive time of the last committed records.
     pub(crate) received: Timestamp,
     pub(crate) retiring: Retiring,
 }
 
-/// Makes the way in and the writer; the caller runs [`Writer::run`] in a task of its own.
+/// Creates the ingest handle and the writer. The caller runs [`Writer::run`] in a separate task.
 pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Append>) {
     let WriterParts { table, position, shared, known, sealing, clock, cadence, .. } = parts;
     let (appends, receiver) = mpsc::channel(QUEUE_BATCHES_MAX);
@@ -269,7 +274,7 @@ pub(crate) fn writer(parts: WriterParts) -> (Ingest, Writer, mpsc::Receiver<Appe
     (ingest, writer, receiver)
 }
 
-/// Runs work that waits for the disk without holding up the other tasks of this thread.
+/// Runs blocking disk I/O without stalling the other tasks on this thread.
 pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
@@ -277,7 +282,7 @@ pub(crate) fn blocking<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Waits until `at`; for ever where there is none.
+/// Waits until `at`, or forever if it is `None`.
 async fn until(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at).await,
@@ -286,7 +291,7 @@ async fn until(at: Option<Instant>) {
 }
 
 impl Writer {
-    /// Runs until every [`Ingest`] is gone, then commits and seals what is left.
+    /// Runs until every [`Ingest`] is dropped, then commits and seals the remaining records.
     pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Append>) -> Result<(), StoreError> {
         self.let_go();
         loop {
@@ -305,7 +310,7 @@ impl Writer {
         blocking(|| self.commit());
         let merged = self.merging.finish().await;
         if let Some(upkeep) = self.upkeep.take() {
-            // It has said itself what was wrong.
+            // The task logs its own errors.
             let _ended = upkeep.await;
         }
         blocking(|| {
@@ -336,7 +341,7 @@ impl Writer {
         self.shared.set_pending(self.rows.len());
     }
 
-    /// Checks a batch as a whole, then stages it as a whole (L1).
+    /// Validates a whole batch, then stages all of it (L1).
     fn take(
         &mut self,
         source: &str,
@@ -356,8 +361,9 @@ impl Writer {
         Ok(self.stage(source, batch))
     }
 
-    /// C6: an edge writes of the environment that it serves. Where it has written of another one before, it was moved, and ships what was
-    /// left in its spool.
+    /// C6: checks that an edge writes only for the environment that it serves. Environments that it
+    /// has written for before are allowed too, because a moved edge still ships the rest of its
+    /// spool.
     fn check_environment(
         &self,
         source: &str,
@@ -379,10 +385,11 @@ impl Writer {
         }
     }
 
-    /// What is shipped again must be what is there already: else acknowledging it would lose a record (L1).
+    /// Checks that re-shipped records equal the stored ones. Acknowledging a different record would
+    /// lose it (L1).
     fn check_known(&self, source: &str, framed: &[Framed]) -> Result<(), IngestError> {
         let head = self.staged.heads.get(source).copied().unwrap_or_default();
-        // Its chain hash covers all before it.
+        // The last duplicate's chain hash covers all earlier records.
         let Some(last) = framed.iter().rev().find(|frame| frame.seq <= head.seq) else {
             return Ok(());
         };
@@ -395,7 +402,7 @@ impl Writer {
                 committed: there,
                 shipped: last.chain,
             }),
-            // Too long ago to be compared here. The source compares it when it asks where the lake is.
+            // Too old to compare here. The source compares it when it calls `resume`.
             None => {
                 let error = ChainError::Hole { expected: head.seq + 1, found: last.seq };
                 Err(IngestError::Chain { source_name: source.to_owned(), error })
@@ -403,7 +410,7 @@ impl Writer {
         }
     }
 
-    /// The records of a batch that the lake does not have yet, each checked.
+    /// Drops the records that the lake already has, and validates the rest.
     fn read(&self, source: &str, framed: Vec<Framed>) -> Result<Checked, IngestError> {
         let mut head = self.staged.heads.get(source).copied().unwrap_or_default();
         let known = head.seq;
@@ -461,7 +468,8 @@ impl Writer {
         let mut rows = std::mem::take(&mut self.rows);
         let now = self.retiring.calendar().received((self.clock)());
         if now.0.abs_diff(self.received.0) > CLOCK_SET_US {
-            // A checkpoint says when its last records came: it must go for all that it seals.
+            // A checkpoint's time is the receive time of its last records, and must be valid for
+            // all that it seals.
             self.checkpoint().inspect_err(|_| self.checkpoint_at = Some(Instant::now()))?;
         }
         self.received = now;
@@ -477,7 +485,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits a change and shows it. One that failed may have happened all the same: only the table knows.
+    /// Commits a change and publishes it. A failed commit may still have taken effect, so the table
+    /// is checked.
     fn change(&mut self, change: Change) -> Result<(), StoreError> {
         self.settle()?;
         match self.table.commit(change, self.shared.checkpoint_number(), (self.clock)()) {
@@ -492,13 +501,14 @@ impl Writer {
         }
     }
 
-    /// Finds out what came of a commit that failed; nothing is taken in before that is known. Returns whether it happened.
+    /// Resolves a commit whose outcome is unknown, and returns true if it took effect. Ingest is
+    /// blocked until this succeeds.
     fn settle(&mut self) -> Result<bool, StoreError> {
         let happened = self.table.settle()?;
         if let Some(change) = &happened {
             self.show(change);
             if matches!(change, Change::Append { .. }) {
-                // Nothing was taken in since.
+                // Nothing has been staged since.
                 self.staged = self.committed.clone();
             }
         }
@@ -514,7 +524,7 @@ impl Writer {
         }
     }
 
-    /// Keeps the number of files small, so that queries and starts stay quick. Nobody waits for it.
+    /// Starts background retention, compaction and snapshots, which keep queries and startup fast.
     fn tidy_up(&mut self) {
         self.let_go();
         self.merging.begin(self.table.directory(), &self.shared.files());
@@ -526,7 +536,7 @@ impl Writer {
         }
     }
 
-    /// Lets records go that are too old.
+    /// Starts deleting expired records, if that is due.
     fn let_go(&mut self) {
         let at = (self.clock)();
         if self.merging.is_idle()
@@ -550,7 +560,7 @@ impl Writer {
         self.tidy_up();
     }
 
-    /// Puts a merged file in the place of those that it was made of.
+    /// Commits the result of a background merge or retention run.
     fn put_in_place(&mut self, merged: Option<Change>) {
         if let Some(change) = merged
             && let Err(error) = self.change(change)

@@ -1,5 +1,8 @@
-//! Which side of a join is kept in memory. The engine guesses, and of `access`, of what a filter leaves and of a reader's part of a table it knows
-//! nothing. Where a guess did not fit, both sides are read in turn until one ends: that is the smaller one. Only the reader's own rows count.
+//! Chooses the build side of each join by measuring its inputs.
+//!
+//! DataFusion has no size estimates for `access`, for filtered inputs, or for a reader's share of a
+//! table. When its choice does not fit in memory, both sides are read alternately until one ends,
+//! and that one is the smaller. Only rows that the reader may see are counted.
 
 use std::sync::Arc;
 
@@ -15,19 +18,21 @@ use crate::sql::QUERY_MEMORY_BYTES_MAX;
 use crate::thinned::Thinned;
 use crate::workers::Spread;
 
-/// What a join takes to find a row again, beside its values, in bytes.
+/// The per-row overhead of a join's hash table, in bytes.
 const INDEX_BYTES: usize = 32;
 
-/// What was found out about the joins of a statement.
+/// The result of measuring a statement's joins.
 #[derive(Debug)]
 pub(crate) struct Weighed {
-    /// Keeps the smaller side of each; `None`: of some join neither fits.
+    /// A plan that builds on the smaller side of each join, or `None` if neither side of some join
+    /// fits in memory.
     pub(crate) plan: Option<Arc<dyn ExecutionPlan>>,
-    /// The size of a row where they were longest.
+    /// The largest average row size of any batch, in bytes.
     pub(crate) row_bytes: usize,
 }
 
-/// Weighs the sides of all joins, the inner ones first. One whose sides do not run by themselves, as in a recursion, stays as it is written.
+/// Measures the sides of all joins, innermost first. A join whose sides cannot run on their own, as
+/// in a recursive query, is left as written.
 pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<Weighed> {
     let mut plan = state.optimize(plan)?;
     let mut scales = Scales { state: state.clone(), row_bytes: 1 };
@@ -45,7 +50,7 @@ pub(crate) async fn weigh(plan: &LogicalPlan, state: &SessionState) -> Result<We
     Ok(Weighed { plan: Some(scales.plan(&plan).await?), row_bytes: scales.row_bytes })
 }
 
-/// Replaces the join that has so many others before it, where those in its sides come before a join.
+/// Replaces the join at position `place` in a post-order traversal.
 fn with_join(
     plan: LogicalPlan,
     place: usize,
@@ -61,7 +66,7 @@ fn with_join(
     Ok(replaced?.data)
 }
 
-/// The same rows and columns, from a join that has its sides the other way round.
+/// Returns an equivalent plan with the join's sides swapped.
 fn swapped(join: Join) -> Result<LogicalPlan> {
     let (left, right, join_type) = (join.right, join.left, join.join_type.swap());
     let schema = build_join_schema(left.schema(), right.schema(), &join_type)?.into();
@@ -70,7 +75,7 @@ fn swapped(join: Join) -> Result<LogicalPlan> {
     Ok(LogicalPlan::Projection(Projection::new_from_schema(swapped.into(), join.schema)))
 }
 
-/// The engine keeps the left one.
+/// A side of a join. DataFusion builds on the left one.
 #[derive(Clone, Copy)]
 enum Side {
     Left,
@@ -78,18 +83,18 @@ enum Side {
 }
 
 struct Scales {
-    /// Leaves the sides of joins where they are.
+    /// A session with join reordering disabled.
     state: SessionState,
     row_bytes: usize,
 }
 
 impl Scales {
-    /// Without workers, for whom it would be optimized anew.
+    /// Plans for local execution, because a plan for workers would be optimized again.
     async fn plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
         Spread(Arc::default()).create_physical_plan(plan, &self.state).await
     }
 
-    /// `None`: both have more than there is memory.
+    /// Returns the smaller side, or `None` if neither fits in memory.
     async fn smaller(&mut self, join: &Join) -> Result<Option<Side>> {
         let sides = [self.plan(&join.left).await?, self.plan(&join.right).await?];
         let whole = |_, side: &Arc<dyn ExecutionPlan>| (0..side.schema().fields().len()).collect();
@@ -102,10 +107,10 @@ impl Scales {
             let values = batch.columns().iter().map(|it| it.to_data().get_slice_memory_size());
             let bytes = values.sum::<Result<usize, _>>()? + INDEX_BYTES * batch.num_rows();
             self.row_bytes = self.row_bytes.max(bytes.checked_div(batch.num_rows()).unwrap_or(0));
-            // A join without keys counts all that a batch is a part of.
+            // A join without keys is charged for the whole buffers behind a sliced batch.
             *all +=
                 if join.on.is_empty() { bytes.max(batch.get_array_memory_size()) } else { bytes };
-            // Rows that are there at once would never let a request to cancel be heard.
+            // Yield, because an always-ready input would otherwise block cancellation.
             tokio::task::yield_now().await;
         }
         Ok(None)

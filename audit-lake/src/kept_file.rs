@@ -1,13 +1,13 @@
-//! Small files that are there whole or as they were, whatever ends the process.
+//! Atomic replacement of small files. A crash leaves either the old or the new contents.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// What the name of a file ends in while it is written.
+/// The suffix of a file that is being written.
 pub(crate) const UNFINISHED: &str = ".new";
 
-/// Puts `bytes` in the place of what the file had.
+/// Atomically replaces the file's contents with `bytes`.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(UNFINISHED);

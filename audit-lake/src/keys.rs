@@ -1,4 +1,5 @@
-//! The checkpoint key's file: made once with mode 0600, refused where others may read it.
+//! The checkpoint key file. It is created once with mode 0600, and rejected if other users can read
+//! it.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -14,8 +15,8 @@ use crate::error::StoreError;
 const KEY_FILE_MODE: u32 = 0o600;
 const OTHERS: u32 = 0o077;
 
-/// Loads the key at `path`, or makes one there from the operating system's randomness. Its public half is
-/// kept beside it: that file may be given to anyone who verifies.
+/// Loads the key at `path`, or generates a random one there. Writes the public key next to it, in a
+/// file that may be given to any verifier.
 pub fn load_or_create(path: &Path) -> Result<SigningKey, StoreError> {
     let key = if path.exists() { load(path)? } else { create(path)? };
     let public = public_path(path);
@@ -23,7 +24,7 @@ pub fn load_or_create(path: &Path) -> Result<SigningKey, StoreError> {
     Ok(key)
 }
 
-/// Where the public half of the key at `path` is.
+/// Returns the path of the public key for the key at `path`.
 #[must_use]
 pub fn public_path(path: &Path) -> PathBuf {
     path.with_extension("pub")
@@ -47,7 +48,7 @@ fn key_error(path: &Path, reason: String) -> StoreError {
 pub fn load(path: &Path) -> Result<SigningKey, StoreError> {
     let mode = std::fs::metadata(path).map_err(file_error(path))?.permissions().mode();
     if mode & OTHERS != 0 {
-        let reason = "others may read this key; run chmod 600 on it, and replace it where they did";
+        let reason = "other users can read this key; run chmod 600 on it, and replace it if it was exposed";
         return Err(key_error(path, reason.to_owned()));
     }
     let text = std::fs::read_to_string(path).map_err(file_error(path))?;

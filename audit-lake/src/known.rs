@@ -1,5 +1,5 @@
-//! What the writer knows of each source without a look into files: a source that ships again, or from another environment than
-//! it should, makes nobody wait.
+//! The writer's in-memory cache of each source's recent records and environments. It lets the
+//! writer check re-shipped records and foreign environments without reading files.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -7,49 +7,49 @@ use writ_audit::{ChainHash, ChainState};
 
 use crate::log::Served;
 
-/// So many of a source's last records can be compared with what it ships again. A source whose acknowledgements were lost asks
-/// where the lake is, and ships what comes after that.
+/// The number of recent records per source against which re-shipped ones can be compared. A source
+/// that lost its acknowledgements calls `resume` and continues from there.
 const RECENT_RECORDS_MAX: usize = 2_048;
 
 #[derive(Debug, Default)]
 struct Source {
-    /// Its last records, one after the other.
+    /// The chain states of its most recent records, in order.
     recent: VecDeque<ChainState>,
-    /// The environments that it has written records of.
+    /// The environments for which it has written records.
     environments: BTreeSet<String>,
 }
 
-/// The sources, by name.
+/// The cached state of each source, by name.
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     sources: HashMap<String, Source>,
-    /// The environments that no commit has said yet.
+    /// The environments that no commit has recorded yet.
     unsaid: Served,
 }
 
 impl Known {
-    /// Knows only which environments each source has written records of.
+    /// Creates a cache from the environments that the log records for each source.
     pub(crate) fn new(served: Served) -> Self {
         let source = |(name, environments)| (name, Source { environments, ..Source::default() });
         Self { sources: served.into_iter().map(source).collect(), unsaid: Served::new() }
     }
 
-    /// The same, where no commit says so.
+    /// Creates a cache from environments that no commit has recorded yet.
     pub(crate) fn unsaid(served: Served) -> Self {
         Self { unsaid: served.clone(), ..Self::new(served) }
     }
 
-    /// Which environments the next commit has to say.
+    /// Returns the environments that the next commit must record.
     pub(crate) fn to_say(&self) -> &Served {
         &self.unsaid
     }
 
-    /// The next commit was made.
+    /// Notes that a commit has recorded the pending environments.
     pub(crate) fn said(&mut self) {
         self.unsaid.clear();
     }
 
-    /// Takes note of the next record of a source.
+    /// Adds the next record of a source.
     pub(crate) fn note(&mut self, source: &str, record: ChainState, environment: Option<&str>) {
         if !self.sources.contains_key(source) {
             self.sources.insert(source.to_owned(), Source::default());
@@ -68,19 +68,19 @@ impl Known {
         }
     }
 
-    /// The chain hash of one of a source's last records.
+    /// Returns the chain hash of a recent record.
     pub(crate) fn chain_at(&self, source: &str, seq: u64) -> Option<ChainHash> {
         let recent = &self.sources.get(source)?.recent;
         let at = recent.binary_search_by_key(&seq, |record| record.seq).ok()?;
         recent.get(at).map(|record| record.chain)
     }
 
-    /// Whether a source has written records of this environment.
+    /// Returns true if the source has written records for this environment.
     pub(crate) fn has_served(&self, source: &str, environment: &str) -> bool {
         self.sources.get(source).is_some_and(|known| known.environments.contains(environment))
     }
 
-    /// Forgets the records after these heads: their commit failed.
+    /// Forgets the records after `heads`, whose commit failed.
     pub(crate) fn back_to(&mut self, heads: &BTreeMap<String, ChainState>) {
         for (source, known) in &mut self.sources {
             let last = heads.get(source).map_or(0, |head| head.seq);

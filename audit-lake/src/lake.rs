@@ -1,4 +1,4 @@
-//! What the parts of a running lake share: the visible files, the last checkpoint and the counters.
+//! The shared state of a running lake: the visible files, the last checkpoint and the counters.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use writ_audit::{ChainState, Checkpoint, PublicKey, SignedRetirement};
 use crate::erasure::Erasure;
 use crate::table::{Change, DataFile, Position};
 
-/// Shared by the writer, the SQL sessions and the status.
+/// The state shared by the writer, the SQL sessions and the metrics.
 #[derive(Debug)]
 pub struct Shared {
     /// The lake's directory.
     pub directory: PathBuf,
-    /// The key that verifies what it signs.
+    /// The lake's public checkpoint key.
     pub key: PublicKey,
     files: RwLock<Arc<Vec<DataFile>>>,
     checkpoint: RwLock<Option<Checkpoint>>,
     position: RwLock<Position>,
     retired: RwLock<Option<SignedRetirement>>,
-    /// Nothing is erased while a lake runs.
+    /// The erasure orders. They do not change while the lake runs.
     pub(crate) erased: Vec<Erasure>,
     pending: AtomicU64,
     /// The lake index after the last record that is in the derived tables.
@@ -40,11 +40,11 @@ pub struct LakeStatus {
     pub records: u64,
     /// Visible files.
     pub files: u64,
-    /// Records taken in and not yet committed: the lag.
+    /// Records received but not yet committed: the ingest lag.
     pub pending_records: u64,
-    /// Records behind no checkpoint yet.
+    /// Records not yet covered by a checkpoint.
     pub unsealed_records: u64,
-    /// Records that are in no derived table yet: questions about them take longer.
+    /// Records not yet in the derived tables. Queries over them are slower.
     pub underived_records: u64,
     /// The last checkpoint's number; 0: none.
     pub checkpoint: u64,
@@ -52,14 +52,14 @@ pub struct LakeStatus {
     pub failed_commits: u64,
     /// Records that were shipped again and dropped since the start.
     pub duplicates: u64,
-    /// Records that were written into files since the start, each as often as it was merged again.
+    /// Records written to files since the start, counting each rewrite by a merge.
     pub written_records: u64,
     /// Every source's last committed number.
     pub sources: Vec<(String, u64)>,
 }
 
 impl Shared {
-    /// What a lake shares right after it was opened.
+    /// Creates the state of a newly opened lake.
     pub(crate) fn new(
         (directory, key): (PathBuf, PublicKey),
         files: Vec<DataFile>,
@@ -83,18 +83,18 @@ impl Shared {
         }
     }
 
-    /// The same with the orders by which texts were erased.
+    /// Sets the erasure orders.
     pub(crate) fn with_erased(self, erased: Vec<Erasure>) -> Self {
         Self { erased, ..self }
     }
 
-    /// The visible files at this moment, all of whole commits (L3).
+    /// Returns the currently visible files. They always reflect whole commits (L3).
     #[must_use]
     pub fn files(&self) -> Arc<Vec<DataFile>> {
         Arc::clone(&self.files.read())
     }
 
-    /// The proof of the records that went by rule.
+    /// Returns the signed proof for the records that retention has deleted.
     pub(crate) fn retired(&self) -> Option<SignedRetirement> {
         self.retired.read().clone()
     }
@@ -110,7 +110,7 @@ impl Shared {
         self.checkpoint.read().as_ref().map_or(0, |last| last.number)
     }
 
-    /// Where this source's chain is, as far as it is committed.
+    /// Returns the committed head of a source's chain.
     pub(crate) fn head(&self, source: &str) -> ChainState {
         self.position.read().heads.get(source).copied().unwrap_or_default()
     }
@@ -121,7 +121,7 @@ impl Shared {
         self.position.read().clone()
     }
 
-    /// Shows what a commit did, all of it at once (L3).
+    /// Atomically publishes a committed change (L3).
     pub(crate) fn show(&self, change: &Change) {
         self.is_failing.store(false, Ordering::Relaxed);
         self.written
@@ -145,12 +145,12 @@ impl Shared {
         }
     }
 
-    /// Whether records cannot be committed at this moment.
+    /// Returns true if the last commit failed.
     pub(crate) fn is_failing(&self) -> bool {
         self.is_failing.load(Ordering::Relaxed)
     }
 
-    /// The derived tables go up to this lake index.
+    /// Notes that the derived tables cover the records before lake index `end`.
     pub(crate) fn derived(&self, end: u64) {
         self.derived.store(end, Ordering::Relaxed);
     }
@@ -172,7 +172,7 @@ impl Shared {
         self.duplicates.fetch_add(records, Ordering::Relaxed);
     }
 
-    /// The numbers at this moment.
+    /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> LakeStatus {
         let position = self.position();

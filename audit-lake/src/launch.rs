@@ -1,4 +1,5 @@
-//! How a process for SQL is started and reached: the lake starts those for sessions, and they start their runners in the same way.
+//! Starts and connects to SQL processes. The lake starts the session processes, and they start
+//! their runners in the same way.
 
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
@@ -19,40 +20,44 @@ use writ_audit::PublicKey;
 
 use crate::workers::Roster;
 
-/// The name that a socket has in its directory for a moment.
+/// The temporary name of a socket while it is being bound.
 const SOCKET: &str = "sql.sock";
-/// The variable that has the public key by which the lake signs.
+/// The environment variable that holds the lake's public checkpoint key.
 pub(crate) const KEY_VARIABLE: &str = "WRIT_LAKE_KEY";
-/// The allocator gives back what is free after so many milliseconds, and in small pages; the C library's gives back what is large at once. Otherwise one
-/// large question would add to the one before.
+/// Allocator settings that return freed memory to the system promptly: mimalloc after a delay in
+/// milliseconds and without huge pages, and the C library at once for large blocks. Otherwise the
+/// memory of successive large queries would add up.
 const GIVE_BACK: [(&str, &str); 3] = [
     ("MIMALLOC_PURGE_DELAY", "50"),
     ("MIMALLOC_ALLOW_THP", "0"),
     ("MALLOC_MMAP_THRESHOLD_", "524288"),
 ];
-/// The variables that the process gets of ours: they say how to log.
+/// The logging variables that a child process inherits.
 const VARIABLES: [&str; 3] = ["WRIT_LOG", "WRIT_LOG_FORMAT", "RUST_BACKTRACE"];
 
 /// A program that calls [`serve`](crate::sql_process::serve) with its last argument.
 #[derive(Debug, Clone)]
 pub struct SqlProgram {
-    /// The program's file.
+    /// The path of the executable.
     pub program: PathBuf,
-    /// Its arguments; the directory of tables comes after them.
+    /// Its arguments. The tables directory is appended to them.
     pub arguments: Vec<String>,
 }
 
-/// A listening socket without a name, so nobody else can connect to it and no file is left behind.
+/// A handle to an unlinked Unix socket. No other process can connect to it, and it leaves no file
+/// behind.
 #[derive(Debug)]
 pub(crate) struct Socket(File);
 
 impl Socket {
-    /// It, and the side that listens. Nobody else may bind one in this directory meanwhile.
+    /// Binds a socket, and returns the handle and the listening end. No other bind may run in
+    /// `directory` at the same time.
     pub(crate) fn bind(directory: &Path) -> io::Result<(Self, OwnedFd)> {
         let open = |path: &Path, flags: OFlags| {
             OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path)
         };
-        // Through an open directory a path of any length is reached, although the address of a socket has 108 bytes.
+        // A socket address is limited to 108 bytes. Going through the directory's descriptor allows
+        // a path of any length.
         let directory = open(directory, OFlags::DIRECTORY)?;
         let path = reach(&directory).join(SOCKET);
         match std::fs::remove_file(&path) {
@@ -71,31 +76,31 @@ impl Socket {
     }
 }
 
-/// The path of what is open as `file`, also where it has no name.
+/// Returns a `/proc/self/fd` path to `file`, which works even if it is unlinked.
 pub(crate) fn reach(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// What all such processes of a lake are told.
+/// The settings shared by all SQL processes of a lake.
 #[derive(Debug, Clone)]
 pub(crate) struct Launch {
     pub(crate) program: SqlProgram,
     pub(crate) tables: PathBuf,
-    /// By which the lake signs.
+    /// The lake's public checkpoint key.
     pub(crate) key: PublicKey,
 }
 
-/// One that was started.
+/// A running SQL process.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) id: u32,
     child: tokio::process::Child,
-    /// The process ends when this is closed: also when ours is killed.
+    /// The child exits when this socket closes, including when this process is killed.
     alive: UnixStream,
 }
 
 impl Launch {
-    /// Starts one that serves `listener`, and puts into `spill` what does not fit into memory.
+    /// Starts a process that serves `listener` and writes its spill files to `spill`.
     pub(crate) fn start(
         &self,
         listener: OwnedFd,
@@ -116,7 +121,7 @@ impl Launch {
             .env(KEY_VARIABLE, self.key.to_string())
             .stdin(Stdio::from(listener))
             .stdout(Stdio::from(OwnedFd::from(watched)))
-            // Ctrl-C is for the lake, which ends this in order.
+            // Only the lake should receive Ctrl-C. It then stops this process.
             .process_group(0)
             .arg0("writ");
         let child = tokio::process::Command::from(command).kill_on_drop(true).spawn()?;
@@ -129,7 +134,8 @@ impl Launch {
 }
 
 impl Process {
-    /// Tells it of its workers until it ends by itself, which is an error; at `stop` it is killed.
+    /// Sends roster updates to the process, and kills it when `stop` is cancelled. Fails if the
+    /// process exits on its own.
     pub(crate) async fn run(
         mut self,
         roster: watch::Receiver<Roster>,
@@ -144,12 +150,12 @@ impl Process {
     }
 }
 
-/// A line of JSON each time.
+/// Sends each roster to the process as one line of JSON.
 async fn tell(process: &mut UnixStream, mut roster: watch::Receiver<Roster>) -> Infallible {
     loop {
         let mut line = serde_json::to_vec(&*roster.borrow_and_update()).unwrap_or_default();
         line.push(b'\n');
-        // One that hears nothing has ended, and that is seen elsewhere.
+        // A failed write means that the process has exited, which the caller detects.
         if process.write_all(&line).await.is_err() || roster.changed().await.is_err() {
             return std::future::pending().await;
         }

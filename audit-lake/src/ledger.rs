@@ -1,5 +1,8 @@
-//! What each runner has of the memory and the disk that they all share: a file in memory with a place for each. Nobody waits for anybody
-//! here, so a runner may be killed at any moment; two that ask at once may both get what is left.
+//! Tracks each runner's use of the shared memory and disk budgets, in an in-memory file with one
+//! slot per runner.
+//!
+//! There are no locks, so a runner can be killed at any time. In return, two concurrent requests
+//! may both be granted the same remaining budget.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,30 +13,31 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use crate::launch::reach;
 use crate::runners::RUNNERS_MAX;
 
-/// The variable that tells a runner its place, and where the file is.
+/// The environment variable that gives a runner its slot and the ledger's path.
 pub(crate) const LEDGER_VARIABLE: &str = "WRIT_LAKE_RUNNER";
-/// The same for a process of sessions.
+/// The environment variable that gives a session process its slot and the ledger's path.
 pub(crate) const SESSIONS_VARIABLE: &str = "WRIT_LAKE_SESSIONS";
-/// The place of that for auditors.
+/// The slot of the session process that serves auditors.
 pub(crate) const OF_AUDITORS: usize = 0;
 const NUMBER_BYTES: usize = size_of::<u64>();
-/// Of the places of all runners, for one thing.
+/// The size of all runners' slots for one resource, in bytes.
 const ROW_BYTES: usize = RUNNERS_MAX * NUMBER_BYTES;
 
-/// What is shared, in bytes.
+/// A shared resource, measured in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Shared {
     Memory,
     Disk,
-    /// All that a process of sessions and its runners really have; the lake has a ledger for these.
+    /// The resident memory of a session process and its runners. The lake keeps a separate ledger
+    /// for this.
     Resident,
 }
 
-/// The file, as the process has it that starts runners. They inherit it.
+/// The ledger file, owned by the process that starts the runners. They inherit it.
 #[derive(Debug)]
 pub(crate) struct Ledger(File);
 
-/// The place of one runner.
+/// One runner's slot in the ledger.
 #[derive(Debug)]
 pub(crate) struct Account {
     file: File,
@@ -47,17 +51,17 @@ impl Ledger {
         Ok(Self(file))
     }
 
-    /// What [`Account::open`] takes.
+    /// Returns the name by which [`Account::open`] opens the slot `place`.
     pub(crate) fn name(&self, place: usize) -> String {
         format!("{place} {}", reach(&self.0).display())
     }
 
-    /// What the runner of this place has.
+    /// Returns the usage of the runner in slot `place`.
     pub(crate) fn of(&self, place: usize, what: Shared) -> u64 {
         read(&self.0, what)[place]
     }
 
-    /// The runner of this place has ended.
+    /// Clears the slot of a runner that has exited.
     pub(crate) fn clear(&self, place: usize) {
         write(&self.0, place, Shared::Memory, 0);
         write(&self.0, place, Shared::Disk, 0);
@@ -72,7 +76,7 @@ fn read(file: &File, what: Shared) -> [u64; RUNNERS_MAX] {
 
 fn write(file: &File, place: usize, what: Shared, bytes: u64) {
     let at = what as usize * ROW_BYTES + place * NUMBER_BYTES;
-    // All of the file is in memory already: nothing is left to fail.
+    // The file is already allocated in memory, so this cannot fail.
     let _written = file.write_all_at(&bytes.to_ne_bytes(), at as u64);
 }
 
@@ -91,7 +95,7 @@ impl Account {
         write(&self.file, self.place, what, bytes);
     }
 
-    /// What all others have together.
+    /// Returns the total usage of all other slots.
     pub(crate) fn of_others(&self, what: Shared) -> u64 {
         let places = read(&self.file, what).into_iter().enumerate();
         places.filter(|(place, _)| *place != self.place).map(|(_, has)| has).sum()

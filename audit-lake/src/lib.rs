@@ -1,5 +1,5 @@
-//! The audit lake: takes records in, commits them as Parquet in a Delta table, seals them with signed
-//! checkpoints, answers SQL over them, and verifies all of it offline.
+//! The audit lake. It ingests records, commits them as Parquet in a Delta table, seals them with
+//! signed checkpoints, answers SQL queries over them, and verifies them offline.
 
 mod accepted;
 mod actions;

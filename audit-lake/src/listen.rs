@@ -1,4 +1,5 @@
-//! What both ports do alike: bind with an error that names the option, accept without giving up, and see a client go.
+//! Socket helpers for both ports: binding with a helpful error, accepting with retries, and
+//! detecting a disconnect.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,10 +11,11 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 use crate::error::LakeError;
 
-/// How long to wait after a failed accept (too many open files): trying at once would only spin.
+/// The pause after a failed accept, such as when file descriptors run out. An immediate retry would
+/// spin.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Listens on `address`, which `option` of the configuration sets.
+/// Listens on `address`. `option` is the configuration option to name in an error.
 pub(crate) async fn bind(
     address: SocketAddr,
     option: &'static str,
@@ -25,7 +27,7 @@ pub(crate) async fn bind(
     })
 }
 
-/// The next connection; errors are logged and waited out.
+/// Accepts the next connection. Logs errors and retries after a pause.
 pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
@@ -43,26 +45,28 @@ pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// A connection once more, to see it closed while nobody reads from it, or while whoever would is busy.
+/// A duplicate of a socket's descriptor. It detects a disconnect while the connection's reader is
+/// idle or busy.
 #[derive(Debug)]
 pub(crate) struct Twin(UnixStream);
 
 impl Twin {
-    /// Of any stream socket: nothing is asked of it that they do not all have.
+    /// Duplicates any stream socket. Only operations common to all of them are used.
     pub(crate) fn of(socket: &impl AsFd) -> io::Result<Self> {
         UnixStream::from_std(socket.as_fd().try_clone_to_owned()?.into()).map(Self)
     }
 
-    /// Returns when the other side has closed it, or it is broken.
+    /// Waits until the peer closes the connection or it breaks.
     pub(crate) async fn closed(&self) {
         while self.0.ready(Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
-            // There is something to read, for somebody else: wait for the next event.
+            // The readable data is for the real reader. Clear readiness and wait for the next
+            // event.
             let wait = || -> io::Result<()> { Err(io::ErrorKind::WouldBlock.into()) };
             let _waits = self.0.try_io(Interest::READABLE, wait);
         }
     }
 
-    /// Closes this side, whoever else has it.
+    /// Shuts down this side of the connection, for all holders of the socket.
     pub(crate) async fn close(mut self) -> io::Result<()> {
         self.0.shutdown().await
     }

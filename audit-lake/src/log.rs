@@ -1,5 +1,5 @@
-//! The Delta log as it lies on disk: each commit's actions, read and written without a library, so that every
-//! byte of it is known. The writer goes on from it and the verifier reads it with the same code.
+//! The Delta log on disk. Commits are read and written without a library, so that every byte is
+//! accounted for. The writer and the verifier replay the log with the same code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,42 +15,44 @@ use crate::table::{DataFile, Position};
 use crate::verify::Finding;
 use crate::{columns, delta_checkpoints, snapshots};
 
-/// The field of a commit's information that holds the lake's position.
+/// The `commitInfo` field that holds the lake's position.
 pub(crate) const POSITION_FIELD: &str = "writ";
-/// The field of a commit's information that holds the SHA-256 of the commit file before it.
+/// The `commitInfo` field that holds the SHA-256 of the previous commit file.
 pub(crate) const PREVIOUS_FIELD: &str = "writ.previous";
-/// The field of a commit's information that holds the last checkpoint's number at that moment.
+/// The `commitInfo` field that holds the number of the latest checkpoint at commit time.
 pub(crate) const CHECKPOINT_FIELD: &str = "writ.checkpoint";
-/// The field of a commit's information that holds environments that sources have written records of, and had not before.
+/// The `commitInfo` field that holds the environments for which a source has written its first
+/// record.
 pub(crate) const SERVED_FIELD: &str = "writ.served";
-/// The field of a commit's information that holds the signed proof of the records that went with it, in hexadecimal.
+/// The `commitInfo` field that holds the signed retention proof for the records that the commit
+/// deletes, in hexadecimal.
 pub(crate) const RETIRED_FIELD: &str = "writ.retired";
-/// The field of a commit's information that holds the signed order by which texts went with it.
+/// The `commitInfo` field that holds the signed order under which the commit erases text.
 pub(crate) const ERASED_FIELD: &str = "writ.erased";
 /// The directory of commits inside the table.
 pub(crate) const DIRECTORY: &str = "_delta_log";
 /// The actions that the lake itself writes after the first commit.
 const ACTIONS: [&str; 4] = ["add", "remove", "commitInfo", "txn"];
 
-/// So many missing commits are named one by one.
+/// The maximum number of missing commits that are reported individually.
 pub(crate) const MISSING_NAMED_MAX: usize = 100;
 
-/// A file that commits name, and the SHA-256 that they name for it.
+/// A data file in the log, with its committed SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) file: DataFile,
     pub(crate) sha256: String,
 }
 
-/// Which environments each source has written records of.
+/// The environments for which each source has written records.
 pub(crate) type Served = BTreeMap<String, BTreeSet<String>>;
 
-/// What all commits together say.
+/// The table state that results from replaying the commits.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Log {
-    /// The table's id: also the lake's.
+    /// The table's id, which is also the lake's id.
     pub(crate) lake: String,
-    /// What the table is, and the version of its columns.
+    /// The table's `metaData` action. `schema` is its column version.
     pub(crate) metadata: Value,
     pub(crate) schema: u32,
     /// The last commit's version.
@@ -59,23 +61,24 @@ pub(crate) struct Log {
     pub(crate) last: Option<String>,
     /// The visible files, by their first record.
     pub(crate) files: BTreeMap<u64, Listed>,
-    /// Files that are not visible any more: a larger one has their records.
+    /// Files that were replaced, and are no longer visible.
     pub(crate) merged: Vec<String>,
-    /// Where the lake is after the last commit.
+    /// The lake's position after the last commit.
     pub(crate) position: Position,
-    /// What had changed after so many records, at the end of each visible file.
+    /// The change in position at the end of each visible file, keyed by record count.
     pub(crate) steps: BTreeMap<u64, Position>,
-    /// The proof of the records that are not there any more; `None`: all are.
+    /// The proof for the records that retention has deleted, if any.
     pub(crate) retired: Option<SignedRetirement>,
-    /// The orders by which texts were erased. Who signed is looked at by who verifies.
+    /// The erasure orders. The verifier checks their signatures.
     pub(crate) erased: Vec<Erasure>,
-    /// `None`: earlier versions wrote all commits, and did not say.
+    /// The environments of each source. `None` if only earlier versions, which did not record them,
+    /// have written commits.
     pub(crate) served: Option<Served>,
-    /// The latest checkpoint's number that a commit repeats.
+    /// The highest checkpoint number in any commit.
     pub(crate) checkpoint: u64,
-    /// What is wrong with the log.
+    /// The problems found in the log.
     pub(crate) findings: Vec<Finding>,
-    /// Files in its directory that interrupted writes left.
+    /// Files in the log directory that interrupted writes left behind.
     pub(crate) leftovers: Vec<String>,
 }
 
@@ -104,15 +107,15 @@ pub(crate) fn version_of(name: &str) -> Option<u64> {
     (commit_name(version) == name).then_some(version)
 }
 
-/// A file that an interrupted write left: no reader looks at such names.
+/// Returns true for a file left by an interrupted write. Readers ignore such names.
 pub(crate) fn is_leftover(name: &str) -> bool {
     name.contains('#') || name.ends_with(".tmp")
 }
 
-/// An error, and the file or directory that it is about.
+/// A path and the I/O error that occurred on it.
 type FileError = (PathBuf, std::io::Error);
 
-/// What the table in `table` is: its newest snapshot, and the commits after that.
+/// Loads the current state of the table in `table` from its newest snapshot and the later commits.
 pub(crate) fn open(table: &Path) -> Result<Log, FileError> {
     let newest = snapshots::newest(table).map_err(|error| (table.to_owned(), error))?;
     let mut log = read_after(table, newest.unwrap_or_default(), |_| ())?;
@@ -120,12 +123,12 @@ pub(crate) fn open(table: &Path) -> Result<Log, FileError> {
     Ok(log)
 }
 
-/// Reads all that there is of the log of the table in `table`. `check` sees it after each commit.
+/// Replays the whole retained log of the table in `table`, and calls `check` after each commit.
 pub(crate) fn read(table: &Path, check: impl FnMut(&mut Log)) -> Result<Log, FileError> {
     let first = table.join(DIRECTORY).join(commit_name(0));
     let mut begin = Log::default();
     if !first.exists() {
-        // Snapshots stand for the commits before them, which the lake removes.
+        // The lake removes old commits, and a snapshot replaces them.
         let versions = snapshots::versions(table).map_err(|error| (table.to_owned(), error))?;
         for version in versions {
             match snapshots::read(table, version) {
@@ -177,14 +180,14 @@ fn read_after(
         check(&mut log);
         next = version + 1;
     }
-    // Readers would take it for what the table is now.
+    // Readers would mistake a checkpoint beyond the last commit for the current state.
     ahead.retain(|name| delta_checkpoints::version_of(name).is_some_and(|at| at >= next));
     log.findings.extend(ahead.into_iter().map(|name| Finding::LogForeign { name }));
     Ok(log)
 }
 
 impl Log {
-    /// Takes the next commit, and keeps only what a reader of the records needs: not where the lake was before.
+    /// Applies the next commit, and discards the earlier positions, which only the verifier needs.
     pub(crate) fn follow(&mut self, version: u64, bytes: &[u8]) {
         self.take(version, bytes);
         self.steps.clear();
@@ -202,14 +205,14 @@ impl Log {
         }
     }
 
-    /// Takes what a commit says that the table is. It stays the same table, and never loses a column.
+    /// Applies a `metaData` action. It may only add columns to the same table.
     pub(crate) fn is_table(&mut self, metadata: &Value) -> Result<(), String> {
         let id = metadata.get("id").and_then(Value::as_str).ok_or("it has no table id")?;
         let schema = actions::version_of(metadata);
         let is_first = self.schema == 0;
         if is_first {
             id.clone_into(&mut self.lake);
-            // Of a table that says nothing sensible, the files are held against the newest.
+            // If the schema is invalid, check the files against the newest version.
             self.schema = *schema.as_ref().unwrap_or(&columns::VERSION);
         }
         let schema = schema?;
@@ -218,7 +221,7 @@ impl Log {
             before["schemaString"] = metadata.get("schemaString").cloned().unwrap_or_default();
             as_written(metadata, &before)?;
             if schema <= self.schema {
-                return Err("it takes columns away".to_owned());
+                return Err("it removes columns".to_owned());
             }
         }
         self.metadata = metadata.clone();
@@ -235,7 +238,7 @@ impl Log {
         let info = actions.iter().find_map(|action| action.get("commitInfo"));
         let info = info.ok_or("it has no commitInfo")?;
         let repeats = info.get(PREVIOUS_FIELD).and_then(Value::as_str);
-        let repeats = repeats.ok_or("it does not repeat the hash of the commit before it")?;
+        let repeats = repeats.ok_or("it lacks the hash of the previous commit")?;
         if previous.is_some_and(|previous| previous != repeats) {
             let altered =
                 Finding::CommitAltered { version: version.saturating_sub(1), next: version };
@@ -258,10 +261,10 @@ impl Log {
         let removes: Vec<&Value> =
             actions.iter().filter_map(|action| action.get("remove")).collect();
         let erasure = info.get(ERASED_FIELD).map(Erasure::deserialize).transpose();
-        let erasure = erasure.map_err(|error| format!("its order to erase: {error}"))?;
+        let erasure = erasure.map_err(|error| format!("its erasure order: {error}"))?;
         let data_change = removes.is_empty() || erasure.is_some();
         let written = actions::add(&listed, moment(add, "modificationTime"), data_change);
-        // Said at the end: what else the commit does is still looked at.
+        // Report this last, so that the rest of the commit is still checked.
         let as_written = as_written(add, &written["add"]);
         if !removes.is_empty() {
             let is_new = |erasure: &Erasure| self.erased.last() != Some(erasure);
@@ -270,13 +273,13 @@ impl Log {
             return self.apply_merge(listed, &removes, data_change).and(as_written);
         }
         let position = info.get(POSITION_FIELD).and_then(Position::from_json);
-        let position = position.ok_or("it does not say where the lake is")?;
+        let position = position.ok_or("it lacks the lake's position")?;
         actions::check_sequences(&position, actions)?;
         self.take_served(info)?;
         self.apply_append(listed, position).and(as_written)
     }
 
-    /// Takes which sources have written records of which environments for the first time.
+    /// Applies the environments that a commit records for the first time for a source.
     fn take_served(&mut self, info: &Value) -> Result<(), String> {
         let Some(new) = info.get(SERVED_FIELD) else { return Ok(()) };
         let new: Served = serde_json::from_value(new.clone()).map_err(|error| error.to_string())?;
@@ -287,7 +290,8 @@ impl Log {
         Ok(())
     }
 
-    /// `step`: the tree, and the chains of the sources whose records came. Earlier versions say those of all sources.
+    /// Applies an append. `step` holds the Merkle tree and the heads of the sources that advanced.
+    /// Earlier versions list all sources.
     fn apply_append(&mut self, listed: Listed, step: Position) -> Result<(), String> {
         let (first, after) = (listed.file.first, listed.file.end());
         let begin = self.begin().frontier.size();
@@ -300,34 +304,35 @@ impl Log {
             return Err(format!("its records begin at {first}, not at {expected}"));
         }
         if size != after {
-            return Err(format!("its records end before {after}, it says before {size}"));
+            return Err(format!("its records end at index {after}, but its position is {size}"));
         }
         Ok(())
     }
 
-    /// Where the lake was at its first record that is there.
+    /// Returns the lake's position at its first retained record.
     pub(crate) fn begin(&self) -> Position {
         let retired = self.retired.as_ref();
         retired.and_then(|signed| Position::after(&signed.content)).unwrap_or_default()
     }
 
-    /// All files up to where the proof ends must go, and nothing of what comes after it. Who signed is looked at by who verifies.
+    /// Applies a retention commit. It must remove all records up to the end of the proof, and none
+    /// after it. The verifier checks the signature.
     fn apply_retired(&mut self, signed: SignedRetirement, actions: &[Value]) -> Result<(), String> {
-        let position = Position::after(&signed.content).ok_or("its proof makes no sense")?;
+        let position = Position::after(&signed.content).ok_or("its retention proof is invalid")?;
         let end = position.frontier.size();
         let gone: Vec<DataFile> =
             self.files.range(..end).map(|(_, listed)| listed.file.clone()).collect();
         let cut = gone.last().map_or(end, DataFile::end);
         let mut removes = actions.iter().filter_map(|action| action.get("remove"));
         for file in &gone {
-            let remove = removes.next().ok_or_else(|| format!("`{}` does not go", file.path))?;
+            let remove = removes.next().ok_or_else(|| format!("it does not remove `{}`", file.path))?;
             let written = actions::remove(file, moment(remove, "deletionTimestamp"), true);
             as_written(remove, &written["remove"])?;
         }
         let adds: Vec<&Value> = actions.iter().filter_map(|action| action.get("add")).collect();
         let is_odd = gone.is_empty() || cut < end || removes.next().is_some();
         if is_odd || adds.len() != usize::from(cut > end) {
-            return Err("it does not take away what its proof says".to_owned());
+            return Err("the files that it removes do not match its retention proof".to_owned());
         }
         for file in gone {
             self.files.remove(&file.first);
@@ -341,12 +346,13 @@ impl Log {
         let (first, last) = (left.file.first, left.file.end());
         self.files.insert(first, left);
         if (first, last) != (end, cut) {
-            return Err(format!("records {end} to {cut} are left, its file has {first} to {last}"));
+            return Err(format!("records {end} to {cut} should remain, but its file has {first} to {last}"));
         }
         as_written(add, &written["add"])
     }
 
-    /// A merge must put one file exactly where several were, and so must an erasure, which is a `data_change` for other readers.
+    /// Applies a merge or an erasure. The new file must cover exactly the records of the removed
+    /// files. An erasure is a `data_change` for other readers.
     fn apply_merge(
         &mut self,
         listed: Listed,
@@ -363,11 +369,11 @@ impl Log {
                     as_written(remove, &written["remove"])?;
                     next = old.file.end();
                 }
-                _ => return Err(format!("it takes away `{path}`, whose records it does not have")),
+                _ => return Err(format!("it removes `{path}`, whose records are not in its new file")),
             }
         }
         if next != listed.file.end() {
-            return Err("its file does not have exactly the records of those it takes away".into());
+            return Err("its file does not have exactly the records of the files that it removes".into());
         }
         let gone: Vec<u64> = self.files.range(listed.file.first..next).map(|(at, _)| *at).collect();
         for at in gone {
@@ -378,7 +384,8 @@ impl Log {
         Ok(())
     }
 
-    /// Of the steps inside a merged file only the last one is held against it, with all that had changed.
+    /// Folds the steps inside a merged file into its last step, the only one that is checked
+    /// against the file.
     fn join_steps(&mut self, first: u64, end: u64) {
         let inside = self.steps.range(first..end).map(|(at, _)| *at);
         let inside: Vec<u64> = inside.filter(|at| *at > first).collect();
@@ -393,7 +400,7 @@ impl Log {
     }
 }
 
-/// Reads the proof of what went.
+/// Parses a signed retention proof.
 pub(crate) fn parse_retired(said: &Value) -> Result<SignedRetirement, String> {
     let bytes =
         hex::decode(said.as_str().unwrap_or_default()).map_err(|error| error.to_string())?;

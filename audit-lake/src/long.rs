@@ -1,22 +1,24 @@
-//! How long the values in a file are. The engine counts rows and not bytes where it gathers some to work on, and takes the memory for them without
-//! asking: two thousand statements of a megabyte would end its process.
+//! Tracks the sizes of the long values in a file.
+//!
+//! DataFusion sizes batches by rows, not bytes, and allocates them outside the memory pool. A batch
+//! of two thousand 1 MB statements would kill the process.
 
 use std::str::FromStr;
 
 use arrow::array::{AsArray, RecordBatch};
 use serde::{Deserialize, Serialize};
 
-/// A value of more bytes is long.
+/// The size above which a value counts as long, in bytes.
 const SHORT_BYTES_MAX: u64 = 4 * 1024;
-/// How many bytes of long values are worked on at once.
+/// The maximum size of the long values in one batch, in bytes.
 const AT_ONCE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
-/// The long values of some rows. Of files of earlier versions none are known.
+/// The sizes of the long values in a set of rows. Files of earlier versions report none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Long {
-    /// Of all of them together.
+    /// The total size, in bytes.
     bytes: u64,
-    /// Of the longest.
+    /// The size of the longest value, in bytes.
     most: u64,
 }
 
@@ -33,12 +35,12 @@ impl Long {
             .fold(Self::default(), Self::and)
     }
 
-    /// With those of other rows.
+    /// Combines these sizes with those of other rows.
     pub(crate) fn and(self, other: Self) -> Self {
         Self { bytes: self.bytes.saturating_add(other.bytes), most: self.most.max(other.most) }
     }
 
-    /// How many bytes they have together.
+    /// Returns the total size of the long values, in bytes.
     pub(crate) fn bytes(self) -> u64 {
         self.bytes
     }
@@ -47,14 +49,14 @@ impl Long {
         *self == Self::default()
     }
 
-    /// How many of the rows may be worked on at once, whichever they are.
+    /// Returns the largest batch size that is safe for any subset of the rows.
     pub(crate) fn rows_at_once(self) -> usize {
         let rows = (self.bytes > AT_ONCE_BYTES_MAX).then(|| AT_ONCE_BYTES_MAX / self.most.max(1));
         rows.and_then(|rows| usize::try_from(rows.max(1)).ok()).unwrap_or(usize::MAX)
     }
 }
 
-/// As a tag of the table's log has it: both numbers.
+/// Formats both numbers as the tag in the table's log stores them.
 impl std::fmt::Display for Long {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.bytes, self.most)

@@ -1,5 +1,5 @@
-//! What is done with files beside the commits, one thing at a time: small ones become larger ones, and old ones go. Reading and writing
-//! records again takes a while, and nobody who ships waits for it.
+//! Runs compaction and retention in the background, one task at a time. Rewriting records is slow,
+//! and ingest does not wait for it.
 
 use std::path::Path;
 
@@ -12,31 +12,32 @@ use crate::error::StoreError;
 use crate::retention::Old;
 use crate::table::{Change, DataFile};
 
-/// A merge begins only where the disk has room for so many times what it reads.
+/// The free disk space that a merge needs, as a multiple of its input size.
 const TIMES_ROOM: u64 = 2;
 
-/// The one change of files that may be under way.
+/// The running compaction or retention task, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Merging {
     task: Option<JoinHandle<Result<Option<Change>, StoreError>>>,
     /// The lake index after the last record that is being merged.
     end: u64,
-    /// Records before this one stay as they are: their merge failed, and would again.
+    /// Files before this lake index are not merged: their merge failed, and would fail again.
     from: u64,
 }
 
 impl Merging {
-    /// Whether none is under way.
+    /// Returns true if no task is running.
     pub(crate) fn is_idle(&self) -> bool {
         self.task.is_none()
     }
 
-    /// Lets old records go; only while none is under way.
+    /// Starts deleting expired records. No other task may be running.
     pub(crate) fn retire(&mut self, old: Old) {
         self.task = Some(tokio::task::spawn_blocking(move || old.retire()));
     }
 
-    /// Begins the next merge of `files` in the table's `directory`, where one is due and none is under way.
+    /// Starts the next merge of `files` in the table's `directory`, if one is due and no task is
+    /// running.
     pub(crate) fn begin(&mut self, directory: &Path, files: &[DataFile]) {
         if self.task.is_some() {
             return;
@@ -51,7 +52,8 @@ impl Merging {
         }
     }
 
-    /// Waits until what is under way can be committed; for ever where there is none. `None`: it failed, or there was nothing to do.
+    /// Waits for the running task, or forever if there is none. Returns the change to commit, or
+    /// `None` if the task failed or had nothing to do.
     pub(crate) async fn next(&mut self) -> Option<Change> {
         if self.task.is_none() {
             std::future::pending::<()>().await;
@@ -59,7 +61,7 @@ impl Merging {
         self.finish().await
     }
 
-    /// Waits until nothing is under way, and returns what is to be committed of it.
+    /// Waits for the running task, if any, and returns the change to commit.
     pub(crate) async fn finish(&mut self) -> Option<Change> {
         let done = self.task.as_mut()?.await;
         self.task = None;
@@ -73,7 +75,7 @@ impl Merging {
         None
     }
 
-    /// What was merged last, and all before it, stays as it is.
+    /// Excludes the files of the last merge, and all earlier files, from future merges.
     pub(crate) fn give_up(&mut self) {
         self.from = self.end;
     }

@@ -1,4 +1,4 @@
-//! What the lake's port for metrics and health says.
+//! The lake's metrics and health endpoints.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use crate::pg::Usage;
 /// The format of the metrics.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The port's routes. `not_ready` says why nobody can read yet, if so.
+/// Returns the routes. `not_ready` returns the reason why the lake cannot serve readers yet, if
+/// any.
 pub(crate) fn router(
     lake: Arc<Shared>,
     sql: Arc<Usage>,
@@ -38,7 +39,7 @@ pub(crate) fn router(
         .route("/readyz", get(ready))
 }
 
-const FAILING: &str = "records cannot be committed; the lake's log says why";
+const FAILING: &str = "records cannot be committed; see the lake's log for the cause";
 
 fn render(status: &LakeStatus, sql: &Usage) -> String {
     let LakeStatus {
@@ -55,24 +56,24 @@ fn render(status: &LakeStatus, sql: &Usage) -> String {
     } = status;
     let gauges = [
         ("records", "Committed records", *records),
-        ("files", "Files with records", *files),
+        ("files", "Data files in the records table", *files),
         ("sources", "Streams that have written records", sources.len() as u64),
-        ("pending_records", "Records taken in and not committed yet", *pending_records),
-        ("unsealed_records", "Records behind no signed checkpoint yet", *unsealed_records),
-        ("underived_records", "Records that are in no derived table yet", *underived_records),
-        ("checkpoint", "The last signed checkpoint", *checkpoint),
-        ("sql_sessions", "Sessions of readers that are open", sql.sessions()),
+        ("pending_records", "Records received but not yet committed", *pending_records),
+        ("unsealed_records", "Records not yet covered by a signed checkpoint", *unsealed_records),
+        ("underived_records", "Records not yet in the derived tables", *underived_records),
+        ("checkpoint", "Number of the last signed checkpoint", *checkpoint),
+        ("sql_sessions", "Open SQL sessions", sql.sessions()),
     ];
     let counters = [
         ("failed_commits", "Commits that failed", *failed_commits),
         ("duplicates", "Records that were shipped again and dropped", *duplicates),
-        ("written_records", "Records written into files, by merges too", *written_records),
-        ("sql_questions", "Questions that were recorded", sql.questions()),
-        ("sql_refused", "Connections of readers that were refused", sql.refused()),
+        ("written_records", "Records written to files, including rewrites by merges", *written_records),
+        ("sql_questions", "SQL queries that were recorded", sql.questions()),
+        ("sql_refused", "Refused SQL connections", sql.refused()),
     ];
     let mut text = String::new();
     let mut line = |name: &str, help: &str, kind: &str, ending: &str, value: u64| {
-        // A string takes all that is written into it.
+        // Writing to a string cannot fail.
         let _written = write!(
             text,
             "# HELP writ_lake_{name} {help}.\n# TYPE writ_lake_{name} {kind}\nwrit_lake_{name}{ending} {value}\n"

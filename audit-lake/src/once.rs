@@ -1,5 +1,7 @@
-//! Rows that a statement reads in several places, and that are computed once. The engine would run their plan for each place: with `random()`,
-//! or a `LIMIT` without an order, each would see other rows.
+//! Materializes rows that a statement reads in several places.
+//!
+//! DataFusion would run their plan once per reference. With `random()` or an unordered `LIMIT`,
+//! each reference would then see different rows.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -32,12 +34,12 @@ use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, Phy
 use futures::{TryStreamExt, stream};
 use tokio::sync::OnceCell;
 
-/// The rows, with the memory that they take. All copies of it have the same.
+/// The materialized rows and their memory reservation. All clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Once(Arc<OnceCell<(Vec<RecordBatch>, MemoryReservation)>>);
 
 impl Once {
-    /// A plan that gives them; where nobody has yet, it computes them by this one.
+    /// Returns a plan that yields the rows, and computes them from `input` on first use.
     pub(crate) fn of(self, input: LogicalPlan) -> LogicalPlan {
         LogicalPlan::Extension(Extension { node: Arc::new(Node { input, once: self }) })
     }
@@ -81,7 +83,7 @@ impl Hash for Once {
     }
 }
 
-/// No condition, limit or choice of columns is taken through it.
+/// The logical materialization node. No filter, limit or projection is pushed through it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Hash)]
 struct Node {
     input: LogicalPlan,
@@ -114,7 +116,7 @@ impl UserDefinedLogicalNodeCore for Node {
     }
 }
 
-/// The engine's, which knows this step too.
+/// Returns DataFusion's physical planner, extended with the materialization node.
 pub(crate) fn planner() -> DefaultPhysicalPlanner {
     DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(Planner)])
 }
@@ -139,7 +141,8 @@ impl ExtensionPlanner for Planner {
     }
 }
 
-/// It promises no order: the rows may be those of another copy.
+/// The physical materialization node. It declares no ordering, because another copy may have
+/// computed the rows.
 #[derive(Debug)]
 pub(crate) struct OnceExec {
     input: Arc<dyn ExecutionPlan>,
@@ -195,7 +198,7 @@ impl ExecutionPlan for OnceExec {
         Ok(self.over(children))
     }
 
-    /// They are kept in the order that they have.
+    /// Preserves the order of the input.
     fn required_input_ordering(&self) -> Vec<Option<OrderingRequirements>> {
         vec![self.input.properties().output_ordering().cloned().map(OrderingRequirements::from)]
     }

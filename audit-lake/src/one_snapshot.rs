@@ -1,5 +1,5 @@
-//! One snapshot for all tables of a statement. Without it each would be read as it is when its turn comes, and a row could be in two
-//! of them or in none.
+//! Pins all tables of a statement to one snapshot. Otherwise each scan would see the lake at a
+//! different time, and a row could appear in two tables or in none.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::barrier::Barrier;
 use crate::provider::Files;
 use crate::visible::Snapshot;
 
-/// Shows the lake to all parts of a statement as it is at this moment.
+/// An analyzer rule that pins every scan of a statement to the lake's current snapshot.
 #[derive(Debug)]
 pub(crate) struct OneSnapshot;
 
@@ -28,7 +28,8 @@ impl AnalyzerRule for OneSnapshot {
     }
 }
 
-/// The plan over the lake as it was `now`; where that is nothing yet, it becomes this moment.
+/// Pins the plan's scans to the snapshot `now`. If `now` is `None`, sets it to the current
+/// snapshot.
 pub(crate) fn at_one_moment(
     plan: LogicalPlan,
     now: &mut Option<Arc<Snapshot>>,
@@ -49,7 +50,8 @@ fn shown(mut scan: TableScan, now: &mut Option<Arc<Snapshot>>) -> Result<Transfo
         return Ok(Transformed::new_transformed(LogicalPlan::TableScan(scan), behind.transformed));
     }
     let files = provider.as_ref().and_then(|provider| provider.downcast_ref::<Files>());
-    // One that has its snapshot was looked at before, with all others of the statement.
+    // A scan that already has a snapshot was pinned earlier, together with the rest of the
+    // statement.
     let Some((files, lake)) = files.and_then(|files| Some((files, files.lake()?))) else {
         return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
     };

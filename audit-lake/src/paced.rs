@@ -1,6 +1,7 @@
-//! Joins that let others in between. A join may work for minutes on one batch of rows, and nothing else reaches its
-//! thread meanwhile, a request to cancel neither. So the rows of its larger side come in small parts where the join is
-//! slow with them, and its thread is free for others between two parts.
+//! Joins that yield to the scheduler, so that they can be cancelled.
+//!
+//! A join can spend minutes on one batch, and blocks its thread meanwhile. The probe side is
+//! therefore fed in slices that shrink when the join is slow, and the thread yields between slices.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,14 +20,14 @@ use futures::{Stream, StreamExt};
 
 use crate::around::Way;
 
-/// How long a join may be busy with one part before the next ones get smaller.
+/// The time that a join may spend on one slice before slices get smaller.
 const PART_MAX: Duration = Duration::from_millis(50);
-/// How long a thread works for one join before others get their turn.
+/// The time that a join may run before it yields.
 const TURN_MAX: Duration = Duration::from_millis(10);
-/// How many rows the first part has.
+/// The number of rows in the first slice.
 const FIRST_ROWS: usize = 16;
 
-/// Paces every join of a plan. Stands after all other rules.
+/// An optimizer rule that makes every join cooperative. It must run after all other rules.
 #[derive(Debug)]
 pub(crate) struct PaceJoins;
 
@@ -51,7 +52,7 @@ impl PhysicalOptimizerRule for PaceJoins {
 fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let children: Vec<_> = plan.children().into_iter().map(Arc::clone).collect();
     match <[_; 2]>::try_from(children) {
-        // The first side is gathered before the join begins, the other one streams through it.
+        // The first child is the build side; the second is the probe side.
         Ok([gathered, streamed]) if plan.name().ends_with("JoinExec") => {
             let children = vec![gathered, Paced.around(streamed)];
             let same = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
@@ -61,7 +62,7 @@ fn pace(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dyn ExecutionPla
     }
 }
 
-/// Hands on the rows of its input, in parts.
+/// Passes its input's rows on in slices.
 #[derive(Debug, Clone)]
 pub(crate) struct Paced;
 
@@ -82,18 +83,18 @@ impl Way for Paced {
 
 struct Parts {
     input: SendableRecordBatchStream,
-    /// What is left of the last batch.
+    /// The remainder of the last batch.
     rest: Option<RecordBatch>,
-    /// How many rows the next part has.
+    /// The number of rows in the next slice.
     rows: usize,
-    /// When the last part was handed on, and how many rows it had.
+    /// The time and row count of the last slice.
     handed_on: Option<(Instant, usize)>,
-    /// When this thread was last free for others.
+    /// The time of the last yield.
     turn: Instant,
 }
 
 impl Parts {
-    /// Parts grow while the join is quick with them.
+    /// Grows the slices while the join is fast, and shrinks them when it is slow.
     fn adjust(&mut self, now: Instant) {
         let Some((at, rows)) = self.handed_on.take() else { return };
         let took = now.duration_since(at);
@@ -145,7 +146,7 @@ mod tests {
     use datafusion::execution::SessionStateBuilder;
     use datafusion::prelude::{SessionConfig, SessionContext};
 
-    /// A join of everything with everything, on one thread that others want too.
+    /// Runs a cross join on a single thread, and counts how often another task gets to run.
     async fn turns(paced: bool) -> usize {
         let config = SessionConfig::new().with_target_partitions(1);
         let plain = SessionContext::new_with_config(config).state();

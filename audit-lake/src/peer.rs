@@ -1,17 +1,18 @@
-//! Who ships: the source name that goes with the identity in a client certificate, and whether its records are taken.
+//! Maps client certificates to source names, and decides whether a source may ship records.
 
 use writ_audit::is_stream_of;
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
 use writ_proto::peer::{Peer, Role};
 
-/// Begins the source names of control-plane nodes; no edge may ship under such a name.
+/// The prefix of control-plane source names. No edge may use it.
 pub(crate) const CONTROL_PLANE_PREFIX: &str = "control-plane:";
 
-/// Begins the name under which a lake writes what it was asked.
+/// The prefix of the source name under which a lake records its own queries.
 pub(crate) const LAKE_PREFIX: &str = "lake:";
 
-/// The source name of a peer: an edge's name, or `control-plane:ID`; `None`: it has no records.
+/// Returns a peer's source name: an edge's name, or `control-plane:ID`. Returns `None` if the peer
+/// may not ship records.
 pub(crate) fn source_of(peer: &Peer) -> Option<String> {
     match peer.role {
         Role::Edge if !is_reserved(&peer.name) => Some(peer.name.clone()),
@@ -24,28 +25,30 @@ fn is_reserved(name: &str) -> bool {
     [CONTROL_PLANE_PREFIX, LAKE_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether the holder of `certified`'s certificate ships under the name `said`: its own, or that of one of its streams. An edge has
-/// several while one process takes over from another, the control plane once its log was replaced by another copy.
+/// Returns true if `said` is the source `certified` or one of its streams.
+///
+/// An edge has several streams while one process takes over from another. The control plane gets a
+/// new stream when its log is replaced by another copy.
 pub(crate) fn may_ship_as(certified: &str, said: &str) -> bool {
     is_stream_of(said, certified)
 }
 
-/// Why records are not taken from the holder of a certificate of ours.
+/// The reason why a peer with a valid certificate may not ship records.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotTaken {
-    /// The lake cannot know yet.
-    #[error("the lake has no configuration yet and cannot tell who is enrolled; try again")]
+    /// The lake has no configuration yet.
+    #[error("the lake has no configuration yet and cannot check enrolments; try again")]
     NoConfiguration,
-    /// It was removed, or its name was given to another key.
+    /// The peer was removed, or its name was enrolled with another key.
     #[error(
-        "{0} is not enrolled with this key (any more); if it is new, the lake hears of it within seconds, else see \
+        "{0} is not enrolled with this key; a new enrolment reaches the lake within seconds, otherwise see \
          `writ edges list`"
     )]
     NotEnrolled(String),
 }
 
-/// Whether records of `peer`, which came with this key, are taken now. The control plane's own nodes are not enrolled: only who
-/// has the CA's key makes such certificates.
+/// Checks that `peer` may currently ship records with this key. Control-plane nodes are not
+/// enrolled: only the holder of the CA key can issue their certificates.
 pub(crate) fn may_ship(config: &EdgeConfig, peer: &Peer, key: &[u8; 32]) -> Result<(), NotTaken> {
     if peer.role == Role::ControlPlane {
         return Ok(());
@@ -53,7 +56,8 @@ pub(crate) fn may_ship(config: &EdgeConfig, peer: &Peer, key: &[u8; 32]) -> Resu
     if config.epoch.0 == 0 {
         return Err(NotTaken::NoConfiguration);
     }
-    // A lake is enrolled itself: a control plane that names no node is an earlier version, which tells nobody.
+    // The lake itself is enrolled, so an empty list comes from an earlier control plane that does
+    // not send one.
     if config.nodes.is_empty() {
         return Ok(());
     }

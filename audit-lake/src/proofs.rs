@@ -1,5 +1,7 @@
-//! The tables `retirement` and `erasures`: what the lake has signed for what is not there any more, so that others than `writ audit verify` can hold
-//! what is left against the checkpoints. They have no rows while all is there.
+//! The `retirement` and `erasures` tables, which expose the lake's signed proofs for deleted data.
+//!
+//! They let verifiers other than `writ audit verify` check the remaining records against the
+//! checkpoints. Both are empty until something is deleted.
 
 use std::sync::Arc;
 
@@ -26,7 +28,7 @@ use crate::visible::Visible;
 /// A row of either table.
 struct Proof {
     at: Timestamp,
-    /// How many went, or lost their texts.
+    /// The number of records that were deleted, or whose text was erased.
     records: Option<u64>,
     rule: String,
     signed: String,
@@ -61,7 +63,7 @@ struct Proofs {
     read: Read,
 }
 
-/// Both by their names, as they are at the moment of a scan.
+/// Returns both tables with their names. Each scan reads the current proofs.
 pub(crate) fn tables(
     lake: &Arc<dyn Visible>,
 ) -> Result<Vec<(&'static str, Arc<dyn TableProvider>)>> {

@@ -34,16 +34,16 @@ use crate::scan::{Scan, Scanned, may_be_long};
 use crate::table::{self, DataFile};
 use crate::visible::{Snapshot, Visible};
 
-/// The names under which a session's runtime knows the directories of records and of derived tables.
+/// The object store URLs of the records directory and the derived tables directory.
 pub(crate) const RECORDS_URL: &str = "writ-lake://records";
 const DERIVED_URL: &str = "writ-lake://derived";
-/// The column that says where in the lake a record is.
+/// The column that holds a record's position in the lake.
 const INDEX_COLUMN: &str = "lake_index";
 
-/// Makes the files of the lake in `lake` known to a runtime.
+/// Registers the directories of the lake in `lake` as object stores.
 pub(crate) fn register_stores(runtime: &RuntimeEnv, lake: &Path) -> Result<()> {
     for (url, directory) in [(RECORDS_URL, table::DIRECTORY), (DERIVED_URL, derived::DIRECTORY)] {
-        // Where there is no such directory nobody names its files.
+        // If the directory is missing, nothing refers to its files.
         if let Ok(store) = LocalFileSystem::new_with_prefix(lake.join(directory)) {
             register(runtime, url, Arc::new(store))?;
         }
@@ -57,7 +57,7 @@ fn register(runtime: &RuntimeEnv, url: &str, store: Arc<dyn ObjectStore>) -> Res
     Ok(())
 }
 
-/// Which of the lake's rows a table has.
+/// The subset of the lake's rows that a table contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selection {
     /// All records.
@@ -66,7 +66,7 @@ pub(crate) enum Selection {
     Recent,
     /// The records at these lake indexes.
     Range(Range<u64>),
-    /// What was derived.
+    /// A derived table.
     Derived(Table),
 }
 
@@ -74,12 +74,12 @@ pub(crate) enum Selection {
 struct Selected {
     url: &'static str,
     files: Vec<Scanned>,
-    /// The records that are wanted, where the files have others too.
+    /// The wanted lake indexes, if the files also contain other records.
     within: Option<Range<u64>>,
 }
 
 impl Selection {
-    /// Its files, without those where all rows are before lake index `least`.
+    /// Returns the files to scan, skipping those whose rows are all before lake index `least`.
     fn of(&self, snapshot: &Snapshot, least: u64) -> Selected {
         let records = |range| Selected::records(&snapshot.files, range, least);
         match self {
@@ -91,7 +91,7 @@ impl Selection {
     }
 }
 
-/// Where a row has to be at least for these filters to hold.
+/// Returns the lowest lake index that can satisfy `filters`.
 fn least_index(filters: &[Expr]) -> u64 {
     let least = |filter: &Expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = filter else { return None };
@@ -139,16 +139,16 @@ impl Selected {
     }
 }
 
-/// When a table shows the lake.
+/// The point in time at which a table shows the lake.
 #[derive(Debug, Clone)]
 enum Seen {
-    /// When it is read.
+    /// The lake's state at the time of the scan.
     Now(Arc<dyn Visible>),
-    /// Always as it was then.
+    /// A fixed snapshot.
     At(Arc<Snapshot>),
 }
 
-/// Some of the lake's rows, as a table.
+/// A table provider over a subset of the lake's rows.
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
     seen: Seen,
@@ -161,12 +161,12 @@ impl Files {
         Self { seen: Seen::Now(lake), selection, schema }
     }
 
-    /// Those of one snapshot.
+    /// Creates a table over a fixed snapshot.
     pub(crate) fn of(snapshot: Arc<Snapshot>, selection: Selection, schema: SchemaRef) -> Self {
         Self { seen: Seen::At(snapshot), selection, schema }
     }
 
-    /// The same table as it was then.
+    /// Returns the same table, pinned to `snapshot`.
     pub(crate) fn at(&self, snapshot: Arc<Snapshot>) -> Self {
         Self { seen: Seen::At(snapshot), ..self.clone() }
     }
@@ -179,7 +179,8 @@ impl Files {
         })
     }
 
-    /// The long values that a scan of these columns with these filters may come across.
+    /// Returns the sizes of the long values that a scan with this projection and these filters may
+    /// read.
     pub(crate) fn long_values(
         &self,
         projection: Option<&Vec<usize>>,
@@ -201,7 +202,7 @@ impl Files {
             .fold(Long::default(), Long::and))
     }
 
-    /// The lake, where the table shows it as it is when it is read.
+    /// Returns the lake, unless the table is pinned to a snapshot.
     pub(crate) fn lake(&self) -> Option<&Arc<dyn Visible>> {
         match &self.seen {
             Seen::Now(lake) => Some(lake),
@@ -249,7 +250,7 @@ impl TableProvider for Files {
         let (is_newest_first, filter) = (url == DERIVED_URL, filter.as_ref());
         let scan =
             Scan { url, is_newest_first, schema: &self.schema, columns: &wanted, filter, limit };
-        // Where the statement takes few rows at once for the sake of some files, the others need not be read so.
+        // If some files force a small batch size, the others can still be read in large batches.
         let Some(more) = state.config().get_extension::<AtOnce>() else {
             return scan.of(state, &files);
         };
@@ -268,7 +269,7 @@ impl TableProvider for Files {
     }
 }
 
-/// A view that clients see as a table: psql's `\dt` lists no views, and auditors look there first.
+/// A view that clients see as a table. Auditors start with psql's `\dt`, which does not list views.
 #[derive(Debug)]
 pub(crate) struct Listed(pub(crate) Arc<dyn TableProvider>);
 

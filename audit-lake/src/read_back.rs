@@ -1,4 +1,5 @@
-//! A control plane's own events, given back to it: where its machine is lost and its backup is old, the lake still has them.
+//! Returns a control plane's events to it. If its machine is lost and its backup is old, the lake
+//! still has them.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -28,11 +29,11 @@ use crate::kept_file;
 use crate::lake::Shared;
 use crate::table::{self, DataFile, file_error};
 
-/// Below the lake's directory: a file for each stream of a control plane.
+/// The directory, inside the lake's, that holds one log head for each control-plane stream.
 pub(crate) const HEADS: &str = "heads";
-/// The largest head that is kept, in bytes.
+/// The maximum size of a stored log head, in bytes.
 const HEAD_BYTES_MAX: usize = 1_024;
-/// A reply takes no further record once its records have so many bytes.
+/// The size at which a reply is full, in bytes of records.
 const REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 type Reply = Result<v1::ReadBackReply, Status>;
@@ -42,7 +43,7 @@ pub(crate) struct ReadBack {
     config: watch::Receiver<Arc<EdgeConfig>>,
 }
 
-/// The service for control planes.
+/// Returns the gRPC service for control planes.
 pub(crate) fn service(
     shared: Arc<Shared>,
     config: watch::Receiver<Arc<EdgeConfig>>,
@@ -55,11 +56,11 @@ fn internal(error: &dyn std::fmt::Display) -> Status {
 }
 
 impl ReadBack {
-    /// C6: only a control plane, and only its own.
+    /// C6: checks that the caller is a control-plane node and that `source` is its own.
     fn check<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
         let shipper = Shipper::of(request, &self.config)?;
         if shipper.peer.role != Role::ControlPlane {
-            return Err(Status::permission_denied("this is for control planes"));
+            return Err(Status::permission_denied("only control-plane nodes may use this service"));
         }
         check_source(&shipper.source, source)
     }
@@ -69,7 +70,7 @@ impl ReadBack {
     }
 }
 
-/// Keeps a head whole or not at all.
+/// Stores a log head atomically.
 fn keep(path: &Path, head: &[u8]) -> Result<(), StoreError> {
     let directory = path.parent().unwrap_or(path);
     fs::create_dir_all(directory).map_err(file_error(directory))?;
@@ -85,7 +86,7 @@ impl ControlLogService for ReadBack {
         self.check(&request, &request.get_ref().source)?;
         let head = request.into_inner();
         if head.encoded_len() > HEAD_BYTES_MAX {
-            return Err(Status::invalid_argument("this is no head of a log"));
+            return Err(Status::invalid_argument("the log head is too large"));
         }
         let path = self.head_file(&head.source);
         let kept = tokio::task::spawn_blocking(move || keep(&path, &head.encode_to_vec())).await;
@@ -106,7 +107,7 @@ impl ControlLogService for ReadBack {
         let (replies, stream) = mpsc::channel(1);
         let shared = Arc::clone(&self.shared);
         tokio::task::spawn_blocking(move || {
-            // Who went away needs no more.
+            // Stop once the client has disconnected.
             let tell = |reply: Reply| replies.blocking_send(reply).is_ok();
             if !tell(Ok(v1::ReadBackReply { head, records: Vec::new() })) {
                 return;
@@ -124,7 +125,7 @@ fn column<'b, T: 'static>(batch: &'b RecordBatch, name: &str) -> Option<&'b T> {
     batch.column_by_name(name)?.as_any().downcast_ref()
 }
 
-/// Which rows are records of `source` behind `after`, with their numbers.
+/// Returns, for each row, its sequence number if it is a record of `source` later than `after`.
 fn wanted(batch: &RecordBatch, source: &str, after: u64) -> Vec<Option<u64>> {
     let columns = column::<StringArray>(batch, "source").zip(column::<Int64Array>(batch, "seq"));
     let Some((sources, numbers)) = columns else { return vec![None; batch.num_rows()] };
@@ -144,7 +145,7 @@ fn open(
     Ok(ParquetRecordBatchReaderBuilder::try_new(opened)?)
 }
 
-/// The first record of `source` behind `after` in a file.
+/// Returns the sequence number of a file's first record of `source` later than `after`.
 fn first_in(
     directory: &Path,
     file: &DataFile,
@@ -153,7 +154,7 @@ fn first_in(
     let builder = open(directory, file)?;
     let columns = ProjectionMask::columns(builder.parquet_schema(), ["source", "seq"]);
     for batch in builder.with_projection(columns).build()? {
-        // A source's records are in their order.
+        // A source's records are stored in order.
         if let Some(first) = wanted(&batch?, source, after).into_iter().flatten().next() {
             return Ok(Some(first));
         }
@@ -161,7 +162,7 @@ fn first_in(
     Ok(None)
 }
 
-/// The records of `source` behind `after` in a file, and nothing else of it.
+/// Returns a reader of only those records in a file that are of `source` and later than `after`.
 fn records_in(
     directory: &Path,
     file: &DataFile,
@@ -195,7 +196,7 @@ fn framed(batch: &RecordBatch) -> impl Iterator<Item = v1::FramedRecord> {
     })
 }
 
-/// Gives the records of `source` behind `after` in their order, until `give` wants no more.
+/// Passes the records of `source` later than `after` to `give`, in order, until it returns false.
 fn read(
     shared: &Shared,
     source: &str,
@@ -207,7 +208,7 @@ fn read(
     }
     let directory = shared.directory.join(table::DIRECTORY);
     let files = shared.files();
-    // The newest are looked at first: what is asked for is what came last.
+    // Search the newest files first, because the requested records are recent.
     let mut from = VecDeque::new();
     for file in files.iter().rev() {
         let first = first_in(&directory, file, (source, after))?;

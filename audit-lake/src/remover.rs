@@ -1,4 +1,5 @@
-//! Removes files on a thread of its own. A disk may take seconds to free gigabytes, and a statement has less than one to end.
+//! Deletes files on a background thread. Freeing gigabytes can take seconds, but a statement must
+//! end in less than one.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -7,7 +8,7 @@ use parking_lot::{Condvar, Mutex};
 
 type Removal = Box<dyn FnOnce() + Send>;
 
-/// Works in the order in which it is asked. When it is dropped, all is removed.
+/// A FIFO queue of deletions. Dropping it waits for all of them.
 #[derive(Debug)]
 pub(crate) struct Remover {
     queue: mpsc::Sender<Removal>,
@@ -35,7 +36,7 @@ impl Remover {
         Ok(remover)
     }
 
-    /// Returns at once.
+    /// Queues a deletion and returns immediately.
     pub(crate) fn later(&self, remove: impl FnOnce() + Send + 'static) {
         let mut files = self.backlog.files.lock();
         *files += usize::from(self.queue.send(Box::new(remove)).is_ok());
@@ -45,7 +46,7 @@ impl Remover {
         *self.backlog.files.lock() > 0
     }
 
-    /// Returns when this no longer holds, or nothing is left to remove.
+    /// Blocks while `holds` returns true and deletions are pending.
     pub(crate) fn wait_while(&self, holds: impl Fn() -> bool) {
         let Backlog { files, shrunk } = &*self.backlog;
         shrunk.wait_while(&mut files.lock(), |files| *files > 0 && holds());

@@ -1,26 +1,32 @@
-//! What the processes for SQL really have in memory. The engine asks for most of what it takes, and not for all: a window that looks a million rows
-//! back keeps them unseen. Whatever else there is of that kind, statements end where all together get too large, and their runner is the largest and has grown.
+//! Monitors the resident memory of the SQL processes.
+//!
+//! DataFusion does not reserve all the memory that it uses: a window that reaches a million rows
+//! back keeps them untracked. As a backstop, a statement is aborted when the total is too large,
+//! and its runner is the largest and has grown.
 
 use std::time::Duration;
 
-/// What they may have together, without their program, in bytes. With ingest beside them that is less than a gigabyte.
+/// The limit on their total resident memory, excluding the executable, in bytes. Together with
+/// ingest, this stays below 1 GB.
 pub(crate) const RESIDENT_BYTES_MAX: u64 = 600 * 1024 * 1024;
-/// With so many bytes a process of sessions begins anew, and so does a worker.
+/// The resident size at which a session process or a worker restarts, in bytes.
 pub(crate) const PROCESS_BYTES_MAX: u64 = 2 * RESIDENT_BYTES_MAX;
-/// A statement is not ended where its runner has grown by fewer bytes while it ran: a short question beside a large one gets its answer.
+/// The growth of its runner below which a statement is never aborted, in bytes. This protects a
+/// small query that runs next to a large one.
 pub(crate) const GROWN_BYTES_MIN: u64 = 64 * 1024 * 1024;
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// In bytes.
+/// Resident memory sizes, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Sizes {
-    /// Of the runner of a statement; 0: it was not measured yet.
+    /// The size of the statement's runner, or 0 if it has not been measured yet.
     pub(crate) own: u64,
-    /// Of all, where that runner is the largest; otherwise 0.
+    /// The total size if that runner is the largest, and 0 otherwise.
     pub(crate) all: u64,
 }
 
-/// How many bytes a process has; `None`: nobody can tell.
+/// Returns a process's resident memory in bytes, excluding file-backed pages, or `None` if it is
+/// unknown.
 pub(crate) fn of(process: u32) -> Option<u64> {
     let said = std::fs::read_to_string(format!("/proc/{process}/statm")).ok()?;
     let mut pages = said.split(' ').skip(1).map(str::parse::<u64>);
@@ -28,27 +34,27 @@ pub(crate) fn of(process: u32) -> Option<u64> {
     Some(all.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
-/// How long a process has had the processors.
+/// Returns the CPU time that a process has used.
 pub(crate) fn busy(process: u32) -> Option<Duration> {
     let said = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
-    // Behind its name: for itself, and in the kernel.
+    // User and system time, counted from the end of the process name.
     let times = said.rsplit(')').next()?.split_whitespace().skip(11).take(2);
     let ticks = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;
     Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
 }
 
-/// The least that its runner had while a statement ran, in bytes.
+/// The smallest size of a runner during the current statement, in bytes.
 struct Least(u64);
 
 impl Least {
-    /// Whether the statement ends.
+    /// Returns true if the statement must be aborted.
     fn is_outgrown(&mut self, now: Sizes) -> bool {
         self.0 = self.0.min(now.own);
         now.all > RESIDENT_BYTES_MAX && now.own - self.0 >= GROWN_BYTES_MIN
     }
 }
 
-/// Returns when a statement that begins now has to end.
+/// Waits until a statement that starts now must be aborted for its memory use.
 pub(crate) async fn outgrown(sizes: impl Fn() -> Sizes) {
     let mut least = Least(u64::MAX);
     while !least.is_outgrown(sizes()) {
@@ -60,7 +66,8 @@ pub(crate) async fn outgrown(sizes: impl Fn() -> Sizes) {
 mod tests {
     use super::*;
 
-    /// At which of these sizes of its runner a statement ends while others have so much, all in MiB.
+    /// Returns the first runner size at which a statement is aborted while other processes use
+    /// `others`. All sizes are in MiB.
     fn ends_at(sizes: &[u64], others: u64) -> Option<u64> {
         let mut least = Least(u64::MAX);
         let now = |own: u64| Sizes { own: own << 20, all: (own + others) << 20 };

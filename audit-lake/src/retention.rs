@@ -1,5 +1,5 @@
-//! Records go when the rule says so, the oldest first. A legal hold is above the rule. What goes leaves a signed proof, from which
-//! everything after it is verified as before.
+//! Retention: deletes expired records, oldest first. A legal hold overrides it. Each deletion
+//! leaves a signed proof, from which all later records can still be verified.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,30 +17,31 @@ use crate::derived;
 use crate::error::StoreError;
 use crate::table::{Change, DataFile, Position};
 
-/// How often it is looked for what is too old.
+/// The interval between checks for expired records.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
-/// So many checkpoints are asked whether records are old.
+/// The maximum number of checkpoints to search for proof of the records' age.
 const SEALS_MAX: usize = 10_000;
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
-/// How long records stay.
+/// The retention rule for records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Records that the lake has had for so many days go; `None`: they stay for ever.
+    /// The number of days after receipt at which records are deleted. `None` keeps them forever.
     pub days: Option<u32>,
-    /// While there is one, nothing goes. It says why.
+    /// The reason for a legal hold. Nothing is deleted while it is set.
     pub legal_hold: Option<String>,
-    /// The text of an earlier hold that has ended.
+    /// The text of an earlier hold to lift.
     pub legal_hold_lifted: Option<String>,
 }
 
 impl Retention {
-    /// What the record says of it.
+    /// Returns the rule as it is written to the audit record.
     pub(crate) fn as_recorded(&self) -> RetentionRule {
         RetentionRule { days: self.days, legal_hold: self.legal_hold.clone() }
     }
 
-    /// Records from before this time go where it is certain that `past` is past, and the rule in words.
+    /// Returns the cutoff time and a description of the rule, given a time `past` that has
+    /// certainly passed. Returns `None` if nothing may be deleted.
     fn due(&self, past: Timestamp) -> Option<(Timestamp, String)> {
         let days = self.days.filter(|_| self.legal_hold.is_none())?;
         let kept_us = i64::from(days).saturating_mul(DAY_US);
@@ -48,13 +49,13 @@ impl Retention {
     }
 }
 
-/// Looks for what is too old.
+/// Schedules the checks for expired records.
 #[derive(Debug)]
 pub(crate) struct Retiring {
     rule: Retention,
     calendar: Calendar,
     uptime: Uptime,
-    /// How long the process had been running when it was last looked.
+    /// The process uptime at the last check.
     looked: Option<Duration>,
 }
 
@@ -63,12 +64,12 @@ impl Retiring {
         Self { rule, calendar, uptime, looked: None }
     }
 
-    /// The calendar, which sources and the clock move.
+    /// Returns the retention clock.
     pub(crate) fn calendar(&mut self) -> &mut Calendar {
         &mut self.calendar
     }
 
-    /// What is to go now, if it is time to look.
+    /// Returns the cutoff time and a description of the rule, if a check is due.
     pub(crate) fn due(&mut self, now: Timestamp) -> Option<(Timestamp, String)> {
         let uptime = self.uptime.now();
         if self.looked.is_some_and(|looked| uptime.saturating_sub(looked) < LOOK_EVERY) {
@@ -79,14 +80,14 @@ impl Retiring {
     }
 }
 
-/// What a lake needs to know to let records go.
+/// The inputs of one retention run.
 pub(crate) struct Old {
     /// The table's directory, and its files.
     pub(crate) table: PathBuf,
     pub(crate) files: Arc<Vec<DataFile>>,
-    /// Where the lake was at the first record that is there.
+    /// The lake's position at its first retained record.
     pub(crate) begin: Position,
-    /// Records from before this time go, by this rule.
+    /// The cutoff time: earlier records are deleted under `rule`.
     pub(crate) before: Timestamp,
     pub(crate) rule: String,
     pub(crate) lake: String,
@@ -95,8 +96,8 @@ pub(crate) struct Old {
 }
 
 impl Old {
-    /// Prepares the commit that takes the records away; `None`: there are none. They go as they were derived, part by part, so that
-    /// the derived tables lose the same.
+    /// Prepares the commit that deletes the expired records, or returns `None` if there are none.
+    /// Records are deleted in whole derived parts, so that the derived tables lose the same ones.
     pub(crate) fn retire(self) -> Result<Option<Change>, StoreError> {
         let lake = self.table.parent().unwrap_or(&self.table);
         let parts = derived::read(lake, self.key.public()).parts;
@@ -104,7 +105,8 @@ impl Old {
             parts.iter().take_while(|part| part.newest < self.before.0).map(|part| part.end());
         let is_whole = |end: &u64| {
             let file = self.files.iter().find(|file| file.first < *end && *end < file.end());
-            // What is left of a file has the columns of today.
+            // The remainder of a split file is rewritten with the current columns, so older files
+            // are not split.
             file.is_none_or(|file| file.schema == columns::VERSION)
         };
         let Some(end) =
@@ -115,7 +117,7 @@ impl Old {
         if !self.is_known_to_be_old(lake, end)? {
             tracing::error!(
                 end,
-                "records are said to be old, and no checkpoint of then seals them: they stay; run `writ audit verify`"
+                "records appear to be expired, but no checkpoint of that age seals them; keeping them; run `writ audit verify`"
             );
             return Ok(None);
         }
@@ -141,10 +143,11 @@ impl Old {
         Ok(Some(Change::Retire { retirement, left, replaced }))
     }
 
-    /// Whether a checkpoint from before then seals the records before `end`. When the lake had them is in its files, which it did not sign.
+    /// Returns true if a checkpoint from before the cutoff seals the records before `end`. The
+    /// receive times in the files are unsigned, and so do not suffice.
     fn is_known_to_be_old(&self, lake: &Path, end: u64) -> Result<bool, StoreError> {
         let keys = [self.key.public()];
-        // The first ones may be of a clock that was ahead.
+        // The first checkpoints may come from a clock that was ahead.
         for signed in bundles::sealing(lake, end)?.take(SEALS_MAX) {
             if signed?.verify(&keys).is_ok_and(|seal| seal.at < self.before) {
                 return Ok(true);
@@ -154,7 +157,7 @@ impl Old {
     }
 }
 
-/// The rows of a part from lake index `end` on, where there are any.
+/// Returns the rows of a batch at lake index `end` and later, if there are any.
 fn after(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
     let indexes = part.column_by_name("lake_index")?.as_any().downcast_ref::<Int64Array>()?;
     let is_before = |index: &i64| u64::try_from(*index).is_ok_and(|index| index < end);
@@ -162,7 +165,7 @@ fn after(part: &RecordBatch, end: u64) -> Option<RecordBatch> {
     (before < part.num_rows()).then(|| part.slice(before, part.num_rows() - before))
 }
 
-/// Where the lake was after the record before `end`, going on from `position`.
+/// Advances `position` over the records before lake index `end`.
 fn position(
     table: &Path,
     files: &[DataFile],

@@ -1,5 +1,5 @@
-//! From a decoded record to the typed columns that SQL and other engines read. The verifier runs the same
-//! code over the canonical bytes, so an edited column cannot disagree with its record unseen (L2).
+//! Converts a decoded record into the typed columns that SQL and other engines read. The verifier
+//! runs the same code on the canonical bytes, so it detects an edited column (L2).
 
 use std::ops::RangeInclusive;
 
@@ -22,13 +22,14 @@ pub struct Access {
     pub column_name: String,
     /// `read` or `write`.
     pub operation: &'static str,
-    /// What the column holds, where that is known.
+    /// The column's classification tag, if it has one.
     pub tag: Option<String>,
     /// Whether the principal saw it masked.
     pub masked: bool,
 }
 
-/// The extracted columns of one record. `None`: the record's kind has no such thing.
+/// The extracted columns of one record. A field is `None` if it does not apply to the record's
+/// kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Row {
     pub(crate) lake_index: i64,
@@ -84,18 +85,20 @@ pub struct Row {
     pub(crate) rows_expected: Option<i64>,
 }
 
-/// The times that are shown, from 1970 to 2261 in microseconds of Unix time: PostgreSQL, its drivers and the lake's own functions know them
-/// all. What a source says beyond them is shown as the nearest; one such value would fail everybody's queries.
+/// The range of stored times, 1970 to 2261, in microseconds of Unix time. PostgreSQL, its drivers
+/// and the lake's functions support all of it. Other times are clamped, because one such value
+/// would fail everyone's queries.
 const TIMES: RangeInclusive<i64> = 0..=9_214_646_399_999_999;
-/// The largest count that is shown, of rows, bytes or microseconds: some thousands of them still have a sum.
+/// The largest stored count of rows, bytes or microseconds. Several thousand of these can be summed
+/// without overflow.
 const COUNT_MAX: i64 = 1 << 50;
 
-/// A time as it is shown.
+/// Clamps a time to the stored range.
 fn time(at: Timestamp) -> i64 {
     at.0.clamp(*TIMES.start(), *TIMES.end())
 }
 
-/// A count as it is shown.
+/// Clamps a count to the stored range.
 fn count(value: u64) -> i64 {
     bigint(value).min(COUNT_MAX)
 }
@@ -120,7 +123,8 @@ fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
 }
 
 impl Row {
-    /// The columns of `record`, whose canonical bytes are `bytes`, as number `lake_index` of the lake.
+    /// Extracts the columns of `record`, which has the canonical bytes `bytes` and is at
+    /// `lake_index`.
     #[must_use]
     pub fn new(lake_index: u64, record: &Record, bytes: Vec<u8>, chain: &[u8; 32]) -> Self {
         let mut row = Self {
@@ -154,8 +158,8 @@ impl Row {
         row
     }
 
-    /// The same as earlier versions wrote it, which bounded no time and no count, and took each first start for one after a crash: their
-    /// files stay as they are.
+    /// Returns the row as earlier versions wrote it, because their files are not rewritten. They
+    /// clamped no times or counts, and described every first start as following a crash.
     pub(crate) fn unbounded(&self) -> Self {
         let mut row = self.clone();
         let Ok(record) = Record::decode(&self.record) else { return row };
@@ -227,7 +231,7 @@ impl Row {
     fn connection_refused(&mut self, body: &ConnectionRefused) {
         let ConnectionRefused { client_address, user, database, sqlstate, reason } = body;
         self.client_address = Some(client_address.clone());
-        // Not proven, so it must not look like a principal.
+        // The user is unauthenticated, so it must not look like a principal.
         self.actor = Some(user.clone());
         self.database_name = Some(database.clone());
         self.sqlstate = Some(sqlstate.clone());
@@ -252,7 +256,7 @@ impl Row {
 
     fn facts(&mut self, body: &Facts) {
         self.facts = Some(hex::encode(body.digest().0));
-        // It is made of texts and numbers alone: there is nothing that JSON cannot say.
+        // Serializing strings and numbers cannot fail.
         self.payload = serde_json::to_string(body).ok();
     }
 
@@ -327,8 +331,8 @@ impl Row {
         self.bind_values = bind_text(binds);
     }
 
-    /// What an approval's event says in words: who asked for what, or who voted how. A field that is not
-    /// there stays empty; the payload has all of it.
+    /// Extracts the request or vote from an approval event. Missing fields stay empty; the payload
+    /// column has everything.
     fn approval_event(&mut self, payload: &Value) {
         let text = |path: &str| payload.pointer(path).and_then(Value::as_str).map(str::to_owned);
         let texts =
@@ -357,7 +361,7 @@ impl Row {
     }
 }
 
-/// The names of all events about approvals begin so.
+/// The prefix of all approval event kinds.
 const APPROVAL_EVENTS: &str = "approval_";
 
 fn relation_list(relations: &[RelationUse]) -> Option<String> {

@@ -1,6 +1,9 @@
-//! The processes that plan and run statements for the sessions of one process. The engine cannot be interrupted everywhere: it plans by the
-//! cube of a statement's size, and one search of a pattern may take hours. A process can, always. So whoever asks has a runner to
-//! themselves meanwhile, which is killed where their work goes on after its end; their session and everybody else's statements go on.
+//! Runners: the processes that plan and execute statements for one session process.
+//!
+//! DataFusion cannot always be interrupted. Planning time is cubic in a statement's size, and one
+//! pattern match can take hours. A process can always be killed. Each person therefore gets a
+//! runner of their own while they have statements running. It is killed if work continues after a
+//! statement has ended, which leaves their session and everyone else's statements intact.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,30 +25,35 @@ use crate::resident::{self, GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, Siz
 use crate::work::{GRACE, WORKED_MIN};
 use crate::workers::Roster;
 
-/// How many there are at most. Where more people ask at once they share one, and its fate.
+/// The maximum number of runners. If more people query at once, they share a runner and are all
+/// affected if it is killed.
 pub(crate) const RUNNERS_MAX: usize = 12;
-/// With so many bytes in all of them together the largest is killed: its statements were told to end before.
+/// The total resident size at which the largest runner is killed at once, in bytes. Its statements
+/// are cancelled at a lower limit.
 const CEILING_BYTES: u64 = 750 * 1024 * 1024;
-/// And with more than they may have for so long: it is in cursors then, or was not given back.
+/// The time that the total may exceed the lower limit before the largest runner is killed. The
+/// memory is then held by cursors, or was never released.
 const TOO_LARGE_MAX: Duration = Duration::from_secs(1);
-/// The runners of those who are no auditors have what auditors leave, and so many bytes more.
+/// The memory that runners of non-auditors may use on top of what auditors leave free, in bytes.
 const BESIDE_AUDITORS_BYTES: u64 = 150 * 1024 * 1024;
-/// How often they are measured while none is taken.
+/// The interval between measurements while no runner is leased.
 const LOOK_AT_REST_EVERY: Duration = Duration::from_secs(1);
-/// How long what is left of a statement that has answered may go on, where others of its runner would be lost with it.
+/// The grace period for leftover work of a completed statement, if killing its runner would also
+/// abort other statements.
 const GRACE_BESIDE_OTHERS: Duration = Duration::from_secs(5);
-/// How long any may go on in a runner that does not get the processors.
+/// The grace period for leftover work in a runner that gets no CPU time.
 const GRACE_WITHOUT_WORK: Duration = Duration::from_secs(10);
-/// Where the last free one has been taken for so long, another is started: for the next person, or for when this one is killed.
+/// The time after the last free runner is leased at which a spare is started, for the next person
+/// or as a replacement.
 const SPARE_AFTER: Duration = Duration::from_millis(200);
-/// How long one stays that nobody needs, unless it is the first of those.
+/// The idle time after which a free runner is stopped. The first free runner is always kept.
 const FREE_MAX: Duration = Duration::from_secs(60);
 
-/// All of them.
+/// The pool of runners.
 #[derive(Debug)]
 pub(crate) struct Runners {
     launch: Launch,
-    /// Each has a directory below it.
+    /// The parent of each runner's spill directory.
     spill: PathBuf,
     roster: watch::Receiver<Roster>,
     ledger: Ledger,
@@ -56,9 +64,9 @@ pub(crate) struct Runners {
 #[derive(Debug)]
 struct Place {
     runner: Arc<Runner>,
-    /// How many leases each person has.
+    /// The number of leases that each person holds.
     people: HashMap<String, usize>,
-    /// Since when it is taken, or free.
+    /// The time at which it last became leased or free.
     since: Instant,
 }
 
@@ -66,26 +74,26 @@ struct Place {
 struct Runner {
     id: u32,
     socket: Socket,
-    /// Cancelled when it serves, or never will.
+    /// Cancelled once the runner is serving, or has failed to start.
     started: CancellationToken,
     kill: CancellationToken,
     ended: CancellationToken,
-    /// When it was looked last.
+    /// The most recent memory measurement.
     sizes: Mutex<Sizes>,
     cause: OnceLock<Cause>,
 }
 
-/// Why a runner was killed.
+/// The reason why a runner was killed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Cause {
-    /// A statement went on after its end.
+    /// A statement kept running after it had ended.
     Stubborn,
     TooLarge,
-    /// Records need the room that its spills have.
+    /// Records need the disk space that its spill files use.
     DiskFull,
 }
 
-/// A runner, as long as one statement needs it.
+/// A lease on a runner for the duration of one statement.
 #[derive(Debug)]
 pub(crate) struct Lease {
     all: Arc<Runners>,
@@ -105,18 +113,18 @@ impl Place {
     fn kill(&self, cause: Cause) {
         if self.is_alive() && self.runner.cause.set(cause).is_ok() {
             let why = match cause {
-                Cause::Stubborn => "a statement went on after its end",
-                Cause::TooLarge => "statements take more memory than they may",
-                Cause::DiskFull => "records need the room of its spills",
+                Cause::Stubborn => "a statement kept running after it had ended",
+                Cause::TooLarge => "statements exceeded the memory limit",
+                Cause::DiskFull => "records need the disk space of its spill files",
             };
-            tracing::warn!(process = self.runner.id, statements = ?self.people, "{why}; the runner is killed");
+            tracing::warn!(process = self.runner.id, statements = ?self.people, "{why}; killing the runner");
         }
         self.runner.kill.cancel();
     }
 }
 
 impl Runners {
-    /// With one that is ready for the first statement.
+    /// Creates the pool, with one runner ready for the first statement.
     pub(crate) fn start(
         launch: Launch,
         spill: PathBuf,
@@ -128,7 +136,8 @@ impl Runners {
         Ok(all)
     }
 
-    /// That which has other statements of this person, a free one, a new one, or that of the fewest people.
+    /// Leases a runner. In order of preference: the one that this person already uses, a free one,
+    /// a new one, or the one with the fewest people.
     pub(crate) fn lease(self: &Arc<Self>, person: &str) -> io::Result<Lease> {
         let mut places = self.places.lock();
         let first = |holds: &dyn Fn(&Place) -> bool| {
@@ -155,13 +164,13 @@ impl Runners {
         })
     }
 
-    /// Starts one, and says where it is; `None`: there is no place for it.
+    /// Starts a runner and returns its slot, or `None` if all slots are taken.
     fn add(self: &Arc<Self>, places: &mut [Option<Place>]) -> Option<io::Result<usize>> {
         let at = places.iter().position(Option::is_none)?;
         let mut start = || {
             let (socket, listener) = Socket::bind(&self.spill)?;
             let spill = self.spill.join(at.to_string());
-            // On a full disk it still answers what fits into memory.
+            // On a full disk, the runner can still answer queries that fit in memory.
             let _none = private_directory(&spill);
             let account = (LEDGER_VARIABLE, self.ledger.name(at));
             let process = self.launch.start(listener, &spill, account)?;
@@ -175,7 +184,7 @@ impl Runners {
         Some(start())
     }
 
-    /// From its start until its place is free again.
+    /// Supervises a runner from its start until its slot is free again.
     async fn keep(
         self: Arc<Self>,
         at: usize,
@@ -184,7 +193,7 @@ impl Runners {
         spill: PathBuf,
     ) {
         let started = async {
-            // It closes a connection that asks nothing.
+            // Probe for readiness: a serving runner closes a connection that sends nothing.
             let _started = runner.started.drop_guard_ref();
             let mut probe = runner.socket.connect().await?;
             probe.shutdown().await?;
@@ -193,7 +202,7 @@ impl Runners {
         if let (Err(error), _) =
             tokio::join!(process.run(self.roster.clone(), &runner.kill), started)
         {
-            tracing::error!(%error, "a runner of auditors' statements has stopped");
+            tracing::error!(%error, "a query runner has stopped");
         }
         runner.kill.cancel();
         self.ledger.clear(at);
@@ -202,7 +211,8 @@ impl Runners {
         runner.ended.cancel();
     }
 
-    /// Measures them, and keeps as many as are needed; for ever. `account` is that of this process in the lake's ledger.
+    /// Enforces the memory and disk limits and sizes the pool, forever. `account` is this process's
+    /// slot in the lake's ledger.
     pub(crate) async fn look_after(self: &Arc<Self>, account: &Account) {
         let mut had_room = Instant::now();
         loop {
@@ -216,7 +226,8 @@ impl Runners {
         }
     }
 
-    /// A cursor may rest for hours on what it has spilled, while the disk fills.
+    /// Kills runners that have spill files when the disk is nearly full. An idle cursor could
+    /// otherwise hold them for hours.
     fn keep_disk_free(&self) {
         if has_free(&self.spill, SHORT_BYTES) {
             return;
@@ -230,8 +241,8 @@ impl Runners {
         }
     }
 
-    /// Where memory is short, what is kept from earlier statements goes first, and then what the largest runner has. Returns how many
-    /// bytes count against the limit.
+    /// Enforces the memory limit by stopping free runners first, and then the largest one. Returns
+    /// the number of bytes that count against the limit.
     fn keep_small(&self, account: &Account, had_room: &mut Instant) -> u64 {
         let places = self.places.lock();
         let alive = places.iter().flatten().filter(|place| place.is_alive());
@@ -266,7 +277,7 @@ impl Runners {
         all
     }
 
-    /// Returns whether any is taken.
+    /// Stops idle runners, and starts a spare if needed. Returns true if any runner is leased.
     fn keep_enough(self: &Arc<Self>, all: u64) -> bool {
         let mut places = self.places.lock();
         let alive = || places.iter().flatten().filter(|place| place.is_alive());
@@ -280,7 +291,7 @@ impl Runners {
             && all < RESIDENT_BYTES_MAX / 2
             && !alive().any(Place::is_free);
         if is_wanted && let Some(Err(error)) = self.add(&mut *places) {
-            // Whoever needs one is told.
+            // A statement that needs a runner reports the error itself.
             tracing::debug!(%error, "no spare runner");
         }
         longest.is_some()
@@ -288,7 +299,8 @@ impl Runners {
 }
 
 impl Lease {
-    /// Waits until it serves: the time for that is no statement's work.
+    /// Connects once the runner is serving, so that its startup does not count as the statement's
+    /// work.
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
         self.runner.started.cancelled().await;
         self.runner.socket.connect().await
@@ -298,14 +310,16 @@ impl Lease {
         *self.runner.sizes.lock()
     }
 
-    /// Its connection is broken, so it has ended or has to. Returns when it is gone, with why it was killed; `None`: it was not from here.
+    /// Kills a runner whose connection broke, and waits until it is gone. Returns the reason if the
+    /// pool had already killed it.
     pub(crate) async fn lost(&self) -> Option<Cause> {
         self.runner.kill.cancel();
         self.runner.ended.cancelled().await;
         self.runner.cause.get().copied()
     }
 
-    /// The statement has ended now. Kills the runner when what is left of its work has had time enough; it is urgent once it was told to end.
+    /// Kills the runner after the grace period for the leftover work of a statement that has just
+    /// ended. `is_urgent` returns true once the statement was cancelled.
     pub(crate) async fn kill_when_overdue(&self, is_urgent: impl Fn() -> bool) {
         let (ended, before) = (Instant::now(), resident::busy(self.runner.id));
         tokio::time::sleep(GRACE).await;
@@ -323,7 +337,7 @@ impl Lease {
         self.runner.ended.cancelled().await;
     }
 
-    /// `None`: it has ended.
+    /// Calls `look` on the runner's slot. Returns `None` if the runner has exited.
     fn in_place<T>(&self, look: impl FnOnce(&mut Place) -> T) -> Option<T> {
         let mut places = self.all.places.lock();
         places.iter_mut().flatten().find(|it| Arc::ptr_eq(&it.runner, &self.runner)).map(look)

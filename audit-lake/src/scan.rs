@@ -1,4 +1,5 @@
-//! What is wanted of some of the lake's files, and the plan for it. Workers are sent steps that the engine knows; the lake reads by its own.
+//! Builds the physical plan for a scan of the lake's files. Workers get DataFusion's standard
+//! nodes; the lake itself uses its own reader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use datafusion::prelude::ident;
 use crate::long::Long;
 use crate::reading::ReadExec;
 
-/// Columns that have few values, and short ones. Files keep each of them once, and a filter is asked once for each.
+/// Low-cardinality columns with short values. They are dictionary-encoded, so a filter is evaluated
+/// once per distinct value.
 const OF_FEW_VALUES: [&str; 17] = [
     "actor_kind",
     "actor_user",
@@ -45,7 +47,7 @@ const OF_FEW_VALUES: [&str; 17] = [
     "statement_kinds",
     "tag",
 ];
-/// Other columns of texts that are never long.
+/// Other string columns that are never long.
 const SHORT: [&str; 9] = [
     "application_name",
     "approval_id",
@@ -57,39 +59,40 @@ const SHORT: [&str; 9] = [
     "source",
     "statement_id",
 ];
-/// A filter gathers so many rows at most before it hands them on. Whoever wants the first few by some order has later files skipped by those.
+/// The maximum number of rows that a filter buffers. Emitting them early lets a top-N sort prune
+/// later files.
 const GATHERED_ROWS_MAX: usize = 64;
-/// What is taken for the bytes of a value where the engine chooses which side of a join to keep in memory.
+/// The assumed size of a value when DataFusion chooses a join's build side, in bytes.
 const VALUE_BYTES: usize = 16;
 
-/// Whether a column can have long values.
+/// Returns true if a column can have long values.
 pub(crate) fn may_be_long(column: &Field) -> bool {
     let name = column.name().as_str();
     let is_text = matches!(column.data_type(), DataType::Utf8 | DataType::Binary);
     is_text && !OF_FEW_VALUES.contains(&name) && !SHORT.contains(&name)
 }
 
-/// A file that is to be read.
+/// A file to scan.
 #[derive(Debug, Clone)]
 pub(crate) struct Scanned {
     pub(crate) path: String,
     pub(crate) size_bytes: u64,
     pub(crate) rows: u64,
     pub(crate) long: Long,
-    /// How many of the table's columns it has: later ones came with later versions.
+    /// The number of the table's columns that the file has. Later versions added more.
     pub(crate) columns: usize,
 }
 
-/// What is wanted of a table.
+/// A request to scan a table.
 #[derive(Debug)]
 pub(crate) struct Scan<'s> {
     pub(crate) url: &'static str,
-    /// Whether the files come with the newest first; their parts are read so too.
+    /// True if the files are listed newest first. Their row groups are then read in reverse too.
     pub(crate) is_newest_first: bool,
     pub(crate) schema: &'s SchemaRef,
     pub(crate) columns: &'s [usize],
     pub(crate) filter: Option<&'s Expr>,
-    /// Of rows that the filter wants.
+    /// The row limit, applied after the filter.
     pub(crate) limit: Option<usize>,
 }
 
@@ -97,8 +100,11 @@ pub(crate) struct Scan<'s> {
 #[derive(Debug)]
 pub(crate) struct ForWorkers;
 
-/// What the engine is told of rows of `schema` from these files, where one of so many rows is `read` with some columns. Never exact: an answer is
-/// made of rows that were read. A join gathers the side with fewer bytes, which is not the one with texts of a megabyte.
+/// Estimates the statistics of a scan with the output `schema`, which reads the columns `read` and
+/// keeps one row in `one_of`.
+///
+/// They are never exact, so that DataFusion cannot answer a query from them. The byte size includes
+/// long values, so that a join does not build on the side that has them.
 pub(crate) fn statistics(
     schema: &Schema,
     read: &Schema,
@@ -117,7 +123,7 @@ pub(crate) fn statistics(
         .with_total_byte_size(Precision::Inexact(bytes))
 }
 
-/// The columns with few values of which a filter asks nothing but how they compare with constants.
+/// Returns the low-cardinality columns that `filter` only compares with constants.
 fn only_compared(filter: &Expr) -> Result<BTreeSet<&str>> {
     use Operator::{Eq, NotEq, RegexMatch, RegexNotMatch};
     let mut columns: BTreeSet<&str> = filter.column_refs().iter().map(|it| &*it.name).collect();
@@ -148,7 +154,8 @@ fn only_compared(filter: &Expr) -> Result<BTreeSet<&str>> {
 }
 
 impl Scan<'_> {
-    /// The columns that are read: those that are wanted, then those that only the filter needs.
+    /// Returns the columns to read: the projected ones, followed by those that only the filter
+    /// needs.
     fn read_columns(&self) -> Vec<usize> {
         let used = self.filter.iter().flat_map(|filter| filter.column_refs());
         let used: BTreeSet<usize> =
@@ -157,7 +164,7 @@ impl Scan<'_> {
         self.columns.iter().copied().chain(others).collect()
     }
 
-    /// The plan that does it with these files.
+    /// Returns the plan that runs this scan over `files`.
     pub(crate) fn of(
         &self,
         state: &dyn Session,
@@ -179,7 +186,7 @@ impl Scan<'_> {
                 false => Arc::clone(field),
             });
         let all = self.read(state, &Arc::new(Schema::new(fields.collect::<Vec<_>>())), files)?;
-        // Not by the session, which would unpack the columns first.
+        // Bypass the session, which would decode the dictionaries first.
         let schema = DFSchema::try_from(all.schema())?;
         let planning = PhysicalPlanningContext::default();
         let physical =
@@ -205,7 +212,7 @@ impl Scan<'_> {
         files: &[Scanned],
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let (runtime, url) = (state.runtime_env(), ObjectStoreUrl::parse(self.url)?);
-        // Files never change, so what is known of their inside is kept from query to query.
+        // Files are immutable, so their footers are cached across queries.
         let known = runtime.cache_manager.get_file_metadata_cache();
         let reader = CachedParquetFileReaderFactory::new(runtime.object_store(&url)?, known);
         let source = ParquetSource::new(Arc::clone(schema))

@@ -1,4 +1,4 @@
-//! Whose records somebody reads.
+//! Row-level access control: which records a reader may see.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,36 +17,38 @@ use crate::provider::Listed;
 
 /// Members of any of these may read the whole lake.
 pub(crate) const READER_GROUPS: [&str; 2] = ["auditors", "admins"];
-/// Begins the names of groups whose members read one environment: `auditors-prod`.
+/// The prefix of groups whose members may read one environment, such as `auditors-prod`.
 pub(crate) const OF_ENVIRONMENT: &str = "auditors-";
-/// What the database's planner knew: it was not told to whom the statement was of, so it is for auditors alone (E3).
+/// The column with the database planner's row estimate. The statement's author was never shown it,
+/// so only auditors may see it (E3).
 const OF_AUDITORS: &str = "rows_expected";
-/// What quotes a statement. Its constants may be masked values that nothing shows to be such, and those of a request for approval are all
-/// there: owners read none but their own (E3).
+/// The columns that quote a statement. Its constants may be unmarked copies of masked values, and
+/// an approval request keeps all of them. Database owners therefore see only their own (E3).
 const QUOTES: [&str; 3] = ["statement_text", "bind_values", "opaque"];
-/// In a request, what its requester wrote.
+/// The column that holds the requester's reason in an approval request.
 const REASON: &str = "reason";
-/// Tells the table of requests from the others.
+/// A column that only the table of approval requests has.
 const APPROVERS: &str = "approved_by";
 
-/// The records that somebody reads: those that each of these may read. An agent has one for itself, and one for everybody whom it acts for;
-/// who reads all has none.
+/// The records that a reader may see: the intersection of several principals' reaches. An agent has
+/// one for itself, and one for each principal in its chain. A principal that may read everything
+/// adds none.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Scope(Vec<Reach>);
 
-/// The records that one principal may read, where that is not all: any of these.
+/// The records that a restricted principal may read: the union of these sets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Reach {
-    /// Those of the environments that it audits.
+    /// The environments that it audits.
     environments: BTreeSet<String>,
-    /// Those of the databases that one of its groups owns.
+    /// The databases that one of its groups owns.
     databases: BTreeSet<String>,
-    /// Those of this person, and of who acted for them.
+    /// The user whose own records it may read, including those of agents that acted for the user.
     person: Option<String>,
 }
 
 impl Reach {
-    /// `None`: it reads all.
+    /// Returns a principal's reach, or `None` if it may read everything.
     pub(crate) fn of(principal: &Principal, config: &EdgeConfig) -> Option<Self> {
         let groups = || principal.groups.iter().map(GroupName::as_str);
         if groups().any(|group| READER_GROUPS.contains(&group)) {
@@ -62,7 +64,7 @@ impl Reach {
         })
     }
 
-    /// Whether there is nothing to read.
+    /// Returns true if the principal may read nothing.
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -77,19 +79,21 @@ impl Reach {
         is_among("environment", &self.environments, table)
     }
 
-    /// Whether a row is audited or the person's own. Tables that do not say who acted are for auditors alone: `records` has more than people
-    /// were told, and a refused connection names any database that it likes.
+    /// Returns a predicate for rows that the principal audits or that are its own.
+    ///
+    /// Tables without an `actor_user` column are for auditors only. `records` holds more than users
+    /// were shown, and a refused connection can name any database.
     fn knows(&self, table: &DFSchema) -> Expr {
         let Some(person) = self.person.as_ref().filter(|_| says_who(table)) else {
             return self.audits(table);
         };
-        // A list with commas between, which no name has.
+        // The list is comma-separated, and names contain no commas.
         let list = concat(vec![lit(","), ident("on_behalf_of"), lit(",")]);
         let for_them = contains(list, lit(format!(",{person},")));
         self.audits(table).or(ident("actor_user").eq(lit(person))).or(for_them)
     }
 
-    /// Whether a row is within reach.
+    /// Returns a predicate for the rows that the principal may read.
     fn has(&self, table: &DFSchema) -> Expr {
         let owns = is_among("database", &self.databases, table);
         self.knows(table).or(if says_who(table) { owns } else { lit(false) })
@@ -107,7 +111,7 @@ fn says_who(table: &DFSchema) -> bool {
     table.has_column_with_unqualified_name("actor_user")
 }
 
-/// False where the table has no such column.
+/// Returns `column IN (names)`, or false if the table has no such column.
 fn is_among(column: &str, names: &BTreeSet<String>, table: &DFSchema) -> Expr {
     if names.is_empty() || !table.has_column_with_unqualified_name(column) {
         return lit(false);
@@ -130,22 +134,23 @@ impl Scope {
         Self(vec![Reach::default()])
     }
 
-    /// Whether all that `other` shows is in this one too.
+    /// Returns true if this scope includes everything in `other`.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.0.iter().all(|reach| other.0.iter().any(|its| reach.covers(its)))
     }
 
-    /// Whether it is that of somebody who audits: all, or an environment.
+    /// Returns true if the reader audits everything, or at least one environment.
     pub(crate) fn is_of_an_auditor(&self) -> bool {
         self.0.iter().all(|reach| !reach.environments.is_empty())
     }
 
-    /// What is in it, such as `of database shop or user:dana`; `None`: all.
+    /// Describes the scope, such as `of database shop or user:dana`. Returns `None` if it is
+    /// unrestricted.
     pub(crate) fn words(&self) -> Option<String> {
         self.0.iter().map(Reach::words).reduce(|one, other| format!("{one}, and also {other}"))
     }
 
-    /// The rows of a table that are in it.
+    /// Restricts a table to the rows and values in this scope.
     pub(crate) fn table(&self, table: DataFrame) -> Result<Arc<dyn TableProvider>> {
         if *self == Self::ALL {
             return Ok(Arc::new(Listed(table.into_view())));

@@ -1,4 +1,4 @@
-//! Making checkpoints: each is signed once, and is durable before anybody hears of it (L2).
+//! Creates checkpoints. Each is signed once, and is durable before it is published (L2).
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::error::StoreError;
 use crate::lake::Shared;
 use crate::table::Position;
 
-/// Signs for one lake.
+/// Signs and writes the checkpoints of one lake.
 pub(crate) struct Sealing {
     pub(crate) lake: String,
     pub(crate) key: Arc<SigningKey>,
     mirror: Option<Arc<Mirror>>,
-    /// One whose writing failed. It may be there all the same, so no other one gets its number.
+    /// A checkpoint whose write failed. It may exist anyway, so its number is never reused.
     doubt: Option<SignedCheckpoint>,
 }
 
@@ -25,7 +25,8 @@ impl Sealing {
         Self { lake, key, mirror, doubt: None }
     }
 
-    /// Seals what is `committed`, the last of it `at` this time. The commit comes first: a checkpoint never promises what is not there.
+    /// Seals the records up to `committed`, the last of which was received at `at`. They must
+    /// already be committed, so that a checkpoint never covers missing records.
     pub(crate) fn seal(
         &mut self,
         shared: &Shared,

@@ -1,5 +1,5 @@
-//! What queries may take of the memory, divided between the people who ask, in this process and in other runners. Nobody can take all of it,
-//! however many sessions they open.
+//! The query memory pool, divided fairly between people across this process and the other runners.
+//! Nobody can take all of it, however many sessions they open.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,19 +14,20 @@ use parking_lot::Mutex;
 
 use crate::ledger::{Account, Shared};
 
-/// One person may have so many times what is free for everybody: three quarters of all where nobody else asks.
+/// The multiple of the remaining free memory that one person may use. A lone user gets three
+/// quarters of the pool.
 const TIMES_FREE: usize = 3;
 const MIB: usize = 1024 * 1024;
-/// What the engine calls the part of a sort that gathers rows, and the part that merges what was sorted.
+/// The prefixes of DataFusion's consumer names for the buffering and the merging phase of a sort.
 const SORT: (&str, &str) = ("ExternalSorter[", "ExternalSorterMerge[");
 
-/// All memory that queries have, and who has how much of it.
+/// The query memory budget, and each person's use of it.
 #[derive(Debug)]
 pub(crate) struct Shares {
     bytes_max: usize,
-    /// In this process.
+    /// The memory in use in this process.
     used_bytes: Mutex<usize>,
-    /// Where others have a part of it too.
+    /// This runner's ledger slot, if other processes share the budget.
     account: Option<Arc<Account>>,
     people: Mutex<HashMap<String, Arc<Person>>>,
 }
@@ -34,11 +35,11 @@ pub(crate) struct Shares {
 #[derive(Debug, Default)]
 struct Person {
     used_bytes: AtomicUsize,
-    /// How many of their sorts and groups can go on with the disk.
+    /// The number of their sorts and aggregations that can spill to disk.
     spilling: AtomicUsize,
 }
 
-/// One person's part, as one of their sessions has it.
+/// One session's handle to its person's share of the pool.
 #[derive(Debug)]
 pub(crate) struct Share {
     all: Arc<Shares>,
@@ -61,19 +62,21 @@ impl Shares {
         self.account.as_ref().inspect(|account| account.set(Shared::Memory, bytes as u64));
     }
 
-    /// The part of this person, which all of their sessions have together.
+    /// Returns a handle to this person's share, which all of their sessions use together.
     pub(crate) fn of(self: &Arc<Self>, name: &str) -> Arc<Share> {
         let person = Arc::clone(self.people.lock().entry(name.to_owned()).or_default());
         Arc::new(Share { all: Arc::clone(self), name: name.to_owned(), person })
     }
 }
 
-/// Whether a consumer takes whatever it is given, and can do with less. A merge reads from as many files as it gets memory for.
+/// Returns true if a consumer takes all the memory that it gets, but can work with less. A merge
+/// opens as many files as its memory allows.
 fn is_greedy(consumer: &MemoryConsumer) -> bool {
     consumer.can_spill() || consumer.name().starts_with(SORT.1)
 }
 
-/// How many parts of the memory it stands for. A sort has one, for gathering and then for merging.
+/// Returns the number of fair shares that a consumer counts for. A sort's buffering and merging
+/// phases count as one.
 fn parts(consumer: &MemoryConsumer) -> usize {
     usize::from(is_greedy(consumer) && !consumer.name().starts_with(SORT.0))
 }
@@ -81,7 +84,7 @@ fn parts(consumer: &MemoryConsumer) -> usize {
 impl Drop for Share {
     fn drop(&mut self) {
         let mut people = self.all.people.lock();
-        // This one and the list's: it was the last.
+        // Only this handle and the map still refer to the person.
         if Arc::strong_count(&self.person) <= 2 {
             people.remove(&self.name);
         }
@@ -122,26 +125,26 @@ impl MemoryPool for Share {
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
-        // Held, so that two who ask at once do not both get what is left.
+        // Hold the lock, so that two concurrent requests cannot both get the remaining memory.
         let mut all = self.all.used_bytes.lock();
         let theirs = self.person.used_bytes.load(Ordering::Relaxed) + additional;
         let here = *all + additional;
         let elsewhere = self.all.account.as_ref().map(|account| account.of_others(Shared::Memory));
         let wanted = here + elsewhere.unwrap_or_default() as usize;
         let free = self.all.bytes_max.checked_sub(wanted);
-        // What can go on with the disk has half of what others leave, each the same: none fails for what another one holds.
+        // Spillable consumers evenly split half of what other people leave, so that none fails
+        // because of another.
         let others = wanted.saturating_sub(theirs);
         let each = self.all.bytes_max.saturating_sub(others)
             / 2
             / self.person.spilling.load(Ordering::Relaxed).max(1);
-        // Whoever has nothing yet has nothing to put there.
+        // A consumer that holds nothing yet has nothing to spill.
         let is_unfair = is_greedy(reservation.consumer())
             && reservation.size() > 0
             && reservation.size() + additional > each;
         if is_unfair || free.is_none_or(|free| theirs > free.saturating_mul(TIMES_FREE)) {
             let text = format!(
-                "your statements want {} MiB for {}; everybody together has {} MiB, of which others have taken {}, and one person \
-                 gets three quarters of the rest at most; ask for a shorter period, for fewer columns, or for less at once",
+                "your statements need {} MiB for {}; the shared limit is {} MiB, other users hold {} MiB, and one user gets at most three quarters of the rest; query a shorter period or fewer columns, or run fewer statements at once",
                 theirs.div_ceil(MIB),
                 reservation.consumer().name(),
                 self.all.bytes_max / MIB,

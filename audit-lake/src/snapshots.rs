@@ -1,5 +1,5 @@
-//! What the table is after some of its commits: its files, and where every source is. Whoever opens a lake reads the newest one
-//! and the commits after it, however old the lake is.
+//! Snapshots of the table's state at a commit: its files and every source's position. Opening a
+//! lake reads only the newest snapshot and the commits after it.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -12,9 +12,9 @@ use crate::error::StoreError;
 use crate::log::{self, Listed, Log};
 use crate::table::{DataFile, Position, file_error, sync};
 
-/// The directory of snapshots, beside the table's.
+/// The directory of snapshots, next to the table's.
 pub(crate) const DIRECTORY: &str = "snapshots";
-/// So many commits come between two snapshots.
+/// The number of commits between two snapshots.
 pub(crate) const COMMITS: u64 = 250;
 
 fn directory(table: &Path) -> PathBuf {
@@ -25,7 +25,7 @@ fn path(table: &Path, version: u64) -> PathBuf {
     directory(table).join(log::commit_name(version))
 }
 
-/// After which commits there are snapshots, oldest first.
+/// Returns the commit versions that have snapshots, oldest first.
 pub(crate) fn versions(table: &Path) -> io::Result<Vec<u64>> {
     match log::names(&directory(table)) {
         Ok(names) => Ok(names.iter().filter_map(|name| log::version_of(name)).collect()),
@@ -34,7 +34,7 @@ pub(crate) fn versions(table: &Path) -> io::Result<Vec<u64>> {
     }
 }
 
-/// The snapshot's text: what it says, and the SHA-256 of that.
+/// Serializes a snapshot as a line of JSON, followed by a line with its SHA-256.
 pub(crate) fn render(log: &Log) -> String {
     let file = |listed: &Listed| {
         let DataFile { first, count, path, size_bytes, record_bytes, long, schema } = &listed.file;
@@ -47,7 +47,7 @@ pub(crate) fn render(log: &Log) -> String {
             json!(schema),
             json!(listed.sha256),
         ];
-        // As earlier versions wrote it, where there is no more to say.
+        // Omit the empty field, as earlier versions did.
         all.into_iter().chain((!long.is_none()).then(|| json!(long.to_string()))).collect::<Value>()
     };
     let mut said = json!({
@@ -60,7 +60,7 @@ pub(crate) fn render(log: &Log) -> String {
         "files": log.files.values().map(file).collect::<Vec<_>>(),
         "merged": log.merged,
     });
-    // Where nothing went, it says what earlier versions said.
+    // Omit the empty fields, as earlier versions did.
     if let Some(retired) = &log.retired {
         said["retired"] = hex::encode(retired.to_bytes()).into();
     }
@@ -72,7 +72,7 @@ pub(crate) fn render(log: &Log) -> String {
     format!("{said}\n{sha256}\n")
 }
 
-/// Reads a snapshot. An error says what is wrong with it.
+/// Reads and validates a snapshot. The error describes the damage.
 pub(crate) fn read(table: &Path, version: u64) -> Result<Log, String> {
     let text = std::fs::read_to_string(path(table, version)).map_err(|error| error.to_string())?;
     let mut lines = text.lines();
@@ -81,15 +81,15 @@ pub(crate) fn read(table: &Path, version: u64) -> Result<Log, String> {
         return Err("it is damaged".to_owned());
     }
     let said: Value = serde_json::from_str(said).map_err(|error| error.to_string())?;
-    let log = parse(&said).ok_or("it does not say what the table is")?;
+    let log = parse(&said).ok_or("it does not describe a valid table")?;
     if log.version == version && render(&log) == text {
         Ok(log)
     } else {
-        Err("it is not one that the lake writes".to_owned())
+        Err("it is not in the form that the lake writes".to_owned())
     }
 }
 
-/// The lake removes files by these names.
+/// Parses a data file name. It must be valid, because the lake deletes files by these names.
 fn name(said: &Value) -> Option<String> {
     said.as_str().filter(|name| parse_name(name).is_some()).map(str::to_owned)
 }
@@ -130,26 +130,26 @@ fn parse(said: &Value) -> Option<Log> {
     Some(log)
 }
 
-/// Whether the snapshot after `log`'s last commit, where there is one, says what the commits say.
+/// Checks that the snapshot of `log`'s last commit, if there is one, agrees with the commits.
 pub(crate) fn check(table: &Path, log: &Log) -> Result<(), String> {
     if !path(table, log.version).exists() {
         return Ok(());
     }
-    // Of the files that were merged it names those that were still there.
+    // Ignore the replaced files: a snapshot lists only those that still existed.
     let snapshot = Log { merged: log.merged.clone(), ..read(table, log.version)? };
     if render(&snapshot) == render(log) {
         Ok(())
     } else {
-        Err("it does not say what the commits say".to_owned())
+        Err("it disagrees with the commits".to_owned())
     }
 }
 
-/// The newest snapshot that can be read. An older one and more commits say the same.
+/// Returns the newest readable snapshot. An older one gives the same state after more commits.
 pub(crate) fn newest(table: &Path) -> io::Result<Option<Log>> {
     for version in versions(table)?.into_iter().rev() {
         match read(table, version) {
             Ok(log) => return Ok(Some(log)),
-            Err(reason) => tracing::warn!(version, reason, "a snapshot of the table is not used"),
+            Err(reason) => tracing::warn!(version, reason, "ignoring an unreadable table snapshot"),
         }
     }
     Ok(None)

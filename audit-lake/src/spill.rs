@@ -1,5 +1,7 @@
-//! The files for what does not fit into a query's memory. They lie on the disk that commits wait for. Left to itself the kernel gathers
-//! gigabytes of them and writes those at once, and a commit stands behind all of it: so whoever spills waits for the disk as they go.
+//! Spill files for queries that exceed their memory.
+//!
+//! They share a disk with commits. The kernel would buffer gigabytes and flush them at once,
+//! stalling a commit behind them. Spill writers therefore sync as they write.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -22,22 +24,23 @@ use crate::disk::{NEARLY_FULL, RESERVE_BYTES, has_free};
 use crate::ingest::blocking;
 use crate::remover::Remover;
 
-/// The most that all queries together spill, in bytes: what is taken in may need the same disk.
+/// The limit on the spill files of all queries together, in bytes. Ingest may need the same disk.
 pub(crate) const SPILL_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// A thread keeps its other tasks while it waits no longer than this.
+/// The longest that a thread waits for the lock before it hands its other tasks to another thread.
 const QUICK: Duration = Duration::from_millis(1);
 
-/// Where the queries of one process spill.
+/// The spill file factory of one process.
 #[derive(Debug, Clone)]
 pub(crate) struct Spill {
-    /// Makes the files, and counts them until they are removed.
+    /// Creates the files, and accounts for them until they are deleted.
     disk: Arc<DiskManager>,
-    /// Held while the disk is waited for: a process has one write there, however many of its threads spill.
+    /// Locked during disk I/O, so that a process has only one write in flight, however many threads
+    /// spill.
     dirty: Arc<Mutex<Dirty>>,
     remover: Arc<Remover>,
 }
 
-/// How many bytes of which files may not be on the disk yet, the oldest first.
+/// The number of unsynced bytes in each file, oldest first.
 #[derive(Debug, Default)]
 struct Dirty {
     files: VecDeque<(Arc<Path>, usize)>,
@@ -53,7 +56,7 @@ impl Dirty {
         self.bytes + bytes <= DIRTY_BYTES_MAX
     }
 
-    /// Returns when so many bytes more may be written to this file.
+    /// Syncs the oldest files until `bytes` more may be written, and charges them to `path`.
     fn make_room(&mut self, path: &Arc<Path>, bytes: usize) -> io::Result<()> {
         while !self.has_room(bytes)
             && let Some((oldest, its)) = self.files.pop_front()
@@ -76,7 +79,7 @@ impl Dirty {
 }
 
 impl Spill {
-    /// Below `directory`; `None`: below that for temporary files.
+    /// Spills under `directory`, or under the temporary directory if it is `None`.
     pub(crate) fn new(directory: Option<PathBuf>) -> Result<Self> {
         let mode = directory.map(|it| DiskManagerMode::Directories(vec![it])).unwrap_or_default();
         let disk = DiskManager::builder().with_mode(mode);
@@ -88,15 +91,16 @@ impl Spill {
         })
     }
 
-    /// Returns how many bytes it has. From now on it may have three quarters of the room beside `of_others`.
+    /// Limits this process to three quarters of the space that `of_others` leaves, and returns the
+    /// bytes that it uses.
     pub(crate) fn beside(&self, of_others: u64) -> u64 {
         let room = SPILL_BYTES_MAX.saturating_sub(of_others) / 4 * 3;
         let _has_a_disk = self.disk.set_max_temp_directory_size(room);
         self.disk.used_disk_space()
     }
 
-    /// Writes so many bytes when no other thread does, and no file that nobody needs is in their way. Where that may take a while, the
-    /// other tasks of this thread go on elsewhere.
+    /// Runs a write of `bytes` under the lock, after any pending deletions that it needs for space.
+    /// If that may be slow, this thread's other tasks move to another thread.
     fn in_turn<T>(
         &self,
         path: &Path,
@@ -132,10 +136,11 @@ impl TempFileFactory for Spill {
     }
 }
 
-/// Whoever closes a removed file last waits for the disk. With this behind everything that has it open, that is never a query.
+/// Hands the last reference to a spill file to the remover. The final close of a deleted file
+/// blocks on the disk, so a query must never perform it.
 struct Kept {
     path: Arc<Path>,
-    /// `None`: the remover has it.
+    /// `None` once the remover owns it.
     last: Option<Arc<dyn SpillFile>>,
     spill: Spill,
 }
@@ -145,14 +150,14 @@ impl Drop for Kept {
         let (path, dirty) = (Arc::clone(&self.path), Arc::clone(&self.spill.dirty));
         let last = self.last.take();
         self.spill.remover.later(move || {
-            // What is small and soon gone never gets to the disk.
+            // Small, short-lived files are never synced.
             dirty.lock().forget(&path);
             drop(last);
         });
     }
 }
 
-/// A file, a writer or a reader of it. The fields are dropped in this order.
+/// A spill file, or a writer or reader of one. `file` must be dropped before `kept`.
 struct Open<T> {
     file: T,
     kept: Arc<Kept>,
@@ -227,7 +232,8 @@ mod tests {
         list(directory).flat_map(|at| list(&at)).collect()
     }
 
-    /// The kernel counts what was never written for the thread that closes a file last.
+    /// Closes the files on this thread. The kernel charges cancelled writes to the thread that
+    /// closes a file last.
     fn close_last(directory: &Path, files: Vec<Arc<dyn SpillFile>>) {
         let open: Vec<_> = files_below(directory).iter().flat_map(File::open).collect();
         assert_eq!(open.len(), files.len());

@@ -1,4 +1,4 @@
-//! SQL over the lake: one DataFusion session per connection, all with the same catalog, which nobody can change.
+//! SQL over the lake: one DataFusion session per connection, over a shared read-only catalog.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -46,31 +46,34 @@ use crate::{bundles, columns, proofs, reading};
 
 /// The database's name as clients see it.
 pub const DATABASE: &str = "writ";
-/// The most memory that all queries together ask for, in bytes; beyond it they spill or fail. They take twice that: what a sort, a join or a
-/// window has gathered is copied into one piece without asking.
+/// The memory that all queries together may reserve, in bytes. Beyond it they spill or fail. Real
+/// use is twice this, because sorts, joins and windows concatenate their buffers without reserving
+/// memory.
 pub const QUERY_MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// So many checkpoints are read at once.
+/// The number of checkpoints per batch.
 const CHECKPOINTS_AT_ONCE: usize = 1_024;
-/// Whose share the lake's own queries have.
+/// The name of the memory share for the lake's internal queries.
 const OURSELVES: &str = "";
-/// A table that only other tables are made of.
+/// An internal table from which other views are built.
 const EVENTS_TABLE: &str = "events";
-/// The schema that describes all others.
+/// The system catalog schema.
 const PG_CATALOG: &str = "pg_catalog";
 
-/// Makes sessions that share one bounded runtime and one catalog.
+/// Creates sessions that share one bounded runtime and one catalog.
 #[derive(Debug, Clone)]
 pub struct SqlEngine {
     lake: Arc<dyn Visible>,
     runtime: Arc<RuntimeEnv>,
     shares: Arc<Shares>,
     spill: Spill,
-    /// For each scope that somebody has a session of. Each person has their own, so none is kept for long but that of all records.
+    /// The session template of each scope in use. Each person has their own scope, so only the
+    /// unrestricted template is kept permanently.
     templates: Arc<Mutex<BTreeMap<Scope, Arc<OnceCell<Template>>>>>,
     workers: Arc<Workers>,
 }
 
-/// What every session begins as. A catalog of its own would cost each some megabytes.
+/// The initial state of every session. A separate catalog would cost each session several
+/// megabytes.
 struct Template(SessionState);
 
 impl std::fmt::Debug for Template {
@@ -79,7 +82,7 @@ impl std::fmt::Debug for Template {
     }
 }
 
-/// What queries over the lake in `lake` run in.
+/// Creates the DataFusion runtime for queries over the lake in `lake`.
 pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>, spill: Spill) -> Result<Arc<RuntimeEnv>> {
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(shares.of(OURSELVES))
@@ -90,49 +93,49 @@ pub(crate) fn runtime(lake: &Path, shares: &Arc<Shares>, spill: Spill) -> Result
 }
 
 impl SqlEngine {
-    /// An engine over the lake that `lake` shows.
+    /// Creates an engine over `lake` with its own memory pool.
     pub(crate) fn new(lake: Arc<dyn Visible>) -> Result<Self> {
         Self::sharing(lake, Shares::new(QUERY_MEMORY_BYTES_MAX))
     }
 
-    /// The same, whose queries take their memory there.
+    /// Creates an engine whose queries take their memory from `shares`.
     pub(crate) fn sharing(lake: Arc<dyn Visible>, shares: Arc<Shares>) -> Result<Self> {
         let (spill, (templates, workers)) = (Spill::new(None)?, Default::default());
         let runtime = runtime(lake.directory(), &shares, spill.clone())?;
         Ok(Self { lake, runtime, shares, spill, templates, workers })
     }
 
-    /// The same with these workers; before it has any session.
+    /// Sets the workers. Must be called before any session is created.
     pub(crate) fn with_workers(self, workers: Arc<Workers>) -> Self {
         Self { workers, ..self }
     }
 
-    /// The workers that large questions are spread over.
+    /// Returns the workers across which large queries are distributed.
     pub(crate) fn workers(&self) -> &Arc<Workers> {
         &self.workers
     }
 
-    /// Where its queries spill.
+    /// Returns the spill file factory.
     pub(crate) fn spill(&self) -> &Spill {
         &self.spill
     }
 
-    /// The key by which the lake signs.
+    /// Returns the lake's public checkpoint key.
     pub(crate) fn key(&self) -> PublicKey {
         self.lake.key()
     }
 
-    /// What this person may take, all of their sessions together.
+    /// Returns the memory share of this person, which all of their sessions use together.
     pub(crate) fn share(&self, person: &str) -> Arc<Share> {
         self.shares.of(person)
     }
 
-    /// A new session with all tables; nothing that one session does is seen by another.
+    /// Creates an isolated session with unrestricted access to all tables.
     pub async fn session(&self) -> Result<SessionContext> {
         self.session_of(self.share(OURSELVES), &Scope::ALL).await
     }
 
-    /// A new session that takes its memory from this share, and shows what is in this scope.
+    /// Creates a session that takes its memory from `share`, and sees only the records in `scope`.
     pub(crate) async fn session_of(
         &self,
         share: Arc<Share>,
@@ -153,18 +156,22 @@ impl SqlEngine {
 
     async fn template(&self, scope: &Scope) -> Result<Template> {
         let config = reading::config()
-            // `SELECT * FROM (… ORDER BY n) t LIMIT 10` has the first ten in PostgreSQL, and tools count on it.
+            // In PostgreSQL, `SELECT * FROM (… ORDER BY n) t LIMIT 10` returns the first ten, and
+            // tools rely on it.
             .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
-            // And what comes in one stream, as a series does, stays in its order. Scans of several files have a stream for each core.
+            // Keep a single stream, such as a series, in order. Scans of several files still have
+            // one stream per core.
             .with_round_robin_repartition(false)
-            // The engine does not agree with itself on which truths can be NULL, and would fail a group over one for that.
+            // DataFusion is inconsistent about the nullability of booleans, and would fail a GROUP
+            // BY on one.
             .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
             .with_default_catalog_and_schema(DATABASE, "public")
             .with_create_default_catalog_and_schema(true)
             .with_batch_size(ROWS_AT_ONCE);
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
         let records = context.read_table(self.files(Selection::Records, columns::schema()))?;
-        // Of what is not shown too: whoever has all leaves can tell that no record is missing.
+        // Include the leaves of redacted records too: a reader with all leaves can verify that none
+        // is missing.
         let leaf = functions::leaf().call(vec![ident(columns::RECORD_COLUMN)]);
         let records = records.with_column("leaf", leaf)?;
         context.register_table("records", scope.table(shown(records)?)?)?;
@@ -205,14 +212,14 @@ impl SqlEngine {
         Ok(Template(builder.build()))
     }
 
-    /// What was derived, and the same of the records that are newer.
+    /// Returns the union of a derived table and the same view over the newer records.
     async fn with_derived(&self, table: Table, definition: &str) -> Result<DataFrame> {
         let mut newer = vec![self.files(Selection::Recent, columns::schema())];
         if matches!(table, Table::Statements | Table::Sessions) {
-            // These may have ended since.
+            // Open statements and sessions may have ended since.
             newer.push(self.files(Selection::Derived(Table::Open), columns::schema()));
         }
-        // Only plans are made there.
+        // This session is used only for planning.
         let context = derived::over(&self.runtime, 1, newer)?;
         let newer = context.sql(definition).await?;
         let schema = derived::plain(newer.schema().as_arrow());
@@ -220,7 +227,8 @@ impl SqlEngine {
         derived.union(newer)
     }
 
-    /// What the views of control events, approvals, gaps and refused connections are made of.
+    /// Returns the table behind the views of control events, approvals, gaps and refused
+    /// connections.
     async fn events(&self) -> Result<Arc<dyn TableProvider>> {
         let events = self.with_derived(Table::Events, EVENTS).await?;
         Ok(Arc::new(Listed(shown(events)?.into_view())))
@@ -230,7 +238,7 @@ impl SqlEngine {
         Arc::new(Files::new(Arc::clone(&self.lake), selection, schema))
     }
 
-    /// Which environments each source has written records of.
+    /// Scans the records for the environments of each source.
     pub(crate) async fn served(&self) -> Result<Served> {
         let config = reading::config();
         let context = SessionContext::new_with_config_rt(config, Arc::clone(&self.runtime));
@@ -248,7 +256,8 @@ impl SqlEngine {
         Ok(served)
     }
 
-    /// When the lake had the last of its first `records` records; `None`: they do not say.
+    /// Returns the receive time of the last of the first `records` records, or `None` if it has
+    /// none.
     pub(crate) async fn received(&self, records: u64) -> Result<Option<Timestamp>> {
         let last = Selection::Range(records.saturating_sub(1)..records);
         let config = reading::config();
@@ -260,7 +269,7 @@ impl SqlEngine {
         Ok(times.into_iter().flat_map(|times| times.iter()).flatten().next().map(Timestamp))
     }
 
-    /// Runs one query in a session of its own, as an auditor's is run, and returns all of its rows.
+    /// Runs one query in a new session, in the same way as an auditor's, and returns all rows.
     pub async fn query(&self, sql: &str) -> Result<Vec<RecordBatch>> {
         let (session, now) = (self.session().await?, dialect::now());
         let scene =
@@ -278,7 +287,7 @@ impl SqlEngine {
     }
 }
 
-/// Adds the schema that describes the tables of a session.
+/// Adds `pg_catalog`, which describes the session's tables.
 async fn describe(context: &SessionContext) -> Result<()> {
     let database = context
         .catalog(DATABASE)
@@ -290,8 +299,8 @@ async fn describe(context: &SessionContext) -> Result<()> {
     database.register_schema(PG_CATALOG, catalog::Schema::of(tables)).map(drop)
 }
 
-/// Records as auditors read them: where databases are, and their credentials, is for administrators, who see it in
-/// `writ cluster events`. The files have all of it, or no proof would hold.
+/// Redacts database addresses and credentials from the records. Only administrators may see them,
+/// in `writ cluster events`. The files keep them, because the proofs depend on them.
 fn shown(records: DataFrame) -> Result<DataFrame> {
     let names = records.schema().fields().iter().map(|field| field.name().clone());
     let instead = |name: &str, value: Expr| {
@@ -307,7 +316,7 @@ fn shown(records: DataFrame) -> Result<DataFrame> {
     records.select(shown)
 }
 
-/// The `checkpoints` table, as it is at the moment of the scan.
+/// The `checkpoints` table. Each scan reads the current checkpoints.
 #[derive(Debug)]
 struct Checkpoints {
     lake: Arc<dyn Visible>,
@@ -345,7 +354,7 @@ impl Checkpoints {
             Arc::new(all.iter().map(|shown| Some(bigint(get(shown)))).collect::<Int64Array>())
         };
         let times: TimestampMicrosecondArray = all.iter().map(|shown| Some(shown.at)).collect();
-        // The lake knows the key that it signs with now, and no earlier one.
+        // The lake knows only its current key, not earlier ones.
         let (key, id) = (self.lake.key().to_string(), self.lake.key().id());
         let keys = all.iter().map(|shown| (shown.key == id.0).then_some(key.as_str()));
         let keys: StringArray = keys.collect();
@@ -369,7 +378,7 @@ impl Checkpoints {
     }
 }
 
-/// A checkpoint as it is shown: without the chains of all sources, which would take much memory.
+/// A row of the `checkpoints` table. It omits the source heads, which would take too much memory.
 struct Shown {
     at: i64,
     number: u64,

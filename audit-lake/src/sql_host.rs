@@ -1,6 +1,9 @@
-//! Where auditors' SQL runs: in a process of its own, so that no statement can take ingest down with it. That process
-//! and its [runners](crate::runners) open the lake's files and the ways to its workers, and nothing else. It is started again whenever it ends; connections wait for it meanwhile.
-//! Everybody else has another such process, from the first login on: whatever they do to it, auditors get their answers.
+//! Hosts SQL sessions in separate processes, so that no statement can take down ingest.
+//!
+//! A session process and its [runners](crate::runners) open only the lake's files and the
+//! connections to its workers. It is restarted whenever it exits, and connections wait for it.
+//! Non-auditors get a second process, started at their first login, so that they cannot disrupt
+//! auditors.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -22,17 +25,18 @@ use crate::scope::Scope;
 use crate::sql::SqlEngine;
 use crate::workers::Roster;
 
-/// From one start of the process to the next, at least: one that cannot run must not keep a core busy.
+/// The minimum time between two starts, so that a crashing process does not spin.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
-/// How often it is tried to remove what was spilled, when the lake stops; the next start does the rest.
+/// The number of attempts to remove the spill directory at shutdown. The next start removes any
+/// remainder.
 const REMOVALS_MAX: usize = 8;
-/// The directories below the data directory where queries put what does not fit into memory: auditors', and those of others.
+/// The spill directories under the data directory: one for auditors, and one for other readers.
 const SPILLS: [&str; 2] = ["sql-spill", "sql-spill-others"];
 
-/// Where auditors' SQL runs.
+/// The place where SQL sessions run.
 #[derive(Debug, Clone)]
 pub enum SqlHost {
-    /// In the lake's own process, which a statement can end: for tests.
+    /// In the lake's own process, which a statement could crash. For tests.
     InProcess,
     /// In a process of its own.
     Process(SqlProgram),
@@ -43,12 +47,12 @@ pub enum SqlHost {
 pub(crate) struct Connector {
     auditors: Way,
     others: Way,
-    /// Cancelled once somebody has come who is no auditor.
+    /// Cancelled once a non-auditor has connected.
     others_came: CancellationToken,
 }
 
 impl Connector {
-    /// A connection to a session of this scope that is still to begin.
+    /// Opens a connection for a new session with this scope.
     pub(crate) async fn connect(&self, scope: &Scope) -> io::Result<UnixStream> {
         if scope.is_of_an_auditor() {
             return self.auditors.connect().await;
@@ -57,24 +61,24 @@ impl Connector {
         self.others.connect().await
     }
 
-    /// The ways to all sessions that there may be.
+    /// Returns the endpoints that may have sessions.
     pub(crate) fn in_use(&self) -> impl Iterator<Item = &Way> {
         std::iter::once(&self.auditors)
             .chain(self.others_came.is_cancelled().then_some(&self.others))
     }
 }
 
-/// The way to some sessions.
+/// An endpoint that serves SQL sessions.
 #[derive(Debug)]
 pub(crate) enum Way {
-    /// To tasks of this process.
+    /// Tasks in this process.
     Here(SqlSessions),
-    /// To the process that listens on this socket.
+    /// The process that listens on this socket.
     There(Socket),
 }
 
 impl Way {
-    /// A connection to a session that is still to begin.
+    /// Opens a connection for a new session.
     pub(crate) async fn connect(&self) -> io::Result<UnixStream> {
         match self {
             Self::There(socket) => socket.connect().await,
@@ -93,19 +97,20 @@ impl Way {
     }
 }
 
-/// Keeps the process running.
+/// Keeps one session process running.
 #[derive(Debug)]
 struct Supervisor {
     launch: Launch,
     spill: PathBuf,
-    /// With its place there.
+    /// The ledger, and the process's slot in it.
     ledger: (Arc<Ledger>, usize),
-    /// Ours, so that connections wait in its queue while there is no process.
+    /// Owned by the supervisor, so that connections queue while the process is down.
     listener: OwnedFd,
 }
 
 impl SqlHost {
-    /// The way to sessions, and who must run for it: for auditors, and for others. `engine` serves them where that is here.
+    /// Returns the connector, and the supervisors that the caller must run for auditors and other
+    /// readers. In-process sessions use `engine` and need no supervisors.
     pub(crate) fn open(
         self,
         engine: &SqlEngine,
@@ -132,7 +137,7 @@ impl SqlHost {
     }
 }
 
-/// Keeps both processes running.
+/// Keeps both session processes running.
 #[derive(Debug)]
 pub(crate) struct Supervisors {
     of_auditors: Supervisor,
@@ -141,11 +146,12 @@ pub(crate) struct Supervisors {
 }
 
 impl Supervisors {
-    /// Until `stop`. Workers are for auditors alone.
+    /// Runs until `stop` is cancelled. Only the auditors' process gets workers.
     pub(crate) async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
         let Self { of_auditors, of_others, others_came } = self;
         let others = async {
-            // What a killed one left does not wait for the next.
+            // Remove the spill files of a killed process now, because the next one may not start
+            // soon.
             let _none = std::fs::remove_dir_all(&of_others.spill);
             stop.run_until_cancelled(others_came.cancelled()).await;
             of_others.run(watch::channel(Roster::default()).1, stop.clone()).await;
@@ -155,19 +161,20 @@ impl Supervisors {
 }
 
 impl Supervisor {
-    /// Starts the process, and starts it again whenever it ends, until `stop`; then ends it.
+    /// Starts the process and restarts it whenever it exits. Kills it when `stop` is cancelled.
     async fn run(self, roster: watch::Receiver<Roster>, stop: CancellationToken) {
         while !stop.is_cancelled() {
             let next = Instant::now() + RESTART_AFTER;
             match self.run_once(roster.clone(), &stop).await {
                 Ok(()) => break,
                 Err(error) => {
-                    tracing::error!(%error, "auditors' SQL stopped; its process is started again");
+                    tracing::error!(%error, "the SQL session process stopped; restarting it");
                 }
             }
             stop.run_until_cancelled(tokio::time::sleep_until(next)).await;
         }
-        // It has parts of records in clear. Runners end a moment after their sessions, and may still make a file.
+        // Spill files hold record contents in cleartext. Runners outlive their sessions briefly,
+        // and may still create one.
         for _ in 0..REMOVALS_MAX {
             match std::fs::remove_dir_all(&self.spill) {
                 Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
@@ -176,13 +183,13 @@ impl Supervisor {
         }
     }
 
-    /// `Ok` when the lake stops.
+    /// Runs the process once. Returns `Ok` only when the lake stops.
     async fn run_once(
         &self,
         roster: watch::Receiver<Roster>,
         stop: &CancellationToken,
     ) -> io::Result<()> {
-        // One that was killed left what it had there.
+        // A killed process leaves its spill files behind.
         match std::fs::remove_dir_all(&self.spill) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => private_directory(&self.spill)?,

@@ -1,5 +1,7 @@
-//! The processes for auditors' SQL: that of their sessions, and its runners. Each gets a listening socket as its input, and ends when
-//! whoever started it does: the other side of its output is then closed.
+//! The entry point of the SQL processes: session processes and their runners.
+//!
+//! Each gets a listening socket as its standard input. It exits with its parent, which it detects
+//! when the socket on its standard output closes.
 
 use std::io::{self, BufRead, BufReader};
 use std::os::fd::AsFd;
@@ -25,34 +27,38 @@ use crate::shares::Shares;
 use crate::sql::{QUERY_MEMORY_BYTES_MAX, SqlEngine};
 use crate::workers::{Roster, Workers};
 
-/// The stack of each thread, in bytes: planning walks statements by recursion. Only what is used takes memory.
+/// The stack size of each thread, in bytes. Planning is recursive. Only the used part takes memory.
 const STACK_BYTES: usize = 256 * 1024 * 1024;
-/// Questions get a third of the time that ingest gets where there are too few cores.
+/// The nice value of SQL processes. Under CPU contention, queries get a third of the time that
+/// ingest gets.
 const NICENESS: i32 = 5;
-/// Threads that wait for files, at most.
+/// The maximum number of threads for blocking file I/O.
 const BLOCKING_THREADS_MAX: usize = 16;
-/// What the process may have beside its stacks, in bytes of address space; it ends where it wants more.
+/// The address space limit excluding stacks, in bytes. The process dies if it needs more.
 const MEMORY_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
-/// Where Linux keeps how willingly it ends a process when memory runs out, and the most willing.
+/// The file and value that make this process the first victim of the Linux OOM killer.
 const FIRST_TO_GO: (&str, &str) = ("/proc/self/oom_score_adj", "1000");
-/// How often it is looked whether the lake is there, and what is new in its log: the next statement has little to catch up
-/// with then.
+/// The interval of the runtime's heartbeat, and between polls of the lake's log. Polling leaves the
+/// next statement few commits to catch up on.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// How often the thread that does nothing else looks at the process.
+/// The interval between checks by the watchdog thread.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
 
-/// How long all of its threads may be busy with reading statements; then it begins anew, so that others can ask again.
+/// The time that all threads may be busy parsing statements before the process exits, so that a
+/// restart can serve others.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 
-/// More than there are cores: a sort may keep one for seconds on each, and the next question should not wait for that.
+/// Returns the worker thread count. It exceeds the core count, because a sort can hold a thread per
+/// core for seconds and must not delay the next query.
 fn threads() -> usize {
     2 * std::thread::available_parallelism().map_or(1, usize::from) + 2
 }
 
-/// Says what threads a process needs that runs auditors' SQL.
+/// Configures a runtime's threads for a SQL process.
 pub fn prepare(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Builder {
-    // In the process that the lake starts: threads and runners begin as who makes them. Where it is refused, they run like all others.
+    // Threads and runners inherit the session process's priority. If this fails, they run at normal
+    // priority.
     if std::env::var_os(SESSIONS_VARIABLE).is_some() {
         let _refused = rustix::process::nice(NICENESS);
     }
@@ -62,8 +68,9 @@ pub fn prepare(runtime: &mut tokio::runtime::Builder) -> &mut tokio::runtime::Bu
         .max_blocking_threads(BLOCKING_THREADS_MAX)
 }
 
-/// Serves sessions over the lake's tables in `tables`, or their queries where a process of sessions has started this program again; the
-/// process ends with whoever started it. Its runtime should be made by [`prepare`].
+/// Serves sessions over the lake's tables in `tables`, or serves queries if a session process
+/// started this one as a runner. The process exits with its parent. Its runtime should be
+/// configured by [`prepare`].
 pub async fn serve(tables: &Path) -> Result<(), LakeError> {
     limit_memory().map_err(LakeError::SqlProcess)?;
     let (listener, key) = (inherited(), key());
@@ -84,7 +91,8 @@ async fn serve_sessions(listener: UnixListener, tables: &Path, key: PublicKey) -
     let (pulse, (tell, roster)) = (Pulse::default(), watch::channel(Roster::default()));
     let looked_at = pulse.clone();
     watch(move |roster| drop(tell.send_replace(roster)), move || looked_at.end_if_unwell())?;
-    // This program, also where another version has taken its place on the disk by now; the tables are its last argument.
+    // Run this same executable, even if it was upgraded on disk. The last argument is the tables
+    // directory.
     let mut arguments: Vec<_> =
         std::env::args_os().skip(1).map(|it| it.to_string_lossy().into()).collect();
     arguments.pop();
@@ -116,10 +124,10 @@ async fn run_queries(
     let share_the_disk =
         move || account.set(Shared::Disk, spill.beside(account.of_others(Shared::Disk)));
     watch(move |roster| workers.set(roster), share_the_disk).map_err(LakeError::SqlProcess)?;
-    // The first session is the slow one.
+    // Warm up: the first session is slow to create.
     drop(engine.session().await?);
     let runner = Runner::new(engine);
-    // On a thread of its own: that a query has to end is heard while all others compute.
+    // Use a dedicated thread, so that cancellation is received while all other threads compute.
     let calls = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(accept(listener, |stream| runner.clone().serve(stream)))
@@ -130,7 +138,8 @@ async fn run_queries(
     }
 }
 
-/// The name that `ps` and `top` show. One that was started as `/proc/self/exe` is called `exe` otherwise.
+/// Sets the process name that `ps` and `top` show. A process started as `/proc/self/exe` would
+/// otherwise be called `exe`.
 pub fn call_this_process(name: &str) {
     let _nameless = std::fs::write("/proc/self/comm", name);
 }
@@ -140,21 +149,22 @@ fn key() -> io::Result<PublicKey> {
     key.parse().map_err(io::Error::other)
 }
 
-/// Has this process end where it wants more memory than any statement may, and go first where the machine has none left.
+/// Limits this process's address space, disables core dumps, and makes it the OOM killer's first
+/// victim.
 pub fn limit_memory() -> io::Result<()> {
     let most = MEMORY_BYTES_MAX + ((threads() + BLOCKING_THREADS_MAX) * STACK_BYTES) as u64;
     let limit = |most| Rlimit { current: Some(most), maximum: Some(most) };
     setrlimit(Resource::As, limit(most))?;
-    // It would hold what auditors read, and the next process would wait for it.
+    // A core dump would contain audit records, and would delay the restart.
     setrlimit(Resource::Core, limit(0))?;
     let (file, score) = FIRST_TO_GO;
     if let Err(error) = std::fs::write(file, score) {
-        tracing::debug!(%error, "this process is not the first to go when memory runs out");
+        tracing::debug!(%error, "could not set oom_score_adj");
     }
     Ok(())
 }
 
-/// When the runtime last had a thread to spare; `None`: it does not serve yet.
+/// The last time that the runtime had a free thread, or `None` before it starts serving.
 #[derive(Debug, Clone, Default)]
 struct Pulse(Arc<Mutex<Option<Instant>>>);
 
@@ -166,22 +176,24 @@ impl Pulse {
         }
     }
 
-    /// Ends this process where it has grown too large, or has no thread left for other sessions.
+    /// Exits if this process is too large, or has no thread left for other sessions.
     fn end_if_unwell(&self) {
         if resident::of(std::process::id()).is_some_and(|bytes| bytes > resident::PROCESS_BYTES_MAX)
         {
-            tracing::error!("auditors' sessions take more memory than they may");
+            tracing::error!("SQL sessions exceeded the memory limit; exiting");
             std::process::exit(1)
         }
         if self.0.lock().is_some_and(|last| last.elapsed() > STUCK_MAX) {
-            tracing::error!("auditors' sessions keep all threads busy");
+            tracing::error!("SQL sessions are blocking all threads; exiting");
             std::process::exit(1)
         }
     }
 }
 
-/// Ends this process when whoever started it does, however that ended; tells of its workers, the first time before it returns; and calls
-/// `look` again and again. On a thread of its own: the runtime's may all be busy.
+/// Starts the watchdog, on its own thread because the runtime's may all be busy.
+///
+/// It exits the process when the parent ends, passes each roster to `tell`, and calls `look`
+/// periodically. The first roster is delivered before this returns.
 fn watch(
     tell: impl Fn(Roster) + Send + 'static,
     look: impl Fn() + Send + 'static,
@@ -189,7 +201,7 @@ fn watch(
     let parent = UnixStream::from(io::stdout().as_fd().try_clone_to_owned()?);
     parent.set_read_timeout(Some(WATCH_EVERY))?;
     let (mut parent, mut line) = (BufReader::new(parent), Vec::new());
-    // Who the workers are is all that is said there.
+    // The parent sends only worker rosters.
     let mut hear = move || match parent.read_until(b'\n', &mut line) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
         Ok(0) | Err(_) => std::process::exit(0),
@@ -203,7 +215,8 @@ fn watch(
     let watch = move || {
         loop {
             hear();
-            // Where the thread that minded timers and sockets went on to compute, no other does before it is woken.
+            // Wake an idle thread: if the one that drove timers and I/O is now computing, no other
+            // takes over until woken.
             drop(runtime.spawn(async {}));
             look();
         }
@@ -211,7 +224,7 @@ fn watch(
     std::thread::Builder::new().name("lake-watch".to_owned()).spawn(watch).map(drop)
 }
 
-/// The socket that sessions come from, or queries.
+/// Returns the inherited listening socket for sessions or queries.
 fn inherited() -> io::Result<UnixListener> {
     let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true).map(|()| listener)
@@ -222,14 +235,14 @@ async fn catch_up(follower: Arc<Follower>) {
         tokio::time::sleep(LOOK_EVERY).await;
         let follower = Arc::clone(&follower);
         let caught_up = tokio::task::spawn_blocking(move || follower.catch_up()).await;
-        // Whoever asks next is told.
+        // The next query reports the error.
         if let Ok(Err(error)) = caught_up {
             tracing::debug!(%error, "the lake's log cannot be read");
         }
     }
 }
 
-/// Serves each connection on a task of its own, for ever.
+/// Accepts connections forever, and serves each in its own task.
 async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     listener: UnixListener,
     serve: impl Fn(tokio::net::UnixStream) -> F,

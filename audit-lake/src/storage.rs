@@ -1,4 +1,4 @@
-//! The lake's files and its one writer, opened together and closed together.
+//! Opens and closes the lake's files together with their single writer.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,29 +25,32 @@ use crate::sealing::Sealing;
 use crate::sql::SqlEngine;
 use crate::table::{MERGED_KEPT, Opened, Position, Table};
 
-/// Where the lake keeps its files, and how often it commits and seals.
+/// The lake's storage configuration.
 #[derive(Debug, Clone)]
 pub struct StorageConfig {
     /// The lake's directory: `records/` (the Delta table) and `checkpoints/`.
     pub directory: PathBuf,
-    /// The bucket that the lake lies in; then the directory is a copy of it. `None`: the directory is all there is.
+    /// The bucket that stores the lake, of which the directory is then a copy. With `None`, the
+    /// directory is the only copy.
     pub bucket: Option<Arc<Bucket>>,
-    /// The file of the key that signs checkpoints; made where there is none.
+    /// The checkpoint key file. It is created if it is missing.
     pub key_file: PathBuf,
-    /// How often to commit and seal.
+    /// The commit and checkpoint intervals.
     pub cadence: Cadence,
-    /// How long files stay that a merge replaced. Less than a statement may take is for a lake that nobody asks.
+    /// The time for which files replaced by a merge are kept. It must exceed the longest statement,
+    /// unless the lake serves no queries.
     pub merged_kept: Duration,
-    /// Whether tables are derived from the records. Without them all answers come from the records, slowly.
+    /// True to maintain the derived tables. Without them, all queries read the records and are
+    /// slower.
     pub derives: bool,
-    /// How long records stay.
+    /// The retention rule for records.
     pub retention: Retention,
-    /// How long the process has been running: no record goes by the clock alone.
+    /// The monotonic clock that keeps retention from trusting the system clock alone.
     pub uptime: Uptime,
 }
 
 impl StorageConfig {
-    /// A lake in `directory` with its key in `key_file` and the usual cadence.
+    /// Creates the default configuration for a lake in `directory` with its key in `key_file`.
     #[must_use]
     pub fn new(directory: PathBuf, key_file: PathBuf) -> Self {
         let (cadence, retention) = (Cadence::default(), Retention::default());
@@ -66,7 +69,7 @@ impl StorageConfig {
     }
 }
 
-/// What derives tables from the records and tidies the bucket, until it is dropped.
+/// The background tasks that derive tables and sync the bucket. Dropping this stops them.
 #[derive(Debug)]
 struct Beside {
     tasks: Vec<JoinHandle<()>>,
@@ -74,7 +77,7 @@ struct Beside {
 }
 
 impl Beside {
-    /// Without a `clock` nothing is derived.
+    /// Starts the tasks. Tables are derived only if there is a `clock`.
     fn begin(
         shared: &Arc<Shared>,
         key: Arc<SigningKey>,
@@ -89,14 +92,14 @@ impl Beside {
         Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }
     }
 
-    /// Waits until it writes nothing any more.
+    /// Stops the tasks, and waits until they have finished writing.
     async fn end(self) {
         drop(self.stop);
         let _ended = futures::future::join_all(self.tasks).await;
     }
 }
 
-/// A lake's files, which no other process writes meanwhile.
+/// A lake's files, locked against other writers.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) directory: PathBuf,
@@ -104,12 +107,12 @@ pub(crate) struct Held {
     pub(crate) key: Arc<SigningKey>,
     pub(crate) mirror: Option<Arc<Mirror>>,
     pub(crate) opened: Opened,
-    /// The last one.
+    /// The latest checkpoint.
     pub(crate) checkpoint: Option<Checkpoint>,
 }
 
 impl Held {
-    /// Opens or makes them.
+    /// Locks and opens the lake's files, creating them if needed.
     pub(crate) async fn open(config: &StorageConfig, now: Timestamp) -> Result<Self, LakeError> {
         let directory = prepare(&config.directory)?;
         let lock = lock(&directory)?;
@@ -123,7 +126,7 @@ impl Held {
     }
 }
 
-/// A lake with its writer running, without any port.
+/// An open lake with a running writer, but no network listeners.
 #[derive(Debug)]
 pub struct Lake {
     ingest: Ingest,
@@ -134,12 +137,12 @@ pub struct Lake {
     writer: JoinHandle<Result<(), StoreError>>,
     beside: Beside,
     mirror: Option<Arc<Mirror>>,
-    /// Held until the writer has stopped: one process writes a lake.
+    /// Held until the writer has stopped, so that only one process writes the lake.
     _lock: std::fs::File,
 }
 
 impl Lake {
-    /// Opens or makes the lake and starts its writer.
+    /// Opens or creates the lake, and starts its writer.
     pub async fn open(config: &StorageConfig, clock: Clock) -> Result<Self, LakeError> {
         let Held { directory, lock, key, mirror, opened, checkpoint } =
             Held::open(config, clock()).await?;
@@ -155,7 +158,8 @@ impl Lake {
         let engine = SqlEngine::new(Arc::<Shared>::clone(&shared))?;
         let known = match opened.table.served() {
             Some(served) => Known::new(served.clone()),
-            // Earlier versions did not write it down: the records are read for it once.
+            // Earlier versions did not record the environments in the log, so scan the records
+            // once.
             None => Known::unsaid(engine.served().await?),
         };
         let status = shared.status();
@@ -197,13 +201,13 @@ impl Lake {
         })
     }
 
-    /// The way in.
+    /// Returns a handle for ingesting records.
     #[must_use]
     pub fn ingest(&self) -> Ingest {
         self.ingest.clone()
     }
 
-    /// What SQL sessions run in.
+    /// Returns the SQL engine.
     #[must_use]
     pub fn engine(&self) -> SqlEngine {
         self.engine.clone()
@@ -215,24 +219,25 @@ impl Lake {
         self.public_key
     }
 
-    /// How long its records stay, with a hold that was never lifted.
+    /// Returns the effective retention rule, including earlier legal holds that were never lifted.
     #[must_use]
     pub fn retention(&self) -> &Retention {
         &self.retention
     }
 
-    /// What its parts share.
+    /// Returns the lake's shared state.
     pub(crate) fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
 
-    /// The numbers at this moment.
+    /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> LakeStatus {
         self.shared.status()
     }
 
-    /// Returns when another lake has taken this one's place in the bucket, with what to tell the operator.
+    /// Waits until another lake has taken over the bucket, and returns the error to show the
+    /// operator.
     pub async fn superseded(&self) -> StoreError {
         match &self.mirror {
             Some(mirror) => mirror.superseded().await,
@@ -240,7 +245,8 @@ impl Lake {
         }
     }
 
-    /// Stops in order: commits and seals what was taken in. Other holders of the way in must be gone.
+    /// Stops gracefully: commits and seals all received records. All other [`Ingest`] handles must
+    /// be dropped.
     pub async fn close(self) -> Result<(), LakeError> {
         let Self { ingest, shared, writer, beside, mirror, _lock, .. } = self;
         drop(ingest);
@@ -257,7 +263,7 @@ impl Lake {
     }
 }
 
-/// The table as the last process left it, made ready for the next commit, and its last checkpoint.
+/// Opens the table, prepares it for the next commit, and returns it with the latest checkpoint.
 async fn open_table(
     directory: &Path,
     mirror: Option<Arc<Mirror>>,
@@ -291,7 +297,7 @@ fn lock(directory: &Path) -> Result<std::fs::File, StoreError> {
     Ok(file)
 }
 
-/// Reads the last checkpoint; refuses to go on where the table is behind or beside what was promised (L2).
+/// Reads the latest checkpoint. Fails if the table is behind it or has diverged from it (L2).
 fn load_checkpoint(
     directory: &Path,
     position: &Position,

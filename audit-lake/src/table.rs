@@ -1,5 +1,5 @@
-//! The Delta table `records`: Parquet files and the commits that make them visible (L3). Each commit carries
-//! where every source's chain and the Merkle tree are, so that a restart needs no second state (L1).
+//! The Delta table `records`: Parquet files and the commits that make them visible (L3). Each
+//! commit records the source heads and the Merkle frontier, so a restart needs no other state (L1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -23,10 +23,10 @@ use crate::{actions, columns, data_files, snapshots};
 
 /// The directory of the table inside a lake.
 pub const DIRECTORY: &str = "records";
-/// How long files that a merge replaced stay for the queries that began before it.
+/// The time for which files replaced by a merge are kept for running queries.
 pub const MERGED_KEPT: DurationMs = DurationMs::from_seconds(600);
 
-/// So many rows become columns at once: they stay in the processor's cache from the first column to the last.
+/// The number of rows converted to columns at once, few enough to stay in the CPU cache.
 const ROWS_AT_ONCE: usize = 512;
 
 /// One visible Parquet file: records `first` to `first + count - 1` of the lake.
@@ -34,15 +34,15 @@ const ROWS_AT_ONCE: usize = 512;
 pub struct DataFile {
     /// The first record's `lake_index`.
     pub first: u64,
-    /// How many records.
+    /// The number of records.
     pub count: u64,
     /// The path inside the table.
     pub path: String,
     /// Its size in bytes.
     pub size_bytes: u64,
-    /// How long the canonical bytes of its records are together; `None`: an earlier version wrote it and did not say.
+    /// The total length of its records' canonical bytes. `None` for files of earlier versions.
     pub record_bytes: Option<u64>,
-    /// Its long values.
+    /// The sizes of its long values.
     pub long: crate::long::Long,
     /// The version of its columns.
     pub schema: u32,
@@ -55,13 +55,13 @@ impl DataFile {
         self.first.saturating_add(self.count)
     }
 
-    /// How many records it has, as a power of [`MERGE_FILES`].
+    /// Returns the compaction level: the logarithm of the record count to the base [`MERGE_FILES`].
     pub(crate) fn level(&self) -> u32 {
         self.count.max(1).ilog(MERGE_FILES as u64)
     }
 }
 
-/// How far the lake is: the Merkle tree and the chain of every source.
+/// A position in the lake: the Merkle frontier and the chain head of every source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Position {
     /// The Merkle tree over all records.
@@ -71,7 +71,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// The heads as a checkpoint states them.
+    /// Returns the heads in the form that a checkpoint uses.
     #[must_use]
     pub fn source_heads(&self) -> Vec<SourceHead> {
         let head = |(source, state): (&String, &ChainState)| SourceHead {
@@ -82,7 +82,7 @@ impl Position {
         self.heads.iter().map(head).collect()
     }
 
-    /// Where the lake was after what went; `None`: that makes no sense.
+    /// Returns the position after the deleted records, or `None` if the proof is malformed.
     pub(crate) fn after(retirement: &Retirement) -> Option<Self> {
         let frontier = Frontier::from_bytes(&retirement.frontier).ok()?;
         let head = |head: &SourceHead| {
@@ -91,13 +91,13 @@ impl Position {
         Some(Self { frontier, heads: retirement.heads.iter().map(head).collect() })
     }
 
-    /// Goes on to where `step` says; sources that it does not name have nothing new.
+    /// Advances to `step`. Sources that it omits are unchanged.
     pub(crate) fn advance(&mut self, step: &Self) {
         self.frontier.clone_from(&step.frontier);
         self.heads.extend(step.heads.iter().map(|(source, head)| (source.clone(), *head)));
     }
 
-    /// With the heads of these sources, or of all.
+    /// Serializes the position with the heads of the sources in `of`, or of all sources.
     pub(crate) fn to_json(&self, of: Option<&BTreeSet<String>>) -> Value {
         let heads: Vec<Value> = self
             .heads
@@ -121,19 +121,21 @@ impl Position {
     }
 }
 
-/// What a commit does.
+/// The change that a commit makes.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
-    /// Records of these `sources` come after all others; the lake is at this position then. `served`: what environments sources
-    /// had written no records of before.
+    /// Appends records of `sources`, which moves the lake to `position`. `served` holds the
+    /// environments that are new for a source.
     Append { added: Listed, position: Position, sources: BTreeSet<String>, served: Served },
-    /// One file takes the place of neighbours that have the same records.
+    /// Replaces adjacent files with one that has the same records.
     Merge { added: Listed, replaced: Vec<DataFile> },
-    /// The oldest records go; of a file that had others too there is another one, with what is `left`.
+    /// Deletes the oldest records. If the last replaced file also has newer records, they move to
+    /// the file `left`.
     Retire { retirement: SignedRetirement, left: Option<Listed>, replaced: Vec<DataFile> },
-    /// A file takes the place of one that has the same records, with texts that were to go. Only while the lake is stopped.
+    /// Replaces a file with one that has the same records without the erased text. Only used while
+    /// the lake is stopped.
     Erase { erasure: Erasure, added: Listed, replaced: DataFile },
-    /// The table has columns that it had not; this is what it is from then on, in Delta's words.
+    /// Adds columns to the table. `metadata` is its new Delta metadata.
     Columns { metadata: Value },
 }
 
@@ -153,30 +155,32 @@ impl Change {
 #[derive(Debug)]
 pub struct Table {
     directory: PathBuf,
-    /// What all commits say: the next one goes on from there.
+    /// The replayed log, which the next commit extends.
     log: Log,
-    /// After which commit there is a snapshot.
+    /// The version of the latest snapshot.
     snapshot: u64,
-    /// A commit that failed, and its file's text: it may have happened all the same.
+    /// A failed commit and its file's contents. It may have taken effect anyway.
     doubt: Option<(Change, String)>,
-    /// Files that a merge replaced, and when: removed where nobody can be reading them any more.
+    /// The files that a merge replaced, with the time. They are deleted once no query can be
+    /// reading them.
     merged: Vec<(Instant, String)>,
-    /// How long those stay.
+    /// The time for which replaced files are kept.
     pub(crate) merged_kept: Duration,
-    /// Where commits go first.
+    /// The bucket mirror, to which commits are written first.
     mirror: Option<Arc<Mirror>>,
 }
 
-/// What a table holds when it is opened.
+/// A newly opened table and its contents.
 #[derive(Debug)]
 pub struct Opened {
     /// The table.
     pub table: Table,
     /// Its files, in lake order.
     pub files: Vec<DataFile>,
-    /// Where it is.
+    /// Its committed position.
     pub position: Position,
-    /// What is to be committed first: an earlier version made the table, with fewer columns.
+    /// The schema upgrade to commit first, if an earlier version created the table with fewer
+    /// columns.
     pub(crate) upgrade: Option<Change>,
 }
 
@@ -185,7 +189,7 @@ pub(crate) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> StoreErr
 }
 
 impl Table {
-    /// Opens the table of the lake in `lake`, or makes it.
+    /// Opens or creates the table of the lake in `lake`.
     pub async fn open(lake: &Path) -> Result<Opened, StoreError> {
         let directory = lake.join(DIRECTORY);
         std::fs::create_dir_all(&directory).map_err(file_error(&directory))?;
@@ -196,7 +200,7 @@ impl Table {
         let mut log =
             log::open(&directory).map_err(|(path, source)| StoreError::File { path, source })?;
         for finding in std::mem::take(&mut log.findings) {
-            // Other programs leave their own there: it is not read, and `writ audit verify` names it.
+            // Files of other programs are ignored here, and `writ audit verify` reports them.
             if !matches!(finding, Finding::LogForeign { .. }) {
                 return Err(StoreError::State(finding.to_string()));
             }
@@ -227,7 +231,8 @@ impl Table {
         Ok(Opened { table, files, position, upgrade })
     }
 
-    /// From now on the table is in a bucket, and here is a copy. Waits until both have all of it.
+    /// Attaches the table to a bucket, of which the directory becomes a copy. Blocks until both
+    /// have all files.
     pub(crate) fn mirror(&mut self, mirror: Arc<Mirror>) -> Result<(), StoreError> {
         mirror.complete(&self.log)?;
         self.mirror = Some(mirror);
@@ -240,12 +245,12 @@ impl Table {
         &self.log.lake
     }
 
-    /// The proof of the records that are not there any more.
+    /// Returns the signed proof for the records that retention has deleted.
     pub(crate) fn retired(&self) -> Option<&SignedRetirement> {
         self.log.retired.as_ref()
     }
 
-    /// The orders by which texts were erased.
+    /// Returns the erasure orders.
     pub(crate) fn erased(&self) -> &[Erasure] {
         &self.log.erased
     }
@@ -255,22 +260,22 @@ impl Table {
         self.log.files.values()
     }
 
-    /// Removes all files that were replaced; only while nobody reads.
+    /// Deletes all replaced files now. There must be no concurrent readers.
     pub(crate) fn remove_replaced(&mut self) {
         self.remove_merged(Duration::ZERO);
     }
 
-    /// Which environments each source has written records of; `None`: the table's earlier commits do not say.
+    /// Returns the environments of each source, or `None` if the commits predate that field.
     pub(crate) fn served(&self) -> Option<&Served> {
         self.log.served.as_ref()
     }
 
-    /// Where the lake was at its first record that is there.
+    /// Returns the lake's position at its first retained record.
     pub(crate) fn begin(&self) -> Position {
         self.log.begin()
     }
 
-    /// What the next snapshot says, where one is due; then it counts as made.
+    /// Returns the state to snapshot if a snapshot is due, and marks it as taken.
     pub(crate) fn next_snapshot(&mut self) -> Option<Log> {
         if self.log.version < self.snapshot + snapshots::COMMITS {
             return None;
@@ -280,13 +285,13 @@ impl Table {
         Some(Log { merged, ..self.log.clone() })
     }
 
-    /// Where its files are.
+    /// Returns the table's directory.
     pub(crate) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Removes what writes left that were interrupted: files that no commit names, of records that are in another file by now.
-    /// Newer ones stay: nobody has seen their records, but they are what there is of them.
+    /// Deletes uncommitted files of interrupted writes whose records are now in another file. Files
+    /// with newer records are kept, because they may be the only copy.
     pub fn remove_leftovers(&self, files: &[DataFile]) -> Result<(), StoreError> {
         let committed = files.last().map_or(0, DataFile::end);
         let visible: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
@@ -295,20 +300,20 @@ impl Table {
             if first.saturating_add(count) <= committed && !visible.contains(name.as_str()) {
                 let path = self.directory.join(&name);
                 std::fs::remove_file(&path).map_err(file_error(&path))?;
-                tracing::info!(%name, "removed what an interrupted write left");
+                tracing::info!(%name, "removed a file left by an interrupted write");
             }
         }
         Ok(())
     }
 
-    /// Writes rows as a Parquet file that nobody sees yet.
+    /// Writes rows to a new, uncommitted Parquet file.
     pub(crate) fn put(&self, first: u64, rows: &[Row]) -> Result<Listed, StoreError> {
         let parts = rows.chunks(ROWS_AT_ONCE).map(|rows| Ok(columns::batch(rows)?));
         data_files::write(&self.directory, (first, rows.len() as u64), parts)
     }
 
-    /// Commits a change, whole or not at all (L3), and returns it. `checkpoint`: the last one's number. After an error only
-    /// [`Table::settle`] knows whether it happened.
+    /// Atomically commits a change (L3), and returns it. `checkpoint` is the latest checkpoint's
+    /// number. After an error, call [`Table::settle`] to learn whether it took effect.
     pub(crate) fn commit(
         &mut self,
         change: Change,
@@ -375,7 +380,7 @@ impl Table {
     fn committed(&mut self, text: &str) {
         self.log.follow(self.next_version(), text.as_bytes());
         for finding in self.log.findings.drain(..) {
-            tracing::error!(%finding, "the lake does not understand its own commit");
+            tracing::error!(%finding, "the lake cannot replay its own commit");
         }
         if !self.log.merged.is_empty() {
             self.remove_merged(self.merged_kept);
@@ -388,13 +393,13 @@ impl Table {
         self.log.version + 1
     }
 
-    /// Whether it is not known what came of the last commit.
+    /// Returns true if the outcome of the last commit is unknown.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.doubt.is_some()
     }
 
-    /// Finds out whether the commit that failed last happened all the same, and returns what it did. While that cannot be
-    /// told, nothing else may be committed.
+    /// Determines whether the last failed commit took effect anyway, and returns its change if so.
+    /// Nothing else may be committed until this succeeds.
     pub(crate) fn settle(&mut self) -> Result<Option<Change>, StoreError> {
         let Some((change, text)) = self.doubt.take() else { return Ok(None) };
         let directory = self.directory.join(log::DIRECTORY);
@@ -403,16 +408,16 @@ impl Table {
             Ok(bytes) if bytes != text.as_bytes() => {
                 Err(StoreError::Foreign(log::commit_name(self.next_version())))
             }
-            // Nobody is told of a commit that a power loss could undo.
+            // Never acknowledge a commit that a power loss could undo.
             Ok(_) => sync(&path).and_then(|()| sync(&directory)),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(file_error(&path)(error))
             }
-            // A request that got no answer may still arrive, so it is made to have happened.
+            // An unanswered bucket request may still arrive, so complete the commit.
             Err(_) if self.mirror.is_some() => self.write_commit(&change, &text),
             Err(_) => {
                 if let Some(added) = change.added() {
-                    // Its file was never seen: it is removed, or stays as what an interrupted write leaves.
+                    // Its file was never visible. If removal fails, it is cleaned up as a leftover.
                     let _gone = std::fs::remove_file(self.directory.join(&added.file.path));
                 }
                 return Ok(None);
@@ -442,7 +447,8 @@ impl Table {
         })
     }
 
-    /// Writes the next commit's file: whole or not at all, durable before this returns, never over another (L3).
+    /// Writes the next commit file atomically and durably, without overwriting an existing one
+    /// (L3).
     fn write_commit(&self, change: &Change, text: &str) -> Result<(), StoreError> {
         if let Some(mirror) = &self.mirror {
             mirror.commit(self.next_version(), text, change.added().map(|added| &added.file))?;
@@ -450,7 +456,7 @@ impl Table {
         write_commit_file(&self.directory, self.next_version(), text)
     }
 
-    /// Removes the files that were replaced so long ago, by a clock that nobody sets.
+    /// Deletes the files that were replaced at least `after` ago, by the monotonic clock.
     fn remove_merged(&mut self, after: Duration) {
         let directory = &self.directory;
         self.merged.retain(|(at, path)| {
@@ -464,7 +470,8 @@ impl Table {
     }
 }
 
-/// Whether there is nothing of a table yet. An old one has no first commit any more.
+/// Returns true if the table has no commits. Checking commit 0 is not enough, because old commits
+/// are removed.
 fn is_new(directory: &Path) -> Result<bool, StoreError> {
     let log = directory.join(log::DIRECTORY);
     match log::names(&log) {
@@ -502,7 +509,8 @@ fn write_commit_file(table: &Path, version: u64, text: &str) -> Result<(), Store
     sync(&directory)
 }
 
-/// Makes a file or a directory's entries survive a power loss: an acknowledged record is forgotten by its source.
+/// Syncs a file, or a directory's entries, to disk. This is essential, because a source discards
+/// acknowledged records.
 pub(crate) fn sync(path: &Path) -> Result<(), StoreError> {
     std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(file_error(path))
 }

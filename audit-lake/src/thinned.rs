@@ -1,5 +1,7 @@
-//! Of `IN` and `EXISTS` it only matters whether a row has a partner, but the engine goes through all of them: with a key of few values that takes
-//! the product of both sides. So most repeated rows are taken out of the side that is only asked.
+//! Removes most duplicates from the lookup side of semi, anti and mark joins.
+//!
+//! `IN` and `EXISTS` need only one match per row, but DataFusion visits all of them. With a
+//! low-cardinality key, that costs the product of both sides.
 
 use std::sync::Arc;
 
@@ -17,17 +19,18 @@ use futures::{StreamExt, TryStreamExt};
 
 use crate::around::Way;
 
-/// So many bytes of rows are remembered; then it begins anew.
+/// The size of the set of seen rows at which it is reset, in bytes.
 const KNOWN_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Hands on at least one of the rows that are the same in these columns.
+/// Best-effort deduplication on these columns. At least one row of each distinct value passes.
 #[derive(Debug, Clone)]
 pub(crate) struct Thinned(pub(crate) Vec<usize>);
 
 impl Thinned {
-    /// The sides of a join of this kind; `read` says which columns of one it looks at.
+    /// Wraps the lookup side of a join of this kind. `read` returns the columns that the join uses
+    /// from a side.
     pub(crate) fn sides(
         kind: JoinType,
         [left, right]: [Plan; 2],
@@ -65,7 +68,7 @@ impl Way for Thinned {
     }
 }
 
-/// Which rows are neither known nor like one before them; afterwards all are known.
+/// Returns a mask of the rows that were not seen before, and adds them to `known`.
 fn unknown(rows: &RecordBatch, known: &mut Option<Box<dyn GroupValues>>) -> Result<BooleanArray> {
     let none = || new_group_values(crate::derived::plain(&rows.schema()), &GroupOrdering::None);
     let mut all = known.take().map_or_else(none, Ok)?;

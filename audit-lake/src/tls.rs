@@ -1,4 +1,5 @@
-//! TLS of both ports, made from the node's certificate and made again whenever that is renewed.
+//! The TLS configurations of both ports, built from the node's certificate and rebuilt whenever it
+//! is renewed.
 
 use std::sync::Arc;
 
@@ -13,15 +14,15 @@ use writ_proto::node::NodeIdentity;
 
 use crate::error::LakeError;
 
-/// What gRPC negotiates.
+/// The ALPN protocol of gRPC.
 const ALPN_H2: &[u8] = b"h2";
 
 /// One configuration for each port.
 #[derive(Clone)]
 pub(crate) struct Configs {
-    /// Record sources: they must show a certificate of our CA.
+    /// For record sources, which must present a certificate from our CA.
     pub(crate) ingest: Arc<ServerConfig>,
-    /// Auditors: the server proves itself, the client sends a token.
+    /// For auditors, who authenticate with a token instead of a client certificate.
     pub(crate) sql: Arc<ServerConfig>,
 }
 
@@ -33,7 +34,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, LakeError> {
     CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(bad)
 }
 
-/// The configurations that `identity` gives.
+/// Builds both configurations from `identity`.
 pub(crate) fn configs(identity: &NodeIdentity) -> Result<Configs, LakeError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
@@ -67,7 +68,7 @@ fn with_identity(
     builder.with_single_cert(certificates(&identity.certificate_pem)?, key).map_err(bad)
 }
 
-/// Puts every renewed certificate to use for new connections.
+/// Applies each renewed certificate to new connections.
 pub(crate) async fn follow(
     mut identity: watch::Receiver<Arc<NodeIdentity>>,
     ingest: watch::Sender<Arc<ServerConfig>>,

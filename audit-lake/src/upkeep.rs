@@ -1,5 +1,5 @@
-//! What keeps an old lake as quick as a new one, beside the commits: a snapshot now and then, for the lake and for other readers of
-//! the table, and what is older goes.
+//! Background log maintenance that keeps an old lake as fast as a new one. It writes snapshots for
+//! the lake and Delta checkpoints for other readers, and removes the commits that they supersede.
 
 use std::io;
 use std::path::Path;
@@ -11,10 +11,11 @@ use crate::log::Log;
 use crate::table::file_error;
 use crate::{bundles, delta_checkpoints, snapshots};
 
-/// Makes the snapshot that `log` is of the table in `table`. Where that fails the lake goes on, and keeps what it has.
+/// Writes `log` as a snapshot of the table in `table`. A failure is only logged, and the older
+/// files stay.
 pub(crate) fn run(table: &Path, log: &Log, now: Timestamp) {
     if let Err(error) = renew(table, log, now) {
-        tracing::warn!(%error, "no snapshot of the table; its log is kept as it is, and the next one is tried");
+        tracing::warn!(%error, "could not snapshot the table; keeping its log until the next snapshot");
     }
 }
 
@@ -28,9 +29,11 @@ fn renew(table: &Path, log: &Log, now: Timestamp) -> Result<(), StoreError> {
     bundles::pack(table.parent().unwrap_or(table))
 }
 
-/// The last snapshot but one stays, and all commits after it: a reader may be in the middle of them.
+/// Removes everything before the second newest snapshot, `version`. A reader may still be replaying
+/// the commits after it.
 fn remove_before(table: &Path, version: u64) -> io::Result<()> {
-    // The verifier begins with the oldest snapshot: an interruption must leave none without the commits after it.
+    // The verifier starts from the oldest snapshot, so a crash must not leave one without its later
+    // commits.
     snapshots::remove_before(table, version)?;
     delta_checkpoints::remove_before(table, version)
 }

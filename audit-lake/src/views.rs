@@ -1,7 +1,8 @@
 //! The tables that auditors see, as SQL over `records`. Their columns are documented in
 //! `docs/lake-tables.md`.
 
-/// Name and definition of each view; later ones may use earlier ones. `events` is there for the others alone.
+/// The name and definition of each view. A view may use earlier ones, and the internal table
+/// `events`.
 pub const VIEWS: &[(&str, &str)] = &[
     ("statements", STATEMENTS),
     ("sessions", SESSIONS),
@@ -16,7 +17,8 @@ pub const VIEWS: &[(&str, &str)] = &[
     ("ocsf_datastore_activity", OCSF),
 ];
 
-/// What is neither of a statement nor of a session, with all that is shown of it anywhere.
+/// The records that belong to neither a statement nor a session, with every column that a view
+/// uses.
 pub const EVENTS: &str = r#"
 SELECT "at", kind, source, seq, lake_index, event_seq, event_kind, actor, payload, event_hash, approval_id,
   principal, on_behalf_of, environment, database_name, statement_id, session_id, statement_text, rules,
@@ -115,7 +117,8 @@ SELECT "at" AS "time", principal AS actor_user, on_behalf_of, client_address, ap
   statement_text AS question, bind_values, source, seq
 FROM events WHERE kind = 'question'"#;
 
-/// Each edge writes them again every day.
+/// One row for each set of statement facts. Aggregates, because every edge writes them again each
+/// day.
 const FACTS: &str = r#"
 SELECT facts, max(payload) AS content, min("at") AS first_at, max("at") AS last_at
 FROM events WHERE kind = 'facts'

@@ -1,4 +1,5 @@
-//! What SQL reads: the files and checkpoints that are visible when a scan begins, whoever writes them.
+//! The read interface for SQL: the files and checkpoints that are visible when a scan starts,
+//! whichever process writes them.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -12,36 +13,36 @@ use crate::error::StoreError;
 use crate::lake::Shared;
 use crate::table::DataFile;
 
-/// The lake at one moment.
+/// The state of the lake at one point in time.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     /// The files of records, in lake order.
     pub(crate) files: Arc<Vec<DataFile>>,
-    /// What was derived of them.
+    /// The manifest of the derived tables.
     pub(crate) derived: Derived,
 }
 
 /// The lake as its readers see it. In the process that writes it this is [`Shared`]; elsewhere it is
 /// [`Follower`](crate::follower::Follower).
 pub(crate) trait Visible: Debug + Send + Sync {
-    /// The visible files in lake order, all of whole commits (L3).
+    /// Returns the visible files in lake order. They always reflect whole commits (L3).
     fn files(&self) -> Result<Arc<Vec<DataFile>>, StoreError>;
 
     /// The lake's directory.
     fn directory(&self) -> &Path;
 
-    /// The key by which the lake signs.
+    /// Returns the lake's public checkpoint key.
     fn key(&self) -> PublicKey;
 
-    /// The proof of the records that went by rule; `None`: all are there.
+    /// Returns the signed proof for the records that retention has deleted, if any.
     fn retired(&self) -> Result<Option<SignedRetirement>, StoreError>;
 
-    /// The orders by which texts were erased.
+    /// Returns the erasure orders.
     fn erased(&self) -> Result<Vec<Erasure>, StoreError>;
 
-    /// All of it as it is now.
+    /// Returns a snapshot of the current state.
     fn snapshot(&self) -> Result<Snapshot, StoreError> {
-        // In this order: whatever was derived is among the records.
+        // Read the manifest first, so that the files cover every derived record.
         let (derived, files) = (derived::read(self.directory(), self.key()), self.files()?);
         let derived = derived.of(files.first().map_or(0, |file| file.first));
         Ok(Snapshot { files, derived })

@@ -1,5 +1,5 @@
-//! Windows that ask for their memory. One that needs a partition to its end, as `count(*) OVER ()` does, gathers all of its input, and the engine
-//! does not count that.
+//! Memory accounting for window functions. One that needs a whole partition, such as `count(*) OVER
+//! ()`, buffers all of its input, and DataFusion does not reserve memory for that.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::around::Way;
 use crate::bounded::bytes_of;
 
-/// Counts what goes into and what comes out of every such window of a plan.
+/// An optimizer rule that reserves memory for the input and output of every buffering window, and
+/// makes streaming windows yield.
 #[derive(Debug)]
 pub(crate) struct CountWindows;
 
@@ -39,7 +40,7 @@ impl PhysicalOptimizerRule for CountWindows {
                 return Ok(Transformed::no(step));
             };
             let children = vec![Gathered.around(Arc::clone(window.input()))];
-            // It answers with all of them in one piece, which a cursor may keep for long.
+            // Its output is one large batch, which a cursor may hold for a long time.
             Ok(Transformed::yes(Gathered.around(step.replace_children(children, same)?)))
         };
         Ok(plan.transform_up(count)?.data)
@@ -54,8 +55,8 @@ impl PhysicalOptimizerRule for CountWindows {
     }
 }
 
-/// Frees its thread before each batch. A window that looks far ahead gives no row for long, and where its input is always ready, nothing
-/// could end it meanwhile.
+/// Yields before each batch. A window that looks far ahead emits nothing for a long time, and could
+/// not be cancelled if its input is always ready.
 #[derive(Debug, Clone)]
 pub(crate) struct Turns;
 
@@ -77,7 +78,8 @@ impl Way for Turns {
     }
 }
 
-/// Counts rows until the last one is handed on. Of a large piece it hands on copies, so that nobody keeps all of it for the sake of a few rows.
+/// Reserves memory for all rows until the stream ends. It splits a large batch into copies, so that
+/// a few rows cannot pin all of it.
 #[derive(Debug, Clone)]
 pub(crate) struct Gathered;
 

@@ -1,5 +1,5 @@
-//! All that works for one query: its own task, what the engine starts for it, and what that starts. Whoever ends it learns when none of
-//! them is on a thread any more, however busy the threads are with other queries.
+//! Tracks all tasks of one query, including those that DataFusion spawns for it. Ending the query
+//! waits until none of them is running, however busy the threads are with other queries.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -12,9 +12,10 @@ use futures::future::{BoxFuture, poll_fn};
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
-/// How long work may go on that was told to end; with the end of its process that is less than a second.
+/// The time that work may continue after cancellation. Including the process kill, it ends within a
+/// second.
 pub(crate) const GRACE: Duration = Duration::from_millis(600);
-/// A process that has had less of the processors in that time is not stubborn: the machine is busy.
+/// The CPU time below which a process is considered starved during the grace period, not stuck.
 pub(crate) const WORKED_MIN: Duration = Duration::from_millis(200);
 
 tokio::task_local! {
@@ -26,9 +27,9 @@ pub(crate) struct Work(Arc<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Each task has it for reading while it is on a thread.
+    /// Each task holds a read lock while it is being polled.
     running: RwLock<()>,
-    /// The engine's tasks that wait for the end of a pause; `None`: there is none.
+    /// The wakers of DataFusion's tasks while the query is paused, and `None` otherwise.
     paused: Mutex<Option<Vec<Waker>>>,
 }
 
@@ -38,7 +39,7 @@ impl Work {
         Self(Arc::default())
     }
 
-    /// `task` as a part of it. After its end that is never run again, and waits to be dropped.
+    /// Runs `task` as part of this query. Once the query has ended, the task is never polled again.
     pub(crate) fn of<T: 'static>(
         self,
         task: impl Future<Output = T> + Send + 'static,
@@ -47,13 +48,13 @@ impl Work {
         poll_fn(move |cx| self.step(|| task.poll_unpin(cx)).unwrap_or(Poll::Pending)).boxed()
     }
 
-    /// Does something as a part of it; `None`: it has ended.
+    /// Runs `step` as part of this query. Returns `None` if the query has ended.
     pub(crate) fn step<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
         let _on_a_thread = self.0.running.try_read().ok()?;
         Some(CURRENT.sync_scope(self.clone(), step))
     }
 
-    /// What the engine has started waits from now on.
+    /// Suspends the tasks that DataFusion has spawned.
     pub(crate) fn pause(&self) {
         self.0.paused.lock().get_or_insert_default();
     }
@@ -63,7 +64,7 @@ impl Work {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// Returns when nothing of it runs.
+    /// Ends the query, and waits until none of its tasks is running.
     pub(crate) async fn end(&self) {
         std::mem::forget(self.0.running.write().await);
     }
@@ -85,7 +86,7 @@ impl JoinSetTracer for Inherit {
         }))
     }
 
-    /// These wait for files, and end by themselves.
+    /// Blocking tasks are not tracked: they wait for files, and end by themselves.
     fn trace_block(
         &self,
         block: Box<dyn FnOnce() -> Anything + Send>,

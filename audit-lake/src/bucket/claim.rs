@@ -1,4 +1,5 @@
-//! Whose bucket it is, and which one a lake's is. A slip in a configuration must neither begin a second lake nor leave the bucket behind.
+//! Binds a lake and a bucket to each other, so that a configuration mistake can neither start a
+//! second lake nor abandon the bucket.
 
 use std::path::Path;
 
@@ -10,10 +11,11 @@ use super::{Bucket, Object};
 use crate::error::StoreError;
 use crate::keys;
 
-/// Says in a lake's directory that this is a copy, and of what.
+/// The marker file in a lake's directory that names the bucket of which the directory is a copy.
 const COPY_OF: &str = "copy-of";
 
-/// The key of the lake in `lake`, made where the lake is new. From then on `bucket` is that lake's.
+/// Claims `bucket` for the lake in `lake`, and returns the lake's key. Creates the key if the lake
+/// is new.
 pub(crate) fn claim(
     bucket: Option<&Bucket>,
     lake: &Path,
@@ -25,14 +27,14 @@ pub(crate) fn claim(
             return keys::load_or_create(key_file);
         };
         let reason = format!(
-            "this lake lies there, and no `bucket` is configured; configure it, or remove {} to go on with this disk alone",
+            "this lake is stored there, but no `bucket` is configured; configure it, or remove {} to use only the local disk",
             note.display()
         );
         return Err(StoreError::BucketSetup { address: address.trim().to_owned(), reason });
     };
     let anothers = || {
         bucket.refused(format!(
-            "it is that of a lake with another checkpoint key; to go on with that lake, put its key at {}; for a new one, name another prefix",
+            "it belongs to a lake with another checkpoint key; to use that lake, put its key at {}; for a new lake, choose another prefix",
             key_file.display()
         ))
     };
@@ -42,21 +44,20 @@ pub(crate) fn claim(
     }
     if there.is_none() && key_file.exists() && layout::here(lake)?.is_empty() {
         return Err(bucket.refused(format!(
-            "no lake is in it, nor on this disk, and {0} is the key of one; look at the bucket's name and prefix. For a new lake, remove {0}",
+            "no lake is in it or on this disk, but the checkpoint key {0} exists; check the bucket's name and prefix, or remove {0} to start a new lake",
             key_file.display()
         )));
     }
     let key = keys::load_or_create(key_file)?;
     let own = Object::signed(KEY, format!("{}\n", key.public()).into(), &key);
-    // Compared first: a store that refuses nothing would lose the other lake's.
+    // Compare first: a store without conditional writes would overwrite the other lake's key.
     if there.is_some_and(|there| there != own) || !bucket.create(KEY, &own)? {
         return Err(anothers());
     }
-    // All else rests on this.
+    // Check that the store supports conditional writes. Everything else depends on them.
     if bucket.put(KEY, &own, PutMode::Create)? {
         return Err(bucket.refused(
-            "it takes a write with `If-None-Match: *` although the object is there, so two lakes could write over each other; use a store \
-             that has conditional writes",
+            "it accepts a write with `If-None-Match: *` to an existing object, so two lakes could overwrite each other; use a store that supports conditional writes",
         ));
     }
     layout::keep(lake, COPY_OF, format!("{}\n", bucket.address).as_bytes())?;

@@ -1,4 +1,5 @@
-//! A copy of what a bucket has, for the verifier. It needs the right to read alone, and takes everything as it is.
+//! Downloads a bucket for the verifier. This needs only read permission, and copies every object
+//! unchanged.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,11 +14,14 @@ use crate::table::file_error;
 use crate::verify::{Finding, Progress};
 use crate::{checkpoints, keys, log};
 
-/// How often the log is read where a running lake has removed parts of it meanwhile.
+/// The maximum number of attempts to download the log while a running lake removes parts of it.
 const READS_MAX: usize = 3;
 
-/// Makes the empty `directory` look like the data directory of the lake in `bucket`. `progress` hears of files of records. Returns what
-/// the copy cannot show: objects that the bucket's lake has not signed.
+/// Downloads the lake in `bucket` into the empty `directory`, laid out as a data directory.
+/// `progress` counts data files.
+///
+/// Returns a finding for each object that the lake did not sign, because the copy does not keep
+/// signatures.
 pub fn fetch(
     bucket: &Bucket,
     directory: &Path,
@@ -31,7 +35,7 @@ pub fn fetch(
     let mut unsigned = BTreeSet::new();
     let mut copy = |name: &str| {
         let Some(object) = bucket.get(name)? else { return Ok(false) };
-        // Records are proven by their commits.
+        // Data files are verified by their commits.
         if layout::records(name).is_none() && !key.is_some_and(|key| object.is_by(name, key)) {
             unsigned.insert(name.to_owned());
         }
@@ -41,7 +45,7 @@ pub fn fetch(
         if read > 1 {
             std::fs::remove_dir_all(&lake).map_err(file_error(&lake))?;
         }
-        // In the order of the verifier: a running lake never tells of what is not committed.
+        // List in the verifier's order: a running lake never refers to anything uncommitted.
         let mut names = Vec::new();
         for below in [CHECKPOINTS, HEADS, SNAPSHOTS, LOG] {
             let path = lake.join(below);
@@ -60,7 +64,7 @@ pub fn fetch(
     }
     let log = log::read(&lake.join(RECORDS), |_| ());
     let log = log.map_err(|(path, source)| StoreError::File { path, source })?;
-    // Those that were made meanwhile, and that commits name.
+    // Fetch the checkpoints that were written in the meantime and that commits refer to.
     for name in (1..=log.checkpoint).rev().map(checkpoints::file_name) {
         let name = format!("{CHECKPOINTS}/{name}");
         if lake.join(&name).exists() || !copy(&name)? {

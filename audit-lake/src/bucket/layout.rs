@@ -1,4 +1,5 @@
-//! Which files of a lake are in its bucket: all but the derived tables, under the names that they have below the lake's directory.
+//! The layout of a lake's bucket. It holds every file except the derived tables, under the same
+//! relative path as in the lake's directory.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -12,41 +13,41 @@ pub(super) use crate::{
     table::DIRECTORY as RECORDS,
 };
 
-/// The table's log.
+/// The Delta log directory.
 pub(super) const LOG: &str = "records/_delta_log";
-/// The directories of all that is not records.
+/// The directories of everything except data files.
 pub(super) const DIRECTORIES: [&str; 4] = [CHECKPOINTS, HEADS, LOG, SNAPSHOTS];
-/// The public key of the lake whose bucket it is.
+/// The object that holds the public key of the bucket's lake.
 pub(super) const KEY: &str = "checkpoint.pub";
-/// Where a file is until it has come whole.
+/// The temporary name of a file that is being downloaded.
 const ARRIVING: &str = "arriving.tmp";
 
-/// The name of a file inside `directory`, if it is there.
+/// Returns the file name if `name` is directly inside `directory`.
 pub(super) fn inside<'a>(directory: &str, name: &'a str) -> Option<&'a str> {
     name.strip_prefix(directory)?.strip_prefix('/').filter(|rest| !rest.contains('/'))
 }
 
-/// The version of a commit.
+/// Returns the version if `name` is a commit.
 pub(super) fn commit(name: &str) -> Option<u64> {
     log::version_of(inside(LOG, name)?)
 }
 
-/// The first record of a file of records, and how many it has.
+/// Returns the first lake index and the record count if `name` is a data file.
 pub(super) fn records(name: &str) -> Option<(u64, u64)> {
     data_files::parse_name(inside(RECORDS, name)?)
 }
 
-/// Whether a file of this name tells a lake what it has.
+/// Returns true if `name` is a commit, checkpoint or snapshot. These define the lake's contents.
 pub(super) fn is_history(name: &str) -> bool {
     commit(name).is_some() || inside(CHECKPOINTS, name).or(inside(SNAPSHOTS, name)).is_some()
 }
 
-/// Whether a file of this name may have other bytes later.
+/// Returns true if the file may be overwritten later.
 pub(super) fn changes(name: &str) -> bool {
     inside(HEADS, name).is_some() || inside(LOG, name) == Some(delta_checkpoints::NEWEST)
 }
 
-/// The files of the lake in `lake`, without records and without what is being written.
+/// Lists the local files of the lake in `lake`, except data files and temporary files.
 pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
     let mut all = BTreeSet::new();
     for directory in DIRECTORIES {
@@ -65,16 +66,16 @@ pub(super) fn here(lake: &Path) -> Result<BTreeSet<String>, StoreError> {
     Ok(all)
 }
 
-/// What stands for older files.
+/// The snapshots and checkpoint bundles that supersede older files.
 pub(super) struct Newer {
-    /// The oldest snapshot.
+    /// The version of the oldest snapshot.
     snapshot: u64,
-    /// The numbers of the checkpoints in each file of them.
+    /// The range of checkpoint numbers in each checkpoint file.
     bundles: Vec<std::ops::RangeInclusive<u64>>,
 }
 
 impl Newer {
-    /// That of these files.
+    /// Collects the snapshots and bundles among `names`.
     pub(super) fn of(names: &BTreeSet<String>) -> Self {
         let within = |directory| names.iter().filter_map(move |name| inside(directory, name));
         Self {
@@ -83,7 +84,7 @@ impl Newer {
         }
     }
 
-    /// Whether it says all that the file of this name says.
+    /// Returns true if a snapshot or bundle makes the file `name` redundant.
     pub(super) fn stands_for(&self, name: &str) -> bool {
         if let Some(old) = inside(CHECKPOINTS, name).and_then(bundles::numbers) {
             let mut bundles = self.bundles.iter();
@@ -95,7 +96,7 @@ impl Newer {
     }
 }
 
-/// Puts what came from the bucket into the lake in `lake`, whole or not at all.
+/// Atomically writes a downloaded object into the lake in `lake`.
 pub(super) fn keep(lake: &Path, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
     let (beside, path) = (lake.join(ARRIVING), lake.join(name));
     let directory = path.parent().unwrap_or(lake);

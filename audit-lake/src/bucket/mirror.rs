@@ -1,5 +1,9 @@
-//! Keeps a lake's directory and its bucket the same. Commits and checkpoints go into the bucket first, each only where there is none of its
-//! number: of two lakes on one bucket, one learns that it is too late, and there is one history (L1, L3). What only saves time follows later.
+//! Keeps a lake's directory and its bucket in sync.
+//!
+//! Commits and checkpoints go to the bucket first, with a conditional write that fails if their
+//! number is taken. If two lakes share a bucket, one of them therefore learns that it is
+//! superseded, and the history never forks (L1, L3). Files that are only optimizations are uploaded
+//! later.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -21,32 +25,35 @@ use crate::lake::Shared;
 use crate::log::{self, Listed, Log};
 use crate::table::{DataFile, file_error};
 
-/// How often the bucket is brought up to date with what is not written there at once.
+/// The interval between background syncs of the files that are not uploaded immediately.
 const FOLLOWS_EVERY: Duration = Duration::from_secs(20);
-/// After so many files a start says how far it is.
+/// The number of downloaded files between progress messages at startup.
 const SAID_EVERY_FILES: usize = 100;
 
-/// A lake's hold on its bucket.
+/// Synchronizes a lake's directory with its bucket.
 #[derive(Debug)]
 pub(crate) struct Mirror {
     bucket: Arc<Bucket>,
     lake: PathBuf,
     key: Arc<SigningKey>,
-    /// What the bucket is known to have.
+    /// The objects that are known to be in the bucket.
     there: Mutex<BTreeSet<String>>,
-    /// What it has of the files that change. Locked while it is brought up to date.
+    /// The bucket's contents of the mutable files. Locked during a sync.
     changing: Mutex<BTreeMap<String, Bytes>>,
-    /// Whether a commit of this process was taken. From then on no lake that began before can commit what it has written.
+    /// True once the bucket has accepted a commit from this process. After that, no lake that
+    /// started earlier can commit its files.
     has_committed: AtomicBool,
-    /// The last commit that this process has, or has tried to write.
+    /// The version of the last commit that this process has read or tried to write.
     version: AtomicU64,
-    /// The file that this commit adds. While it is in doubt, the table may need it although nobody sees it here.
+    /// The file that the last commit adds. While that commit is in doubt, the table may need the
+    /// file even though it is not visible locally.
     added: Mutex<Option<String>>,
     superseded: CancellationToken,
 }
 
 impl Mirror {
-    /// Brings into `lake` all that it lacks, but records. The bucket was [claimed](super::claim) with `key`.
+    /// Downloads every file that `lake` lacks, except data files. The bucket must have been
+    /// [claimed](super::claim) with `key`.
     pub(crate) fn join(
         bucket: Arc<Bucket>,
         lake: PathBuf,
@@ -54,7 +61,8 @@ impl Mirror {
     ) -> Result<Self, StoreError> {
         let here = layout::here(&lake)?;
         let mut there = BTreeSet::new();
-        // Checkpoints before the log, and that before records: whoever writes meanwhile, nothing is named that is not there.
+        // List checkpoints, then the log, then data files, so that a concurrent writer cannot cause
+        // a dangling reference.
         for directory in layout::DIRECTORIES.into_iter().chain([RECORDS]) {
             there.extend(bucket.list(directory)?);
         }
@@ -75,7 +83,8 @@ impl Mirror {
         Ok(mirror)
     }
 
-    /// One of the two must have gone on from the other. A commit names the hash of the one before it.
+    /// Checks that one history extends the other. Comparing the last common commit suffices,
+    /// because each commit holds the hash of the previous one.
     fn check_history(
         &self,
         here: &BTreeSet<String>,
@@ -89,15 +98,16 @@ impl Mirror {
             Some(name) if self.bucket.get(name)?.map(|it| it.bytes) == self.read(name)? => {
                 return Ok(());
             }
-            Some(name) => format!("its {name} is not the one in {}", self.lake.display()),
+            Some(name) => format!("its {name} differs from the one in {}", self.lake.display()),
             None => format!("it has no commit in common with {}", self.lake.display()),
         };
         Err(self.bucket.refused(format!(
-            "{reason}; to go on with what the bucket has, move that directory away; to go on with the directory, name an empty bucket"
+            "{reason}; to use the bucket's data, move that directory away; to use the directory's data, configure an empty bucket"
         )))
     }
 
-    /// Gives each of the two the records of the table that it lacks, and the bucket all else.
+    /// Copies missing data files in both directions, and uploads all other files that the bucket
+    /// lacks.
     pub(crate) fn complete(&self, log: &Log) -> Result<(), StoreError> {
         self.version.store(log.version, Ordering::SeqCst);
         let files: Vec<&Listed> = log.files.values().collect();
@@ -111,7 +121,8 @@ impl Mirror {
                 (false, _) => lacks.push((name.as_str(), Some(listed.sha256.as_str()))),
             }
         }
-        // As on a disk, records stay that no commit names: they may be all that there is of them.
+        // As on disk, keep data files that no commit refers to: they may be the only copy of their
+        // records.
         let committed = log.position.frontier.size();
         let is_newer = |name: &&String| {
             layout::records(name).is_some_and(|(first, n)| first.saturating_add(n) > committed)
@@ -120,11 +131,11 @@ impl Mirror {
         lacks.extend(there.iter().filter(is_newer).map(|name| (name.as_str(), None)));
         self.download(lacks)?;
         self.upload(&mut self.changing.lock())?;
-        tracing::info!(bucket = ?self.bucket, records = committed, "the bucket has all of the lake");
+        tracing::info!(bucket = ?self.bucket, records = committed, "the bucket is up to date");
         Ok(())
     }
 
-    /// Files by their names, with the SHA-256 of those that the table needs.
+    /// Downloads files by name. Those that the table needs come with their expected SHA-256.
     fn download(&self, files: Vec<(&str, Option<&str>)>) -> Result<(), StoreError> {
         let all = files.len();
         for (done, (name, sha256)) in files.into_iter().enumerate() {
@@ -140,18 +151,18 @@ impl Mirror {
             };
             match object {
                 Some(own) if is_own(&own) => layout::keep(&self.lake, name, &own.bytes)?,
-                // It has gone since, as old files do.
+                // Old files may have been removed since the listing.
                 None if sha256.is_none() => {}
                 Some(_) if sha256.is_none() && !layout::is_history(name) => {
                     tracing::warn!(
                         name,
-                        "the bucket has a file of another program; it is not read"
+                        "ignoring an object in the bucket that this lake did not write"
                     );
                 }
                 _ => {
                     return Err(self.bucket.refused(format!(
                         "{name} is missing, or not as the lake wrote and signed it. Find out who else writes there; `writ audit verify {:?}` \
-                         says more. The lake starts once that object is as it was, or gone where the lake never wrote it",
+                         shows details. To start the lake, restore that object, or delete it if the lake never wrote it",
                         self.bucket
                     )));
                 }
@@ -160,7 +171,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// `None`: it is gone.
+    /// Reads a local file. Returns `None` if it no longer exists.
     fn read(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let path = self.lake.join(name);
         match std::fs::read(&path) {
@@ -185,7 +196,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Commits, with the file that it adds. After an error it may have happened, or happen later: only the same may be tried again.
+    /// Uploads a commit and the file that it adds. After an error the commit may have taken effect,
+    /// or still may, so only the identical commit may be retried.
     pub(crate) fn commit(
         &self,
         version: u64,
@@ -201,14 +213,15 @@ impl Mirror {
         Ok(())
     }
 
-    /// The same for a checkpoint.
+    /// Uploads a checkpoint, with the same retry rule as for a commit.
     pub(crate) fn seal(&self, signed: &SignedCheckpoint) -> Result<(), StoreError> {
         self.check_is_newest()?;
         let name = format!("{CHECKPOINTS}/{}", checkpoints::file_name(signed.content.number));
         self.create(name, checkpoints::render(signed).into())
     }
 
-    /// Gives the bucket what it lacks, but records; returns what both have then.
+    /// Uploads the files that the bucket lacks, except data files. Returns the files that are then
+    /// in both places.
     fn upload(
         &self,
         changing: &mut BTreeMap<String, Bytes>,
@@ -216,7 +229,8 @@ impl Mirror {
         let here = layout::here(&self.lake)?;
         let (changes, mut both): (BTreeSet<_>, _) =
             here.into_iter().partition(|name| layout::changes(name));
-        // They tell of the others, so they are read before these are listed, and written after them.
+        // Mutable files refer to the others, so read them before listing the others, and upload
+        // them last.
         let read = changes.into_iter().map(|name| Ok((self.read(&name)?, name)));
         let changes = read.collect::<Result<Vec<_>, StoreError>>()?;
         both.extend(layout::here(&self.lake)?.into_iter().filter(|name| !layout::changes(name)));
@@ -241,7 +255,8 @@ impl Mirror {
         Ok(both)
     }
 
-    /// A lake that writes no commit would not learn that another one goes on.
+    /// Fails if another lake has committed a later version. An idle lake would not notice
+    /// otherwise.
     fn check_is_newest(&self) -> Result<(), StoreError> {
         let version = self.version.load(Ordering::SeqCst);
         let is_passed = self.bucket.get(&commit_name(version + 1))?.is_some()
@@ -249,13 +264,14 @@ impl Mirror {
         self.end_if(is_passed && self.version.load(Ordering::SeqCst) == version)
     }
 
-    /// That a commit's name was free says nothing where another lake has gone so far that it has removed its own of that name. It does so
-    /// only after it has put a later snapshot there, and ours are of earlier commits.
+    /// Fails if another lake is so far ahead that it has already removed its commit `version`,
+    /// leaving the name free. A lake does that only after uploading a later snapshot, and this
+    /// lake's snapshots are all of earlier commits.
     fn check_not_passed(&self, version: u64) -> Result<(), StoreError> {
         self.end_if(self.has_snapshot(version)?)
     }
 
-    /// Whether the bucket has one of this commit, or of a later one.
+    /// Returns true if the bucket has a snapshot of version `least` or later.
     fn has_snapshot(&self, least: u64) -> Result<bool, StoreError> {
         let names = self.bucket.list(SNAPSHOTS)?;
         let versions = names.iter().filter_map(|name| layout::inside(SNAPSHOTS, name));
@@ -272,7 +288,8 @@ impl Mirror {
         }
     }
 
-    /// Brings the bucket up to date. What is gone here goes there only where something else stands for it: a lost disk takes nothing along.
+    /// Brings the bucket up to date. An object that is missing locally is deleted only if another
+    /// file supersedes it, so losing the disk deletes nothing.
     pub(crate) fn follow(&self, shared: &Shared) -> Result<(), StoreError> {
         let mut changing = self.changing.lock();
         self.check_is_newest()?;
@@ -298,19 +315,20 @@ impl Mirror {
         Ok(())
     }
 
-    /// Does so again and again, until `stop`.
+    /// Syncs the bucket periodically until `stop` is cancelled.
     pub(crate) async fn keep_up(self: Arc<Self>, shared: Arc<Shared>, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(FOLLOWS_EVERY)).await.is_some() {
             let (mirror, shared) = (Arc::clone(&self), Arc::clone(&shared));
             if let Ok(Err(error)) =
                 tokio::task::spawn_blocking(move || mirror.follow(&shared)).await
             {
-                tracing::warn!(%error, "the bucket has all records, but is not tidied; that is tried again");
+                tracing::warn!(%error, "could not clean up the bucket; all records are stored; will retry");
             }
         }
     }
 
-    /// Returns when another lake has written what this one was about to. It writes nothing any more.
+    /// Waits until another lake has written what this one was about to write. This lake then writes
+    /// nothing more.
     pub(crate) async fn superseded(&self) -> StoreError {
         self.superseded.cancelled().await;
         self.why_superseded()

@@ -1,5 +1,8 @@
-//! A lake in a bucket of S3, or of what speaks as S3 does. The bucket decides what the lake has: a commit or a checkpoint is there before anybody
-//! hears of it. The lake's directory is a copy to work in, which another machine makes again from the bucket.
+//! Stores a lake in an S3-compatible bucket.
+//!
+//! The bucket is the source of truth: a commit or checkpoint is stored there before it is
+//! acknowledged. The lake's directory is a working copy that another machine can rebuild from the
+//! bucket.
 
 mod claim;
 mod fetch;
@@ -29,23 +32,25 @@ use settings::{NO_BUCKET, check_endpoint, explain};
 
 use crate::error::StoreError;
 
-/// What the address of a bucket begins with.
+/// The URL scheme of a bucket address.
 const SCHEME: &str = "s3://";
-/// How often a request is repeated at once. Who waits for a commit hears then that it failed, and comes again.
+/// The maximum number of immediate retries of a request. After that the commit fails, and its
+/// caller retries.
 const RETRIES_MAX: usize = 4;
-/// And for how long.
+/// The time limit for those retries.
 const RETRIED_FOR: Duration = Duration::from_secs(10);
-/// The largest object that is read, in bytes. The lake writes none of a tenth of that.
+/// The size of the largest object that is read, in bytes. The lake's own objects are less than a
+/// tenth of this.
 const OBJECT_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// Where an object's signature is: `x-amz-meta-signature`.
+/// The attribute that holds an object's signature: `x-amz-meta-signature`.
 const SIGNATURE: Attribute = Attribute::Metadata(Cow::Borrowed("signature"));
 
-/// A bucket, or a prefix in one. Its methods wait for the answer.
+/// A bucket, or a prefix in one. Its methods block.
 pub struct Bucket {
     address: String,
     store: Arc<dyn ObjectStore>,
-    /// Requests have a thread of their own, so that any other may wait for them.
+    /// A dedicated runtime for requests, so that any other thread can block on them.
     thread: Option<Runtime>,
 }
 
@@ -64,13 +69,14 @@ impl Drop for Bucket {
 }
 
 impl Bucket {
-    /// The one at `s3://NAME` or `s3://NAME/PREFIX`. Region, endpoint and credentials are those of the `AWS_*` variables, or the machine's role.
+    /// Opens `s3://NAME` or `s3://NAME/PREFIX`. The region, endpoint and credentials come from the
+    /// `AWS_*` variables or the machine's role.
     pub fn at(address: &str) -> Result<Self, StoreError> {
         let wrong = |reason: String| StoreError::BucketSetup { address: address.into(), reason };
         let rest = address.strip_prefix(SCHEME).unwrap_or_default();
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if name.is_empty() || address.contains('@') {
-            // What comes before the sign may be a password.
+            // The part before `@` may be a password.
             let address = address.rsplit('@').next().unwrap_or_default().to_owned();
             let reason =
                 "write it as s3://NAME or s3://NAME/PREFIX, without credentials".to_owned();
@@ -89,7 +95,7 @@ impl Bucket {
         Self::of(address, Arc::new(PrefixStore::new(store, prefix)))
     }
 
-    /// Any store that can write an object only where there is none; `address` is what messages call it.
+    /// Wraps any object store that supports conditional writes. `address` names it in messages.
     pub fn of(address: &str, store: Arc<dyn ObjectStore>) -> Result<Self, StoreError> {
         let address = address.trim_end_matches('/').to_owned();
         let mut thread = Builder::new_multi_thread();
@@ -103,7 +109,7 @@ impl Bucket {
         StoreError::BucketSetup { address: self.address.clone(), reason: reason.into() }
     }
 
-    /// Waits for a request about `name`.
+    /// Runs a request for the object `name`, and blocks until it completes.
     fn ask<T, F>(
         &self,
         name: &str,
@@ -126,12 +132,13 @@ impl Bucket {
             drop(answer);
         }
         let no_request = io::Error::other(
-            "no request can be made of the AWS_* variables: look for stray characters",
+            "cannot build a request from the AWS_* variables: check them for stray characters",
         );
         answered.recv().map_err(|_| failed(&no_request))?.map_err(|error| failed(&error))
     }
 
-    /// The objects right in `directory`, as `DIRECTORY/NAME`, sorted. No such name leads out of it.
+    /// Lists the objects directly in `directory`, sorted, as `DIRECTORY/NAME`. No returned name
+    /// escapes the directory.
     fn list(&self, directory: &str) -> Result<Vec<String>, StoreError> {
         let list = async |store: Arc<dyn ObjectStore>, path: Path| {
             store.list_with_delimiter(Some(&path)).await
@@ -143,7 +150,7 @@ impl Bucket {
         Ok(names)
     }
 
-    /// `None`: there is no such object.
+    /// Downloads an object. Returns `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Object>, StoreError> {
         self.ask(name, async |store, path| match store.get(&path).await {
             Ok(object) if object.meta.size > OBJECT_BYTES_MAX => {
@@ -162,7 +169,7 @@ impl Bucket {
         })
     }
 
-    /// Whether it was written: with [`PutMode::Create`] it is not where one is there.
+    /// Uploads an object. Returns false if `mode` is [`PutMode::Create`] and the object exists.
     fn put(&self, name: &str, object: &Object, mode: PutMode) -> Result<bool, StoreError> {
         let Object { bytes, signature } = object.clone();
         let attributes = [(SIGNATURE, signature)].into_iter().collect();
@@ -176,14 +183,15 @@ impl Bucket {
         })
     }
 
-    /// Writes an object that never changes; returns whether it is this one now. One that is there may be our own, whose answer was lost.
+    /// Creates an immutable object, and returns true if the bucket now holds exactly this object.
+    /// An existing one may come from our own earlier request whose response was lost.
     fn create(&self, name: &str, object: &Object) -> Result<bool, StoreError> {
         if self.put(name, object, PutMode::Create)? {
             return Ok(true);
         }
         let there = self.get(name)?.ok_or_else(|| StoreError::Bucket {
             object: format!("{}/{name}", self.address),
-            reason: "another request is writing it at this moment; that is tried again".to_owned(),
+            reason: "a concurrent request is writing it; will retry".to_owned(),
         })?;
         Ok(there == *object)
     }

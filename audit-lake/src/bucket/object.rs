@@ -1,18 +1,20 @@
-//! What a lake puts into a bucket is signed, name and bytes. A lake seals whatever it starts with, and others than it may write to a bucket:
-//! without this, they could have it sign records that they made up (L2).
+//! Signed bucket objects.
+//!
+//! The lake signs the name and bytes of every object. It seals whatever it finds at startup, so
+//! without signatures another writer to the bucket could get forged records signed (L2).
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use writ_audit::{PublicKey, SigningKey};
 
-/// What is signed begins so; keeps the signature from standing for anything else.
+/// The domain-separation prefix of the signed message.
 const CONTEXT: &[u8] = b"writ bucket object v1\n";
 
-/// What a bucket has under a name.
+/// The bytes and signature of an object in the bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Object {
     pub(super) bytes: Bytes,
-    /// In hexadecimal; empty: it has none.
+    /// The signature in hexadecimal, or empty if there is none.
     pub(super) signature: String,
 }
 
@@ -21,12 +23,12 @@ fn message(name: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 impl Object {
-    /// The same bytes under the same name give the same object.
+    /// Signs an object. The result is deterministic.
     pub(super) fn signed(name: &str, bytes: Bytes, key: &SigningKey) -> Self {
         Self { signature: hex::encode(key.sign(&message(name, &bytes))), bytes }
     }
 
-    /// Whether the lake with this key has written it under this name.
+    /// Returns true if `key` signed this object under `name`.
     pub(super) fn is_by(&self, name: &str, key: PublicKey) -> bool {
         let signature = hex::decode(&self.signature).unwrap_or_default();
         key.verifies(&message(name, &self.bytes), &signature)

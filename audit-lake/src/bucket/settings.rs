@@ -1,47 +1,48 @@
-//! What is wrong with the way to a bucket, in the words of who sets it up.
+//! Diagnoses S3 configuration errors in terms that an operator can act on.
 
 use std::error::Error;
 
 use object_store::ClientConfigKey;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 
-/// S3's code for a bucket that is not there.
+/// S3's error code for a missing bucket.
 pub(super) const NO_BUCKET: &str = "NoSuchBucket";
 
-/// What an error has in it, and what to do then. The first that fits is said.
+/// Pairs of an error substring and the advice for it. The first match is used.
 const ADVICE: [(&str, &str); 6] = [
-    (NO_BUCKET, "there is no such bucket: make it, or look at its name"),
+    (NO_BUCKET, "there is no such bucket: create it, or check its name"),
     (
         "169.254.",
         "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role",
     ),
-    ("InvalidAccessKeyId", "AWS_ACCESS_KEY_ID is not known there"),
-    ("SignatureDoesNotMatch", "AWS_SECRET_ACCESS_KEY is not that of this key"),
+    ("InvalidAccessKeyId", "the store does not recognize AWS_ACCESS_KEY_ID"),
+    ("SignatureDoesNotMatch", "AWS_SECRET_ACCESS_KEY does not match AWS_ACCESS_KEY_ID"),
     (
         "AccessDenied",
-        "these credentials may not do that: a lake lists, reads, writes and deletes below its prefix",
+        "access denied: the lake needs permission to list, read, write and delete under its prefix",
     ),
     ("edirect", "the bucket is in another region: set AWS_REGION"),
 ];
 
-/// The library would find it out with its first request, and panic or not say why.
+/// Validates the endpoint. `object_store` would fail only on the first request, with a panic or no
+/// explanation.
 pub(super) fn check_endpoint(builder: &AmazonS3Builder) -> Result<(), &'static str> {
     let of = |key| builder.get_config_value(&key);
     let allows_http = of(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
     let endpoint = of(AmazonS3ConfigKey::S3Endpoint).or_else(|| of(AmazonS3ConfigKey::Endpoint));
     let Some(endpoint) = endpoint else { return Ok(()) };
-    // Errors name it, so it has no password in it.
+    // The endpoint appears in errors, so it must not contain a password.
     let url = url::Url::parse(&endpoint).ok().filter(|url| url.password().is_none());
     match url.as_ref().map(url::Url::scheme) {
         Some("http") if allows_http.as_deref() == Some("false") => {
-            Err("AWS_ENDPOINT has no TLS; where that is meant, set AWS_ALLOW_HTTP=true")
+            Err("AWS_ENDPOINT does not use TLS; if that is intended, set AWS_ALLOW_HTTP=true")
         }
         Some("http" | "https") => Ok(()),
         _ => Err("write AWS_ENDPOINT as https://HOST or https://HOST:PORT"),
     }
 }
 
-/// Why a request failed, and what to do.
+/// Returns the cause of a failed request, with advice.
 pub(super) fn explain(error: &dyn Error) -> String {
     let said = error.to_string();
     if let Some((_, advice)) = ADVICE.iter().find(|(part, _)| said.contains(part)) {
@@ -51,7 +52,7 @@ pub(super) fn explain(error: &dyn Error) -> String {
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    format!("{cause}; check that the bucket can be reached, and AWS_ENDPOINT and AWS_REGION")
+    format!("{cause}; check that the bucket can be reached, and that AWS_ENDPOINT and AWS_REGION are correct")
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Neighbouring parts become one, so that there are few files however old the lake is. Their rows stay in the order in which they were
-//! derived: it takes no memory, and the verifier can follow.
+//! Merges adjacent derived parts, to keep the file count low as the lake ages. Rows keep the order
+//! in which they were derived, so merging needs no sort memory and the verifier can reproduce it.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,15 +12,16 @@ use super::{Derived, Part, Stored, Table, plain, write};
 use crate::error::StoreError;
 use crate::table::file_error;
 
-/// So many parts of one step become one.
+/// The number of single-step parts that are merged into one.
 pub(super) const MERGE_PARTS: usize = 16;
-/// What became one is of so much time at most, in microseconds: its records go together, when the last one is old enough.
+/// The maximum time span of a merged part, in microseconds. Retention deletes its records together,
+/// when the newest has expired.
 const MERGE_SPAN_US: i64 = 7 * 24 * 3_600 * 1_000_000;
-/// How many bytes of rows are read at once, and how many rows at most.
+/// The limits on a read batch, in bytes and in rows.
 const ROWS_BYTES: u64 = 4 * 1024 * 1024;
 const ROWS_MAX: u64 = 8_192;
 
-/// The parts that are to be one: of one step each, from one week, and as many as there can be.
+/// Returns the parts to merge next: as many single-step parts from one week as possible.
 fn due(parts: &[Part]) -> Option<Range<usize>> {
     let small = parts.iter().rev().take_while(|part| part.steps.len() == 1).count();
     let mut first = parts.len() - small;
@@ -37,7 +38,7 @@ fn due(parts: &[Part]) -> Option<Range<usize>> {
     None
 }
 
-/// Makes parts one where there are enough of them, and returns what nobody needs then.
+/// Merges parts if there are enough of them, and returns the files that this replaces.
 pub(super) fn merge(directory: &Path, derived: &mut Derived) -> Result<Vec<Stored>, StoreError> {
     let Some(due) = due(&derived.parts) else { return Ok(Vec::new()) };
     let later = derived.parts.split_off(due.end);
@@ -72,7 +73,7 @@ fn concatenate(directory: &Path, table: Table, files: &[&Stored]) -> Result<Stor
     write(directory, table, files.iter().map(|file| file.rows).sum(), schema.clone(), batches)
 }
 
-/// A file in parts that fit into memory, however long the statements in it are.
+/// Opens a file for reading in batches that fit in memory, however long its statements are.
 fn read(
     directory: &Path,
     file: &Stored,

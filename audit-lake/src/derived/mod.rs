@@ -1,8 +1,12 @@
-//! Tables as auditors read them: one row for each thing, sorted, made beside ingest of records that are there already. A list says
-//! which files they have and up to which record, one for all of them. What is newer is read from `records`.
+//! Derived tables: sorted tables with one row per statement, session, column access or event.
 //!
-//! Records stay what is believed: without the list, or with one that the lake did not sign, all answers come from them. What had not ended
-//! where the tables begin is the one thing that they do not say once older ones went, so the list is signed with the checkpoint key.
+//! They are built in the background from committed records. One manifest lists the files of all
+//! tables and the last record that they cover. Newer rows are read from `records`.
+//!
+//! The records remain the source of truth: if the manifest is missing or not signed by the lake,
+//! queries use only the records. After retention, however, the records no longer show which
+//! statements and sessions were open where the tables begin. The manifest is therefore signed with
+//! the checkpoint key.
 
 mod merging;
 mod tables;
@@ -33,27 +37,29 @@ use crate::{columns, data_files};
 
 pub(crate) use tables::{Open, Rows, derive, over, plain};
 
-/// The directory of the tables, beside that of the records.
+/// The directory of the derived tables, next to that of the records.
 pub(crate) const DIRECTORY: &str = "derived";
-/// The list of their files.
+/// The manifest file.
 pub(crate) const LIST: &str = "tables.json";
-/// What is signed of the list begins so; keeps the signature from standing for anything else.
+/// The domain-separation prefix of the signed manifest.
 const CONTEXT: &[u8] = b"writ derived tables v1\n";
-/// Records of so many bytes are derived at once, and are in memory meanwhile.
+/// The size of the records that one step derives and holds in memory, in bytes.
 const STEP_BYTES: u64 = 16 * 1024 * 1024;
-/// A step that fails is tried again with half of it, down to this.
+/// The smallest step size. A failed step is retried at half the size, down to this.
 const STEP_BYTES_MIN: u64 = 1024 * 1024;
-/// The records of what has not ended are read again for each step. Where they have more bytes than this they are set aside.
+/// The size above which the records of open statements and sessions are set aside, instead of being
+/// reread in every step.
 const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// How often it is looked whether a step is due.
+/// The interval between checks for a due step.
 const STEP_EVERY: Duration = Duration::from_secs(1);
-/// Steps get a third of the time that another thread gets where there are too few cores.
+/// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
 const NICENESS: i32 = 5;
-/// How long it is left alone where even the smallest step fails.
+/// The pause after even the smallest step has failed.
 const FAILED_PAUSE: Duration = Duration::from_secs(60);
-/// Records wait for so long to be derived, in microseconds, however few they are: they go as they were derived.
+/// The longest that records wait to be derived, however few they are, in microseconds. Retention
+/// deletes them in whole parts.
 const WAIT_MAX_US: i64 = 24 * 3_600 * 1_000_000;
-/// What a byte of a file is in memory, where an earlier version did not say.
+/// The assumed compression ratio of a file whose record size an earlier version did not store.
 const UNPACKED_TIMES: u64 = 5;
 
 /// A derived table.
@@ -62,18 +68,19 @@ const UNPACKED_TIMES: u64 = 5;
 pub(crate) enum Table {
     /// Statements that have ended.
     Statements,
-    /// What statements used.
+    /// The columns that statements accessed.
     Access,
     /// Sessions that have ended.
     Sessions,
-    /// What is about neither: events of the control plane, refused connections, gaps, questions, and what decisions were asked about.
+    /// All other records: control-plane events, refused connections, gaps, lake queries, and the
+    /// facts behind decisions.
     Events,
     /// The records of statements and sessions that had not ended.
     Open,
 }
 
 impl Table {
-    /// Those that each part has a file of.
+    /// The tables that have one file in each part.
     pub(crate) const OF_PARTS: [Self; 4] =
         [Self::Statements, Self::Access, Self::Sessions, Self::Events];
 
@@ -99,16 +106,17 @@ pub(crate) struct Stored {
     pub(crate) long: Long,
 }
 
-/// What was derived of neighbouring records.
+/// The derived files for a contiguous range of records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {
-    /// The lake index after the last record of each step that it was made in. The first step begins where the part before ends.
+    /// The end index (exclusive) of each step that built this part. The first step starts where the
+    /// previous part ends.
     pub(crate) steps: Vec<u64>,
-    /// When the lake had the last of its records, in microseconds of Unix time.
+    /// The receive time of its newest record, in microseconds of Unix time.
     pub(crate) newest: i64,
-    /// What had not ended where it begins; `None`: nothing was before it.
+    /// The records that were open at its start, or `None` if nothing precedes it.
     pub(crate) before: Option<Stored>,
-    /// How many files had been set aside by then.
+    /// The number of files that had been set aside at its start.
     pub(crate) aside: u64,
     /// A file for each table of [`Table::OF_PARTS`].
     pub(crate) files: BTreeMap<Table, Stored>,
@@ -125,17 +133,19 @@ impl Part {
     }
 }
 
-/// The files of all derived tables.
+/// The manifest of all derived tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Derived {
-    /// How they came from the records. What was derived otherwise is not read, and made again.
+    /// A hash of the SQL that derived the tables. Tables with a different hash are ignored and
+    /// rebuilt.
     projection: String,
-    /// The lake index of the first record that is in them: those before it went.
+    /// The lake index of the first covered record. Retention has deleted earlier ones.
     pub(crate) begin: u64,
-    /// How many files have been set aside, with those that went.
+    /// The number of files ever set aside, including deleted ones.
     aside: u64,
     pub(crate) parts: Vec<Part>,
-    /// What has not ended: the last file is read and replaced with each step; what was set aside stays before it.
+    /// The files of open records. Each step reads and replaces the last one; the earlier ones are
+    /// set aside.
     pub(crate) open: Vec<Stored>,
 }
 
@@ -157,8 +167,8 @@ impl Derived {
         self.parts.last().map_or(self.begin, Part::end)
     }
 
-    /// A table's files, the newest first: most questions are about what was last. Without those where all rows come from records
-    /// before lake index `least`.
+    /// Returns a table's files, newest first, because most queries are about recent rows. Skips
+    /// files whose rows all come from records before lake index `least`.
     pub(crate) fn files(&self, table: Table, least: u64) -> Vec<&Stored> {
         let parts = self.parts.iter().rev().take_while(|part| part.end() > least);
         match table {
@@ -175,13 +185,15 @@ impl Derived {
             && (self.parts.is_empty() || !self.open.is_empty())
     }
 
-    /// The same, where it goes with records that begin at lake index `first`; else nothing is derived.
+    /// Returns this manifest if it fits records that start at lake index `first`, and an empty one
+    /// otherwise.
     pub(crate) fn of(self, first: u64) -> Self {
-        // Older records may have gone in the meantime, but none can have come before the first.
+        // Older records may have been deleted since, but none can have been added before the first.
         if self.begin <= first { self } else { Self { begin: first, ..Self::default() } }
     }
 
-    /// Lets go of what comes from records before lake index `first`, which are not there any more; returns the files.
+    /// Drops the parts derived from deleted records before lake index `first`, and returns their
+    /// files.
     pub(crate) fn forget(&mut self, first: u64) -> Vec<Stored> {
         if first <= self.begin {
             return Vec::new();
@@ -189,7 +201,7 @@ impl Derived {
         let gone = self.parts.partition_point(|part| part.end() <= first);
         let begin = gone.checked_sub(1).and_then(|last| self.parts.get(last)).map(Part::end);
         if begin != Some(first) {
-            // It was made of other parts than those that went, and is made again.
+            // The deleted range does not end at a part boundary, so rebuild everything.
             let all = std::mem::replace(self, Self { begin: first, ..Self::default() });
             let files = all.parts.iter().flat_map(Part::all_files).chain(&all.open);
             return files.cloned().collect();
@@ -197,7 +209,7 @@ impl Derived {
         let parts: Vec<Part> = self.parts.drain(..gone).collect();
         let mut files: Vec<Stored> = parts.iter().flat_map(Part::all_files).cloned().collect();
         let newer = self.aside - self.parts.first().map_or(self.aside, |part| part.aside);
-        // The last file is what has not ended now.
+        // The last file holds the currently open records.
         let kept = usize::try_from(newer).unwrap_or(usize::MAX).saturating_add(1);
         files.extend(self.open.drain(..self.open.len().saturating_sub(kept)));
         self.begin = first;
@@ -205,16 +217,16 @@ impl Derived {
     }
 }
 
-/// The list as it is written.
+/// The manifest as it is stored.
 #[derive(Serialize, Deserialize)]
 struct SignedList {
     derived: Derived,
-    /// By the lake's checkpoint key, in hexadecimal.
+    /// The signature by the lake's checkpoint key, in hexadecimal.
     signature: String,
 }
 
 impl SignedList {
-    /// What is signed.
+    /// Returns the bytes to sign.
     fn bytes(derived: &Derived) -> serde_json::Result<Vec<u8>> {
         Ok([CONTEXT, &serde_json::to_vec(derived)?].concat())
     }
@@ -231,7 +243,8 @@ impl SignedList {
     }
 }
 
-/// What the list of the lake in `lake` says; an error is why it cannot be believed. One of another version says nothing.
+/// Reads and verifies the manifest of the lake in `lake`. The error explains why it cannot be
+/// trusted. A missing manifest, or one of another version, counts as empty.
 pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<Derived, String> {
     let path = lake.join(DIRECTORY).join(LIST);
     let bytes = match std::fs::read(&path) {
@@ -251,18 +264,19 @@ pub(crate) fn said(lake: &Path, keys: &[PublicKey]) -> Result<Derived, String> {
         return Err("the lake's key did not sign it".to_owned());
     }
     let derived = said.derived;
-    if derived.is_sound() { Ok(derived) } else { Err("its parts are in disorder".to_owned()) }
+    if derived.is_sound() { Ok(derived) } else { Err("its parts are inconsistent or out of order".to_owned()) }
 }
 
-/// The derived tables as they are now.
+/// Returns the current manifest, or an empty one if it cannot be trusted.
 pub(crate) fn read(lake: &Path, key: PublicKey) -> Derived {
     said(lake, &[key]).unwrap_or_else(|reason| {
-        tracing::warn!(%reason, "derived/{LIST} cannot be used; answers come from the records");
+        tracing::warn!(%reason, "derived/{LIST} cannot be used; queries will read the records instead");
         Derived::default()
     })
 }
 
-/// Where the next step ends: where its records have so many bytes. `None`: there are not enough yet.
+/// Returns the end index of the next step, which covers about `bytes` of records. Returns `None` if
+/// there are not enough records yet.
 fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
     let mut wanted = bytes;
     for file in files.iter().filter(|file| file.end() > from) {
@@ -277,15 +291,18 @@ fn next_end(files: &[DataFile], from: u64, bytes: u64) -> Option<u64> {
     None
 }
 
-/// What time it is, and since when records wait where nothing was derived yet; in microseconds of Unix time.
+/// The current time, and the time since which records have waited if nothing was derived yet. Both
+/// are in microseconds of Unix time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
     pub(crate) begun: i64,
     pub(crate) now: i64,
 }
 
-/// Derives the next part from records of so many bytes, or from fewer where they wait for too long, in one step; returns whether there
-/// were any. Only the lake's own process may, once at a time.
+/// Runs one step: derives the next part from `bytes` of records, or from fewer if they have waited
+/// too long. Returns true if it derived any.
+///
+/// Only the lake's own process may call this, and never concurrently.
 pub(crate) fn extend(
     lake: &Path,
     files: &Arc<Vec<DataFile>>,
@@ -316,7 +333,7 @@ pub(crate) fn extend(
     };
     let open = Open { records, are_aside: derived.aside > 0 };
     let Rows { parts, open, is_aside, newest } = derive(lake, files, from..end, open)?;
-    // The clock may have been ahead when they came.
+    // The clock may have been ahead when the records arrived.
     let newest = patience.map_or(newest, |patience| newest.min(patience.now));
     let put = |(table, rows): (Table, RecordBatch)| Ok((table, put(&directory, table, rows)?));
     let files = parts.into_iter().map(put).collect::<Result<_, StoreError>>()?;
@@ -333,7 +350,8 @@ pub(crate) fn extend(
     Ok(true)
 }
 
-/// Where it is not what was written, all tables are made again: the next ones come from it.
+/// Reads a file of open records. If it is damaged, deletes the manifest so that all tables are
+/// rebuilt, because later parts depend on this file.
 fn read_open(directory: &Path, stored: &Stored) -> Result<Vec<RecordBatch>, StoreError> {
     let (path, list) = (directory.join(&stored.path), directory.join(LIST));
     let bytes = std::fs::read(&path).map_err(file_error(&path));
@@ -357,7 +375,7 @@ fn put(directory: &Path, table: Table, rows: RecordBatch) -> Result<Stored, Stor
     write(directory, table, count, schema, [Ok(rows)])
 }
 
-/// Writes so many `rows` of a table into a new file. Where that fails nothing is left of it.
+/// Writes `parts`, `rows` rows in total, to a new file of a table. Removes the file on failure.
 fn write(
     directory: &Path,
     table: Table,
@@ -379,13 +397,14 @@ fn write(
     }
 }
 
-/// Readers see the list before or this one, each with files that are there.
+/// Atomically replaces the manifest. Readers see the old or the new one, and the files of either
+/// exist.
 fn write_list(directory: &Path, derived: &Derived, key: &SigningKey) -> Result<(), StoreError> {
     let (from, to) = (directory.join(format!("{LIST}.tmp")), directory.join(LIST));
     let signed =
         SignedList::new(derived.clone(), key).and_then(|signed| serde_json::to_vec(&signed));
     let text = signed.map_err(|error| StoreError::State(error.to_string()))?;
-    // The files that it names first.
+    // Make the files that it refers to durable first.
     sync(directory)?;
     std::fs::write(&from, text).map_err(file_error(&from))?;
     sync(&from)?;
@@ -393,7 +412,8 @@ fn write_list(directory: &Path, derived: &Derived, key: &SigningKey) -> Result<(
     sync(directory)
 }
 
-/// Removes what no list names any more, once nobody can be reading it: what was replaced, and what interrupted writes left.
+/// Deletes replaced files and leftovers of interrupted writes, once no query can still be reading
+/// them.
 fn remove_old(
     directory: &Path,
     derived: &Derived,
@@ -404,7 +424,7 @@ fn remove_old(
     };
     let now = written_at(&directory.join(LIST))?;
     for replaced in replaced {
-        // Its time runs from now on.
+        // The file's grace period starts now.
         let path = directory.join(replaced.path);
         let file = std::fs::File::options().write(true).open(&path).map_err(file_error(&path))?;
         file.set_modified(now).map_err(file_error(&path))?;
@@ -418,7 +438,7 @@ fn remove_old(
     Ok(())
 }
 
-/// The files that the list does not name.
+/// Returns the files that the manifest does not refer to.
 fn unnamed(directory: &Path, derived: &Derived) -> Result<Vec<PathBuf>, StoreError> {
     let files = derived.parts.iter().flat_map(Part::all_files).chain(&derived.open);
     let named: BTreeSet<&str> = files.map(|file| file.path.as_str()).chain([LIST]).collect();
@@ -427,21 +447,22 @@ fn unnamed(directory: &Path, derived: &Derived) -> Result<Vec<PathBuf>, StoreErr
     Ok(names.iter().map(|name| directory.join(name)).collect())
 }
 
-/// The records of what had not ended where the tables begin.
+/// Returns the records that were open where the derived tables begin.
 pub(crate) fn open_at_begin(lake: &Path, key: PublicKey) -> Result<Vec<RecordBatch>, StoreError> {
     let derived = read(lake, key);
     let before = derived.parts.first().map_or(derived.open.last(), |part| part.before.as_ref());
     before.map_or(Ok(Vec::new()), |before| read_open(&lake.join(DIRECTORY), before))
 }
 
-/// Takes back all that was derived of the record at lake index `from` and of later ones, and leaves no file of it. Only while nobody reads.
+/// Deletes everything derived from the records at lake index `from` and later, including the files.
+/// There must be no concurrent readers.
 pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreError> {
     let (directory, mut derived) = (lake.join(DIRECTORY), read(lake, key.public()));
     let gone = derived.parts.split_off(derived.parts.partition_point(|part| part.end() <= from));
     match (derived.parts.first(), gone.into_iter().next()) {
         (None, _) => derived = Derived { begin: derived.begin, ..Derived::default() },
         (Some(first), Some(next)) => {
-            // As it was when the next part was made.
+            // Restore the open files as they were when the next part was built.
             derived.open.truncate(usize::try_from(next.aside - first.aside).unwrap_or(usize::MAX));
             derived.open.extend(next.before);
             derived.aside = next.aside;
@@ -453,10 +474,11 @@ pub(crate) fn cut(lake: &Path, from: u64, key: &SigningKey) -> Result<(), StoreE
     unnamed(&directory, &derived)?.iter().try_for_each(remove)
 }
 
-/// Runs a step on a thread that gives way to what is taken in, and to questions.
+/// Runs a step on a low-priority thread, so that ingest and queries take precedence.
 fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
     let run = || {
-        // On Linux this is the thread's alone. Where it is refused, the step runs like all others.
+        // On Linux this affects only the current thread. If it fails, the step runs at normal
+        // priority.
         let _refused = rustix::process::nice(NICENESS);
         step()
     };
@@ -464,7 +486,8 @@ fn behind_others<T: Send>(step: impl FnOnce() -> T + Send) -> T {
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Derives what is due, step by step, until `stop`. What is not derived is read from the records.
+/// Derives new records step by step until `stop` is cancelled. Queries read the remainder from the
+/// records.
 pub(crate) async fn keep_up(
     lake: Arc<Shared>,
     key: Arc<SigningKey>,
@@ -490,10 +513,10 @@ pub(crate) async fn keep_up(
         };
         if bytes > STEP_BYTES_MIN {
             bytes /= 2;
-            tracing::warn!(%error, "tables could not be derived; it is tried with less at once");
+            tracing::warn!(%error, "could not update the derived tables; retrying with a smaller step");
         } else {
             pause = FAILED_PAUSE;
-            tracing::error!(%error, "tables cannot be derived: answers take longer; it is tried again in a minute");
+            tracing::error!(%error, "could not update the derived tables; queries will be slower; retrying in a minute");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What the derived tables have of some records. The same SQL as for those that are newer, so both always say the same.
+//! Computes the rows of the derived tables for a range of records. It uses the same SQL as the
+//! views over newer records, so the two always agree.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,10 +28,10 @@ use crate::table::DataFile;
 use crate::views::{ACCESS, EVENTS, SESSIONS, STATEMENTS};
 use crate::visible::Snapshot;
 
-/// The most memory that sorts and joins of one part take, in bytes.
+/// The memory limit for the sorts and joins of one part, in bytes.
 const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Statements or sessions that have ended, and those that never will: the process that ran them is gone.
+/// Selects statements or sessions that have ended, or never will because their process is gone.
 const ENDED: &str = r#"
 SELECT s.* FROM ({all}) s
 LEFT JOIN (
@@ -39,7 +40,7 @@ LEFT JOIN (
 WHERE s.ended_at IS NOT NULL OR b.last > s.lake_index
 ORDER BY s."time", s.lake_index"#;
 
-/// The records that begin something of which no record says the end.
+/// Selects the start records that have no matching end record.
 const OPEN: &str = r#"
 SELECT i.* FROM records i WHERE i.kind = '{begin}'
   AND NOT EXISTS (SELECT 1 FROM records o
@@ -47,47 +48,48 @@ SELECT i.* FROM records i WHERE i.kind = '{begin}'
   AND NOT EXISTS (SELECT 1 FROM records b
     WHERE b.kind = 'source_started' AND b.source = i.source AND b.lake_index > i.lake_index)"#;
 
-/// The records that end something that was set aside.
+/// Selects the end records whose start record was set aside.
 const LATE: &str = r#"
 SELECT o.* FROM records o WHERE o.kind = '{end}'
   AND NOT EXISTS (SELECT 1 FROM records i
     WHERE i.kind = '{begin}' AND i.source = o.source AND i.{id} = o.{id})"#;
 
-/// What begins, what ends it, and what both name.
+/// The start record kind, the end record kind, and the id column that links them.
 const PAIRS: [[&str; 3]; 2] =
     [["intent", "outcome", "statement_id"], ["session_opened", "session_closed", "session_id"]];
 
-/// Files of earlier versions do not say when the lake had their records.
+/// Selects the latest receive time. Files of earlier versions have none, so it falls back to `at`.
 const NEWEST: &str = r#"SELECT max(coalesce(received_at, "at")) FROM records"#;
 
-/// "Who read this column" finds its rows side by side.
+/// A sort order that clusters the accesses to each column.
 const ACCESS_ORDER: &str = r#"
 ORDER BY relation_name, column_name, "time", source, seq, schema_name, operation, tag, masked"#;
 
-/// How the tables come from the records: another text where any of it is another.
+/// Returns a hash of the column version and of all SQL that derives the tables.
 pub(super) fn projection() -> String {
     let texts = [STATEMENTS, ACCESS, ACCESS_ORDER, SESSIONS, EVENTS, ENDED, OPEN, LATE];
     sha256(format!("{} {}", columns::VERSION, texts.concat()).as_bytes())
 }
 
-/// What had not ended before some records.
+/// The records of statements and sessions that were open at some lake index.
 #[derive(Debug, Default)]
 pub(crate) struct Open {
     pub(crate) records: Vec<RecordBatch>,
-    /// There are others that were set aside, of which the end may come all the same.
+    /// True if other open records were set aside. Their end records may still arrive.
     pub(crate) are_aside: bool,
 }
 
-/// The rows that some records add to each table.
+/// The rows that a range of records adds to each table.
 #[derive(Debug)]
 pub(crate) struct Rows {
     /// For each table of [`Table::OF_PARTS`].
     pub(crate) parts: BTreeMap<Table, RecordBatch>,
-    /// All records of what has not ended: these take the place of those before.
+    /// All records that are still open. They replace the previous open records.
     pub(crate) open: RecordBatch,
-    /// These are too many to be read with each step: they stay as they are, and the next step begins with none.
+    /// True if `open` is too large to reread in every step. It is then set aside, and the next step
+    /// starts with no open records.
     pub(crate) is_aside: bool,
-    /// When the lake had the last of the records, in microseconds of Unix time.
+    /// The receive time of the newest record, in microseconds of Unix time.
     pub(crate) newest: i64,
 }
 
@@ -102,7 +104,7 @@ pub(crate) fn derive(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(rows(lake, files, range, open))
     };
-    // On a thread of its own: others take records in.
+    // Use a dedicated thread, so as not to block ingest.
     let done = std::thread::scope(|scope| scope.spawn(run).join());
     let done = done.unwrap_or_else(|_| Err(DataFusionError::Execution("it panicked".to_owned())));
     done.map_err(StoreError::Derived)
@@ -114,7 +116,7 @@ async fn rows(
     range: Range<u64>,
     open: Open,
 ) -> Result<Rows> {
-    // What is in records is not written anywhere else in clear.
+    // Disable spilling: record contents must not be written anywhere else in cleartext.
     let nowhere = DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled);
     let runtime = RuntimeEnvBuilder::new()
         .with_memory_pool(Arc::new(GreedyMemoryPool::new(MEMORY_BYTES_MAX)))
@@ -152,7 +154,8 @@ async fn rows(
     Ok(Rows { parts, open, is_aside, newest })
 }
 
-/// The records of what has not ended. `are_aside`: also the ends of what is not among them.
+/// Returns SQL that selects the open records. With `are_aside`, it also selects end records whose
+/// start is missing.
 fn left(are_aside: bool) -> String {
     let kinds = [OPEN, LATE].into_iter().take(if are_aside { 2 } else { 1 });
     let of = |sql: &str, [begin, end, id]: [&str; 3]| {
@@ -162,7 +165,7 @@ fn left(are_aside: bool) -> String {
     all.collect::<Vec<_>>().join(" UNION ALL ")
 }
 
-/// Sessions where `records` is all of these tables. They work on so many rows `at_once`.
+/// Returns a session in which `records` is the union of `tables`, with a batch size of `at_once`.
 pub(crate) fn over(
     runtime: &Arc<RuntimeEnv>,
     at_once: usize,
@@ -193,7 +196,7 @@ async fn collect(rows: DataFrame) -> Result<RecordBatch> {
     Ok(concat_batches(&schema, &batches)?)
 }
 
-/// The schema as files have it: names and types.
+/// Returns the schema as files store it: names and types only, all nullable.
 pub(crate) fn plain(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter();
     let fields = fields.map(|field| Field::new(field.name(), field.data_type().clone(), true));

@@ -1,4 +1,4 @@
-//! Whatever was derived and whenever: the tables say what the records say. How they came from records alone is the measure.
+//! Checks that the derived tables always agree with the views computed from the records alone.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::verify::{Finding, check_derived};
 use crate::views::VIEWS;
 use crate::visible::{Snapshot, Visible};
 
-/// How many bytes the canonical bytes of a record have here.
+/// The size of a test record's canonical bytes.
 const RECORD_BYTES: usize = 100;
 
 /// The lake's key.
@@ -25,7 +25,7 @@ fn key() -> SigningKey {
     SigningKey::from_seed(&[7; 32]).expect("a seed")
 }
 
-/// Numbers that look random and are the same each time.
+/// A deterministic pseudo-random generator.
 struct Any(u64);
 
 impl Any {
@@ -48,7 +48,7 @@ fn access(any: &mut Any) -> Vec<Access> {
     (0..any.below(4)).map(|_| used(any.below(100))).collect()
 }
 
-/// What a source has not ended.
+/// The open statements and sessions of a source.
 #[derive(Default)]
 struct Running {
     statements: Vec<String>,
@@ -70,8 +70,8 @@ fn approval_event(any: &mut Any, row: &mut Row) {
     row.decision = Some("approve");
 }
 
-/// Records of three sources. Statements and sessions end soon, late, or never; now and then a source begins anew, and what it ran has
-/// no end.
+/// Generates records of three sources. Statements and sessions end soon, late or never. Sources
+/// sometimes restart, abandoning what they were running.
 fn records(any: &mut Any, count: u64) -> Vec<Row> {
     let mut running: BTreeMap<u64, Running> = BTreeMap::new();
     let mut rows = Vec::new();
@@ -121,7 +121,7 @@ fn records(any: &mut Any, count: u64) -> Vec<Row> {
     rows
 }
 
-/// A lake whose files are what a test says.
+/// A lake whose visible files the test controls.
 #[derive(Debug)]
 struct Lake {
     directory: TempDir,
@@ -174,7 +174,7 @@ impl Lake {
             .expect("derived")
     }
 
-    /// What verification finds.
+    /// Returns the verifier's findings.
     fn findings(&self) -> Vec<Finding> {
         let files = self.files().expect("files");
         let listed = |file: &DataFile| Listed { file: file.clone(), sha256: String::new() };
@@ -203,7 +203,7 @@ fn lines(batches: &[RecordBatch]) -> Vec<String> {
     all
 }
 
-/// A table as it comes from the records alone.
+/// Computes a table from the records alone.
 async fn from_records(lake: &Arc<Lake>, definition: &str) -> Vec<String> {
     let runtime: Arc<RuntimeEnv> = Arc::default();
     register_stores(&runtime, lake.directory()).expect("registered");
@@ -413,7 +413,7 @@ async fn old_parts_are_few_files() {
     assert!(matches!(findings[..], [Finding::DerivedAltered { .. }]), "{findings:?}");
 }
 
-/// More statements without an end than are read again with each step. Their ends come all the same, or not.
+/// There are more open statements than a step rereads. Some of them end later.
 #[tokio::test]
 async fn what_has_no_end_for_long_is_set_aside() {
     const LONG: usize = 1024 * 1024;

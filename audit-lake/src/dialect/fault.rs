@@ -1,4 +1,5 @@
-//! Errors with the SQLSTATE that PostgreSQL gives them. Tools tell by it whether to ask again, to ask otherwise, or to show the text.
+//! Errors that carry PostgreSQL's SQLSTATE. Client tools use the code to decide whether to retry,
+//! try a different query, or show the message.
 
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::SchemaError;
@@ -18,7 +19,7 @@ pub(crate) const INVALID_PATTERN: SqlState = SqlState("2201B");
 pub(crate) const INVALID_VALUE: SqlState = SqlState("22023");
 pub(crate) const INVALID_TEXT: SqlState = SqlState("22P02");
 pub(crate) const INVALID_BINARY: SqlState = SqlState("22P03");
-/// A statement that cannot be planned, for no reason that has a state of its own.
+/// The statement cannot be planned, and no more specific SQLSTATE applies.
 pub(crate) const WRONG_STATEMENT: SqlState = SqlState("42000");
 pub(crate) const AMBIGUOUS_COLUMN: SqlState = SqlState("42702");
 pub(crate) const UNDEFINED_OBJECT: SqlState = SqlState("42704");
@@ -31,10 +32,10 @@ pub(crate) const DISK_FULL: SqlState = SqlState("53100");
 const FILE_ERROR: SqlState = SqlState("58030");
 pub(crate) const INTERNAL: SqlState = SqlState("XX000");
 
-/// How much of a value an error quotes, in characters.
+/// The maximum number of characters of a value that an error message quotes.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// An error as a client is told it.
+/// An error as it is reported to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct Fault {
@@ -42,29 +43,29 @@ pub(crate) struct Fault {
     pub(crate) text: String,
 }
 
-/// An error of this state, which the engine hands on as it is.
+/// Creates an error with this SQLSTATE, which DataFusion propagates unchanged.
 pub(crate) fn fault(state: SqlState, text: impl Into<String>) -> DataFusionError {
     DataFusionError::External(Box::new(Fault { state, text: text.into() }))
 }
 
-/// An error of a library, as one of the engine.
+/// Wraps a library's error as a DataFusion error.
 pub(crate) fn external(error: impl std::error::Error + Send + Sync + 'static) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 
-/// What PostgreSQL has, and the lake cannot answer in the same way.
+/// Creates the error for a PostgreSQL feature that the lake cannot reproduce.
 pub(crate) fn unsupported(what: impl std::fmt::Display) -> DataFusionError {
     fault(NOT_SUPPORTED, format!("the lake does not support {what}"))
 }
 
-/// A value as errors name it.
+/// Quotes a value for an error message, truncating it if it is long.
 pub(crate) fn quoted(text: &str) -> String {
     let shown: String = text.chars().take(QUOTED_CHARS_MAX).collect();
     format!("\"{shown}{}\"", if shown.len() < text.len() { "…" } else { "" })
 }
 
 impl Fault {
-    /// What an error of the engine, or one of ours that went through it, is to a client.
+    /// Converts a DataFusion error, which may wrap a `Fault`, to the error that the client sees.
     pub(crate) fn of(error: &DataFusionError) -> Self {
         let root = error.find_root();
         if let DataFusionError::External(cause) = root
@@ -74,10 +75,10 @@ impl Fault {
         }
         let text = super::unmarked(&root.message());
         if text.contains("used disk space during the spilling") {
-            let text = "your statements and cursors take more of the disk than there is for them; ask for a shorter period or for fewer columns";
+            let text = "your statements and cursors exceed their temporary disk space limit; query a shorter period or fewer columns";
             return Self { state: DISK_FULL, text: text.to_owned() };
         }
-        // The engine keeps no more of an error of a spill than its text.
+        // DataFusion keeps only the message of a spill error.
         if [NEARLY_FULL, "No space left on device"].iter().any(|said| text.contains(said)) {
             return Self { state: DISK_FULL, text: NEARLY_FULL.to_owned() };
         }
@@ -89,7 +90,7 @@ impl Fault {
         let text = noise.fold(text, |text, noise| text.replace(noise, ""));
         match state_of(root, &text) {
             NOT_SUPPORTED if text.contains("Physical plan does not support") => {
-                let text = "the lake cannot run this subquery once for each row; write it as a join, or compare with = alone in it";
+                let text = "the lake cannot run this subquery once for each row; write it as a join, or use only = comparisons in it";
                 Self { state: NOT_SUPPORTED, text: text.to_owned() }
             }
             NOT_GROUPED => {
@@ -129,7 +130,8 @@ fn state_of(error: &DataFusionError, text: &str) -> SqlState {
     }
 }
 
-/// The engine has only words for what is wrong with a statement.
+/// Infers the SQLSTATE of a planning error from its message, because DataFusion provides no error
+/// code.
 fn of_plan(text: &str) -> SqlState {
     let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     if says(&["Invalid function", "No function matches", "failed to match any signature"]) {

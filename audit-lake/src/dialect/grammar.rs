@@ -1,5 +1,7 @@
-//! The parser's rules for PostgreSQL, with a bound on its steps. Where a text is wrong it tries each level of parentheses in two ways:
-//! forty times `cast(` would take it a year.
+//! The PostgreSQL dialect of `sqlparser`, with a limit on parser steps.
+//!
+//! On invalid SQL, the parser backtracks and tries each level of parentheses in two ways. Without a
+//! limit, 40 nested `cast(` would take a year.
 
 use std::any::TypeId;
 use std::cell::Cell;
@@ -10,10 +12,11 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-/// How often an expression may be begun: in any text, and for each of its tokens.
+/// The number of times the parser may start an expression, as (base allowance, allowance per
+/// token).
 const STEPS_MAX: (usize, usize) = (10_000, 8);
 
-/// For one statement.
+/// The dialect and the remaining step budget for one statement.
 #[derive(Debug, Default)]
 pub(crate) struct Grammar {
     steps_left: Cell<usize>,
@@ -43,7 +46,7 @@ impl Dialect for Grammar {
         (left == 0).then_some(Err(ParserError::RecursionLimitExceeded))
     }
 
-    // Those that a statement which reads can meet.
+    // Only the methods that a read-only statement can reach.
     as_postgresql! {
         [
             dialect() -> TypeId;

@@ -1,8 +1,10 @@
-//! SQL as PostgreSQL means it, on an engine that means much of it otherwise.
+//! PostgreSQL's SQL semantics on top of DataFusion, which differs from them in many places.
 //!
-//! A text is parsed once, and never printed again. [`syntax`] settles what each name means, and turns each operator, cast and function of the tree into a call by name;
-//! [`typing`] answers these while the engine plans, by PostgreSQL's rules for types and from the tables of [`functions`]. What neither knows is
-//! refused, so nothing is answered by an accident of the engine. `deploy/answers-test` holds the result against PostgreSQL.
+//! A statement is parsed once and never converted back to SQL. [`syntax`] resolves names and
+//! rewrites each operator, cast and function as a named call. [`typing`] resolves these calls while
+//! DataFusion plans, using PostgreSQL's type rules and the tables in [`functions`]. Anything else
+//! is refused, so no result depends on DataFusion's behavior by accident. `deploy/answers-test`
+//! compares the results with PostgreSQL's.
 
 pub(crate) mod catalog;
 pub(crate) mod fault;
@@ -34,23 +36,23 @@ pub(crate) use syntax::read_only;
 use typing::Typing;
 use values::{Kind, Value, Zone};
 
-/// What stands behind this in the name of a column or a table only tells it from others of that name.
+/// Starts a suffix that only distinguishes a column or table from others with the same name.
 pub(crate) const MARK: char = '\u{1f}';
 
-/// The longest name, in bytes.
+/// The maximum length of an identifier, in bytes.
 const NAME_BYTES_MAX: usize = 63;
 
-/// The name of a column as a client is told it.
+/// Returns a column name as the client sees it: without its suffix, and truncated.
 fn shown(name: &str) -> &str {
     &name[..name.find(MARK).unwrap_or(name.len()).min(name.floor_char_boundary(NAME_BYTES_MAX))]
 }
 
-/// A text of the engine, with the names in it as the statement has them.
+/// Removes the internal name suffixes from a DataFusion message.
 pub(crate) fn unmarked(text: &str) -> String {
     let mut parts = text.split(MARK);
     let mut plain = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        // A column that the statement does not have is nothing but its mark.
+        // The name of a generated column consists only of its suffix.
         match plain.ends_with(|last: char| last.is_alphanumeric() || "_?".contains(last)) {
             true => plain.push_str(part.trim_start_matches(|it: char| it.is_ascii_alphanumeric())),
             false => plain.extend(["#", part]),
@@ -59,24 +61,25 @@ pub(crate) fn unmarked(text: &str) -> String {
     plain
 }
 
-/// What a statement means beyond its text.
+/// The session state that affects the meaning of a statement.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Scene {
     pub(crate) zone: Zone,
-    /// When its transaction began, and when it did itself, in microseconds since 1970.
+    /// The start times of the transaction and of the statement, in microseconds since the Unix
+    /// epoch.
     pub(crate) began: (i64, i64),
-    /// Each by its name.
+    /// The session's settings, as (name, value).
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) who: Who,
 }
 
-/// What stays all through a session.
+/// The attributes of a session that never change.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Who {
     pub(crate) user: String,
-    /// What they read; `None`: all.
+    /// The scope that the user may read, or `None` for everything.
     pub(crate) scope: Option<String>,
-    /// As the client calls it.
+    /// The database name that the client connected with.
     pub(crate) database: String,
     pub(crate) session: i32,
 }
@@ -84,33 +87,34 @@ pub(crate) struct Who {
 /// A parameter of a statement.
 #[derive(Debug, Clone)]
 pub(crate) struct Parameter {
-    /// Where it is unknown, its place in the statement says it.
+    /// The parameter's type. If it is unknown, it is inferred from the parameter's use in the
+    /// statement.
     pub(crate) kind: Kind,
     pub(crate) value: Value<'static>,
 }
 
-/// What `set_config` is to do when its statement runs.
+/// A setting change that `set_config` applies when its statement runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Change {
     pub(crate) name: String,
-    /// `None`: its default.
+    /// The new value, or `None` to reset to the default.
     pub(crate) value: Option<String>,
     pub(crate) is_local: bool,
 }
 
-/// A query that can run.
+/// A planned query that is ready to run.
 #[derive(Debug, Clone)]
 pub(crate) struct Planned {
     pub(crate) plan: LogicalPlan,
-    /// The types of its parameters; unknown where nothing says one.
+    /// The parameter types. A type that could not be inferred is unknown.
     pub(crate) parameters: Vec<Kind>,
     pub(crate) changes: Vec<Change>,
-    /// Those that it reads, each with its value.
+    /// The settings that the query reads, with their values.
     pub(crate) settings: Vec<(String, String)>,
 }
 
 impl Planned {
-    /// The name and the type of each column of its answer.
+    /// Returns the name and type of each result column.
     pub(crate) fn columns(&self) -> Vec<(String, Kind)> {
         let fields = self.plan.schema().fields();
         fields
@@ -119,14 +123,14 @@ impl Planned {
             .collect()
     }
 
-    /// The one that says how it would run, or with `analyze` how it did.
+    /// Wraps the plan in `EXPLAIN`, or in `EXPLAIN ANALYZE` if `analyze` is set.
     pub(crate) fn explained(self, verbose: bool, analyze: bool) -> Result<Self> {
         let plan = LogicalPlanBuilder::from(self.plan).explain(verbose, analyze)?.build()?;
         Ok(Self { plan, changes: Vec::new(), ..self })
     }
 }
 
-/// Plans a query. One that would change anything is refused.
+/// Plans a query. Refuses a query that would modify anything.
 pub(crate) fn plan(
     mut query: Query,
     state: SessionState,
@@ -143,7 +147,8 @@ pub(crate) fn plan(
         datafusion::execution::FunctionRegistry::register_udf(&mut state, typing::arguments())?;
         let statement = parser::Statement::Statement(Box::new(Statement::Query(Box::new(query))));
         let plan = subqueries::joined(state.statement_to_plan(statement).await?, &typing)?;
-        // The tree was looked at for what writes; this is the engine's own word for it.
+        // The syntax tree was already checked for writes. This is DataFusion's own check of the
+        // plan.
         SQLOptions::new()
             .with_allow_ddl(false)
             .with_allow_dml(false)
@@ -153,12 +158,12 @@ pub(crate) fn plan(
     })
 }
 
-/// Whether an expression has a part of which this holds.
+/// Returns true if `holds` is true for `expr` or any of its subexpressions.
 fn has(expr: &Expr, holds: impl Fn(&Expr) -> bool) -> bool {
     datafusion::common::tree_node::TreeNode::exists(expr, |part| Ok(holds(part))).unwrap_or(true)
 }
 
-/// In microseconds since 1970.
+/// Returns the current time in microseconds since the Unix epoch.
 pub(crate) fn now() -> i64 {
     let since =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();

@@ -1,5 +1,8 @@
-//! How planning and functions learn that their statement has ended. They do not wait for anything, so they cannot be dropped;
-//! what does not look here ends with its [runner](crate::runners), which costs the next statement a new one.
+//! Cooperative cancellation for planning and function evaluation.
+//!
+//! Both are synchronous, so they cannot be cancelled by dropping a future. Code that does not check
+//! the flag stops only when its [runner](crate::runners) is terminated, and the next statement must
+//! then start a new runner.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -11,19 +14,20 @@ use datafusion::execution::session_state::SessionState;
 
 use super::fault::{ENDED, fault, unsupported};
 
-/// It is among the options of a session: nothing else of it reaches a function.
+/// A statement's cancellation flag. It is stored in the session's options, the only session state
+/// that functions receive.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    /// Makes it that of all that is planned in this state from now on.
+    /// Installs this flag for everything that is planned with `state` from now on.
     pub(crate) fn of(&self, state: &mut SessionState) {
         state.config_mut().options_mut().extensions.insert(self.clone());
-        // Functions get the options as they are at this call.
+        // Functions receive a snapshot of the options, taken by this call.
         state.mark_start_execution();
     }
 
-    /// That of these options; where they have none, one that is never set.
+    /// Returns the flag in `options` or, if there is none, a flag that is never set.
     pub(super) fn within(options: &ConfigOptions) -> Self {
         options.extensions.get::<Self>().cloned().unwrap_or_default()
     }

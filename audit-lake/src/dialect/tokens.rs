@@ -1,4 +1,5 @@
-//! A text as tokens, where the parser would read it otherwise than PostgreSQL.
+//! Splits SQL into statements and tokens, and adjusts the tokens that `sqlparser` would read
+//! differently from PostgreSQL.
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::Query;
@@ -13,12 +14,13 @@ use writ_model::sqlstate::{SYNTAX_ERROR, TOO_LARGE};
 use super::Grammar;
 use super::fault::fault;
 
-/// One statement of a text.
+/// One statement of a query string.
 #[derive(Debug)]
 pub(crate) struct Piece<'t> {
-    /// With the comments before it.
+    /// The statement's SQL, including the comments before it.
     pub(crate) text: &'t str,
-    /// Without blanks and comments, and with one kind of quoted text.
+    /// The tokens, without whitespace and comments. All string literals are converted to the
+    /// single-quoted form.
     pub(crate) tokens: Vec<Token>,
 }
 
@@ -34,7 +36,7 @@ pub(crate) fn syntax_error(error: ParserError) -> DataFusionError {
     }
 }
 
-/// The statements of a text. One alone has all of it.
+/// Splits a query string into statements. If there is only one, its `text` is the whole string.
 pub(crate) fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
     let all = Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location()
@@ -68,7 +70,7 @@ pub(crate) fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
     Ok(pieces)
 }
 
-/// Where each letter is, in bytes and as tokens say it.
+/// Yields the byte offset and the tokenizer's line and column for each character.
 fn places(text: &str) -> impl Iterator<Item = (usize, Location)> {
     text.char_indices().scan(Location::new(1, 1), |next, (at, letter)| {
         let behind = if letter == '\n' {
@@ -93,7 +95,7 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
             &[Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::ALL, Keyword::FOR],
         );
     match (token, tokens.last_mut()) {
-        // A text goes on in the next line.
+        // A string literal continues on the next line.
         (Token::SingleQuotedString(rest), Some(Token::SingleQuotedString(text))) if is_new_line => {
             text.push_str(&rest)
         }
@@ -116,14 +118,15 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
         {
             tokens.extend(words("IS NULL"));
         }
-        // The parser knows no `trim(LEADING FROM x)`.
+        // The parser does not support `trim(LEADING FROM x)`.
         (Token::Word(word), Some(Token::Word(side)))
             if word.keyword == Keyword::FROM
                 && [Keyword::LEADING, Keyword::TRAILING, Keyword::BOTH].contains(&side.keyword) =>
         {
             tokens.extend([Token::SingleQuotedString(" ".to_owned()), Token::Word(word)]);
         }
-        // `1>-1`: an operator ends in a sign only where it has a letter that none of the standard's has.
+        // `1>-1`: an operator can end in `+` or `-` only if it contains a character that no
+        // SQL-standard operator has.
         (Token::CustomBinaryOperator(all), _) if all.bytes().all(|it| b"<>=*/+-".contains(&it)) => {
             let (operator, signs) = all.split_at(all.trim_end_matches(['+', '-']).len());
             let operator = Tokenizer::new(&PostgreSqlDialect {}, operator).tokenize();
@@ -138,13 +141,13 @@ fn add(token: Token, tokens: &mut Vec<Token>, is_new_line: bool) {
     }
 }
 
-/// A text that is one query.
+/// Parses a string that holds exactly one query.
 pub(crate) fn query(text: &str) -> Result<Query> {
     let mut pieces = pieces(text)?;
     let one = pieces
         .pop()
         .filter(|_| pieces.is_empty())
-        .ok_or_else(|| fault(SYNTAX_ERROR, "one query is expected"))?;
+        .ok_or_else(|| fault(SYNTAX_ERROR, "expected exactly one query"))?;
     let grammar = Grammar::default();
     let mut parser = grammar.parser(one.tokens);
     let query = parser.parse_query().map_err(syntax_error)?;

@@ -1,5 +1,7 @@
-//! Texts and values of records are erased by an order that the lake signs. Chains and trees are made of their digests, so every proof holds; the
-//! order is what tells an erasure from tampering (L2).
+//! Erases statement text and bind values from records, under an order that the lake signs.
+//!
+//! Hash chains and Merkle trees cover only their digests, so every proof still holds. The order
+//! distinguishes an erasure from tampering (L2).
 
 mod rewrite;
 
@@ -12,25 +14,25 @@ use writ_model::{EnvironmentName, PrincipalId, StatementId, Timestamp};
 
 pub use rewrite::{Eraser, Tally};
 
-/// What is signed of an order begins so; keeps the signature from standing for anything else.
+/// The domain-separation prefix of a signed order.
 const CONTEXT: &[u8] = b"writ erasure v1\n";
 
-/// Which statements, and which questions to the lake: those of which all is true that is said here.
+/// Selects the statements and lake queries to erase. A record must match every field that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
-    /// They are of this principal, or of one that acted for it.
+    /// Matches this principal, and any principal that acted on its behalf.
     pub principal: Option<PrincipalId>,
-    /// They went to this environment.
+    /// Matches statements sent to this environment.
     pub environment: Option<EnvironmentName>,
-    /// It is this one.
+    /// Matches the statement with this id.
     pub statement: Option<StatementId>,
-    /// They are from before this time.
+    /// Matches records from before this time.
     pub before: Option<Timestamp>,
 }
 
 impl Selection {
-    /// Whether a record is one of them.
+    /// Returns true if the record is selected.
     pub(crate) fn has(&self, record: &Record) -> bool {
         let (principal, on_behalf_of, environment, statement) = match &record.body {
             Body::Intent(intent) => {
@@ -47,29 +49,29 @@ impl Selection {
     }
 }
 
-/// That texts and values are to go.
+/// An order to erase statement text and bind values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Order {
-    /// Which lake.
+    /// The lake's id.
     pub(crate) lake: String,
-    /// How many records it had then: the order is about none that came later.
+    /// The lake's record count when the order was made. The order covers no later record.
     pub(crate) records: u64,
     pub(crate) of: Selection,
-    /// How many of them had texts or values then.
+    /// The number of selected records that had text or values to erase at that time.
     pub(crate) found: u64,
     pub(crate) reason: String,
     pub(crate) at: Timestamp,
 }
 
 impl Order {
-    /// Whether it is about this record, number `index` of the lake.
+    /// Returns true if the order covers this record, which is at lake index `index`.
     pub(crate) fn covers(&self, index: u64, record: &Record) -> bool {
         index < self.records && self.of.has(record)
     }
 
     fn bytes(&self) -> Vec<u8> {
-        // It is made of texts and numbers alone: there is nothing that JSON cannot say.
+        // Serializing strings and numbers cannot fail.
         [CONTEXT, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
 
@@ -93,7 +95,7 @@ impl fmt::Display for Order {
     }
 }
 
-/// An order with its signature, by the lake's checkpoint key and in hexadecimal.
+/// An order and its hexadecimal signature by the lake's checkpoint key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Erasure {
@@ -102,13 +104,13 @@ pub(crate) struct Erasure {
 }
 
 impl Erasure {
-    /// Whether one of these keys has signed it.
+    /// Returns true if one of `keys` signed the order.
     pub(crate) fn is_by(&self, keys: &[PublicKey]) -> bool {
         let (bytes, signature) = (self.order.bytes(), hex::decode(&self.signature));
         signature.is_ok_and(|signature| keys.iter().any(|key| key.verifies(&bytes, &signature)))
     }
 
-    /// As the table's log has it.
+    /// Returns the JSON that the table's log stores.
     pub(crate) fn to_json(&self) -> Value {
         serde_json::to_value(self).unwrap_or_default()
     }

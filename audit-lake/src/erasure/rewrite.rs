@@ -1,5 +1,7 @@
-//! Writes the files of a stopped lake again, without some texts. What was derived goes first and each file is a commit of its own: wherever
-//! this is interrupted the lake is intact, and the same order again does the rest.
+//! Rewrites the files of a stopped lake without the erased text.
+//!
+//! Derived tables are cut first, and each file is a separate commit. An interruption therefore
+//! leaves the lake intact, and repeating the order finishes the job.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -20,27 +22,29 @@ use crate::table::{self, Change, file_error};
 use crate::verify::Progress;
 use crate::{columns, data_files, derived};
 
-/// What a lake has of the selected records.
+/// Counts of the selected records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Records whose texts and values can go.
+    /// Records whose text and values can be erased.
     pub erasable: u64,
-    /// Those of earlier versions, whose hashes are over the texts themselves: these go by retention alone.
+    /// Records of earlier versions, whose hashes cover the text itself. Only retention can remove
+    /// them.
     pub earlier: u64,
-    /// Those that waited for an approval: the request quotes the text too, and is an event of the control plane, which stays.
+    /// Records that waited for an approval. The approval request also quotes the text, and stays
+    /// because it is a control-plane event.
     pub approvals: u64,
 }
 
-/// A stopped lake, and what of it is to be erased.
+/// A prepared erasure on a stopped lake.
 #[derive(Debug)]
 pub struct Eraser {
     held: Held,
     of: Selection,
     now: Timestamp,
     tally: Tally,
-    /// The files that have any of it.
+    /// The files that contain erasable records.
     files: Vec<Listed>,
-    /// The lake index from which on the derived tables have any of it.
+    /// The first lake index at which the derived tables contain erasable text.
     first: Option<u64>,
 }
 
@@ -54,7 +58,7 @@ struct Stored<'a> {
 }
 
 fn damaged(what: &str) -> StoreError {
-    StoreError::State(format!("{what}: nothing more is erased; run `writ audit verify`"))
+    StoreError::State(format!("{what}: erasure stopped; run `writ audit verify`"))
 }
 
 fn rows(part: &RecordBatch) -> impl Iterator<Item = Result<Stored<'_>, StoreError>> {
@@ -76,7 +80,7 @@ fn rows(part: &RecordBatch) -> impl Iterator<Item = Result<Stored<'_>, StoreErro
 }
 
 impl Eraser {
-    /// Opens the lake, which no other process may have, and looks for these records. Nothing is erased yet.
+    /// Opens the lake exclusively and finds the selected records. Erases nothing yet.
     pub async fn find(
         config: &StorageConfig,
         (of, now): (Selection, Timestamp),
@@ -89,12 +93,12 @@ impl Eraser {
         if !config.directory.join(table::DIRECTORY).is_dir() {
             return refused(format!("{} holds no lake", config.directory.display()));
         }
-        // The lake could not read what another user writes there.
+        // The lake could not read files that another user writes.
         let owner =
             std::fs::metadata(&config.directory).map_err(file_error(&config.directory))?.uid();
         if owner != rustix::process::geteuid().as_raw() {
             return refused(format!(
-                "the lake's files are those of user {owner}; do it as that user"
+                "the lake's files are owned by user {owner}; run the command as that user"
             ));
         }
         let held = Held::open(config, now).await?;
@@ -104,7 +108,7 @@ impl Eraser {
         Ok(eraser)
     }
 
-    /// What was found.
+    /// Returns the counts of the records found.
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.tally
@@ -112,7 +116,8 @@ impl Eraser {
 
     fn look(&mut self, progress: Progress<'_>) -> Result<(), StoreError> {
         let Held { opened, directory, key, .. } = &self.held;
-        // Whatever options this command has: a hold ends in the record before anything is erased.
+        // Regardless of this command's options, a legal hold must be recorded as lifted before
+        // anything is erased.
         let mut hold = None;
         for listed in opened.table.listed() {
             let before = self.tally.erasable;
@@ -142,7 +147,8 @@ impl Eraser {
         if let Some(hold) = hold {
             return Err(StoreError::NotErased(until_lifted(&hold)));
         }
-        // What was running when older records went by rule is in the derived tables alone.
+        // Statements that were running when retention deleted older records exist only in the
+        // derived tables.
         for part in derived::open_at_begin(directory, key.public())? {
             for row in rows(&part) {
                 let Stored { bytes, record, .. } = row?;
@@ -155,7 +161,8 @@ impl Eraser {
         Ok(())
     }
 
-    /// Erases what was found, on the disk and in the bucket. `reason` is kept for auditors.
+    /// Erases the records' text and values, on disk and in the bucket. `reason` is stored for
+    /// auditors.
     pub fn erase(self, reason: &str, progress: Progress<'_>) -> Result<(), StoreError> {
         let Self { held, of, now, files, first, tally } = self;
         let Held { directory, key, mirror, opened, checkpoint, lock: _lock } = held;
@@ -167,7 +174,7 @@ impl Eraser {
                 .sign(&key);
         derived::cut(&directory, first, &key)?;
         for Listed { file, sha256: committed } in files {
-            // Written again, a file that was tampered with would be one of the lake's own.
+            // Rewriting a tampered file would make it look authentic.
             let path = table.directory().join(&file.path);
             if sha256(&std::fs::read(&path).map_err(file_error(&path))?) != committed {
                 return Err(damaged(&format!("{} was altered", file.path)));
@@ -187,7 +194,8 @@ impl Eraser {
     }
 }
 
-/// The same records, without what the order is about. All columns are made of the bytes that are left.
+/// Returns the same records without the text that the order covers. All columns are rebuilt from
+/// the remaining bytes.
 fn without(part: &RecordBatch, order: &Order) -> Result<RecordBatch, StoreError> {
     let again = |row: Result<Stored<'_>, StoreError>| {
         let Stored { index, bytes, chain, received_at, record } = row?;

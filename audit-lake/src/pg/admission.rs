@@ -1,5 +1,7 @@
-//! Who may take part of the port: connections that have not logged in take no session's place and give way to
-//! newer ones; sessions are counted by who is responsible for them.
+//! Admission control for the SQL port.
+//!
+//! Unauthenticated connections take no session slot and are evicted by newer ones. Sessions are
+//! counted per responsible person.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,41 +13,43 @@ use writ_model::sqlstate::SqlState;
 
 use super::wire::Refusal;
 
-/// How many connections may be on their way to a login; one more ends the oldest.
+/// The maximum number of connections that have not logged in yet. One more evicts the oldest.
 pub const LOGINS_MAX: usize = 256;
-/// How many sessions auditors have at once, all together; everybody else has as many of their own.
+/// The maximum number of concurrent auditor sessions. All other users share a separate limit of the
+/// same size.
 pub const SESSIONS_MAX: usize = 128;
-/// How many sessions one person has at once, with those of their agents.
+/// The maximum number of concurrent sessions for one person, including their agents' sessions.
 pub const SESSIONS_PER_PERSON_MAX: usize = 32;
-/// The last so many places are for those who have fewer than [`FEW_SESSIONS`]: some dashboards must not keep everybody else out.
+/// The number of slots reserved for people with fewer than [`FEW_SESSIONS`], so that a few
+/// dashboards cannot lock everyone else out.
 const SESSIONS_RESERVED: usize = 32;
-/// What a tool needs: one for its catalog and one for questions.
+/// The number of sessions that a client tool needs: one for the catalog and one for queries.
 const FEW_SESSIONS: usize = 2;
 
-/// Too many connections, as PostgreSQL says it.
+/// PostgreSQL's SQLSTATE `too_many_connections`.
 const TOO_MANY: SqlState = SqlState("53300");
 
-/// What is open on the port.
+/// Tracks the pending logins and open sessions on the port.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     logins: Mutex<Logins>,
-    /// By whether they are auditors', and who is responsible.
+    /// Session counts, keyed by (is an auditor, responsible person).
     sessions: Mutex<HashMap<(bool, PrincipalId), usize>>,
 }
 
 #[derive(Debug, Default)]
 struct Logins {
-    /// By number, so the oldest is the first.
+    /// Pending logins by sequence number, oldest first.
     under_way: BTreeMap<u64, CancellationToken>,
     last: u64,
 }
 
-/// A connection on its way to a login.
+/// A connection that has not logged in yet.
 #[derive(Debug)]
 pub(super) struct Login {
     admission: Arc<Admission>,
     number: u64,
-    /// Cancelled when a newer connection needs the place.
+    /// Cancelled when a newer connection evicts this one.
     pub(super) given_up: CancellationToken,
 }
 
@@ -55,7 +59,7 @@ impl Drop for Login {
     }
 }
 
-/// A session's place.
+/// A session's slot, which is released on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     admission: Arc<Admission>,
@@ -75,7 +79,8 @@ impl Drop for Place {
 }
 
 impl Admission {
-    /// Lets a connection try to log in. Whoever says nothing is the first to go, so silence keeps nobody out.
+    /// Admits a connection to the login phase. At the limit, the oldest pending login is evicted,
+    /// so idle connections cannot lock anyone out.
     pub(super) fn login(self: &Arc<Self>) -> Login {
         let given_up = CancellationToken::new();
         let mut logins = self.logins.lock();
@@ -90,12 +95,12 @@ impl Admission {
         Login { admission: Arc::clone(self), number, given_up }
     }
 
-    /// How many places are taken.
+    /// Returns the number of open sessions.
     pub(super) fn sessions(&self) -> usize {
         self.sessions.lock().values().sum()
     }
 
-    /// A place for a session that `person` is responsible for.
+    /// Reserves a slot for a session that `person` is responsible for.
     pub(super) fn session(
         self: &Arc<Self>,
         person: &PrincipalId,

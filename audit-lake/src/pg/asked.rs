@@ -1,5 +1,7 @@
-//! What a session asks the lake. The session itself says it, before any answer and by what it has planned; the way to the client keeps
-//! back all that comes after it until it is recorded.
+//! Reports the queries that a session runs on the lake, so that they can be audited.
+//!
+//! The session reports a query, based on its plan, before it sends any result. The relay withholds
+//! everything after the report until the query is recorded.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,11 +20,12 @@ use writ_audit::{BindValue, BindValues};
 
 use crate::asking::Asking;
 
-/// Whoever asks the same again and again is recorded so often.
+/// The interval after which an identical query is recorded again.
 const AGAIN_AFTER: Duration = Duration::from_secs(3_600);
-/// How many questions are known as asked already.
+/// The maximum number of recorded queries that a session remembers for deduplication.
 const KNOWN_MAX: usize = 4_096;
-/// Whoever follows the record asks for what comes after this column's last value.
+/// The column by which a client tails the audit log: it asks for rows after the last value it has
+/// seen.
 const PLACE: &str = "lake_index";
 
 /// The value of a parameter.
@@ -30,25 +33,26 @@ const PLACE: &str = "lake_index";
 enum Bound {
     Null,
     Text(String),
-    /// In hexadecimal.
+    /// Binary data, hex-encoded.
     Binary(String),
 }
 
-/// A question, and the values of its parameters, as a session says them.
+/// A query and its parameter values, as a session reports them for auditing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Asked {
     text: String,
-    /// The zone that the session has set; empty: UTC. What times say depends on it.
+    /// The session's time zone, which affects the meaning of times. Empty means UTC.
     zone: String,
-    /// Those that it reads, each with its value: they can say what it is about.
+    /// The settings that the query reads, with their values. They can determine which data it
+    /// selects.
     settings: Vec<(String, String)>,
     binds: Vec<Bound>,
-    /// Where it asks for what comes after a place.
+    /// Set if the query tails the audit log.
     #[serde(skip)]
     following: Option<Following>,
 }
 
-/// What a question is without its place, as a digest, and that place.
+/// A query that tails the audit log: a digest of the query without its position, and the position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Following([u8; 32], i64);
 
@@ -72,12 +76,12 @@ impl Asked {
         }
     }
 
-    /// It was planned, and reads these.
+    /// Adds what planning found: the settings that the query reads, and its tail position.
     pub(super) fn reads(&mut self, settings: Vec<(String, String)>, following: Option<Following>) {
         (self.settings, self.following) = (settings, following);
     }
 
-    /// How long it is.
+    /// Returns the size in bytes.
     pub(super) fn bytes(&self) -> usize {
         let length = |bound: &Bound| {
             if let Bound::Text(value) | Bound::Binary(value) = bound { value.len() } else { 0 }
@@ -85,7 +89,8 @@ impl Asked {
         self.text().len() + self.binds.len() + self.binds.iter().map(length).sum::<usize>()
     }
 
-    /// The text as records have it.
+    /// Returns the SQL as it is recorded, preceded by `SET` statements for the time zone and the
+    /// settings that it reads.
     pub(super) fn text(&self) -> String {
         let zone = Some(&self.zone).filter(|zone| !zone.is_empty());
         let zone = zone.map(|zone| format!("SET TIME ZONE '{zone}'; "));
@@ -99,20 +104,22 @@ impl Asked {
         zone.into_iter().chain(self.settings.iter().map(set)).chain([self.text.clone()]).collect()
     }
 
-    /// As a message that no client ever gets.
+    /// Encodes the query as a `NotificationResponse`, which the relay intercepts and never
+    /// forwards.
     fn message(&self) -> PgWireBackendMessage {
         let payload = serde_json::to_string(self).unwrap_or_default();
         let notification = NotificationResponse::new(0, String::new(), payload);
         PgWireBackendMessage::NotificationResponse(notification)
     }
 
-    /// Reads the content of such a message: a number, an empty text, and the question.
+    /// Decodes the body of such a message: a process id, an empty channel name, and the query as
+    /// JSON.
     pub(super) fn read(message: &[u8]) -> Option<Self> {
         let said = message.get(size_of::<i32>()..)?.strip_prefix(b"\0")?.strip_suffix(b"\0")?;
         serde_json::from_slice(said).ok()
     }
 
-    /// The values as records have them.
+    /// Returns the parameter values as they are recorded.
     pub(super) fn binds(&self) -> BindValues {
         if self.binds.is_empty() {
             return BindValues::None;
@@ -126,7 +133,7 @@ impl Asked {
     }
 }
 
-/// What one session asks.
+/// Tracks which of a session's queries must be reported.
 #[derive(Debug)]
 pub(super) struct Questions {
     asking: Arc<Asking>,
@@ -135,9 +142,9 @@ pub(super) struct Questions {
 
 #[derive(Debug, Default)]
 struct State {
-    /// What runs now.
+    /// The statement that is running.
     current: Option<Asked>,
-    /// When each question was asked, and from which place in the lake on.
+    /// The time at which each query was last reported, and its tail position.
     known: HashMap<[u8; 32], (Instant, i64)>,
 }
 
@@ -146,23 +153,24 @@ impl Questions {
         Self { asking, state: Mutex::default() }
     }
 
-    /// A statement begins.
+    /// Marks the start of a statement.
     pub(super) fn begin(&self, asked: Asked) {
         let _of_the_last = self.asking.take();
         self.state.lock().current = Some(asked);
     }
 
-    /// It is over, and all that had to be said of it was.
+    /// Marks the end of a statement, after any report for it has been queued.
     pub(super) fn end(&self) {
         self.state.lock().current = None;
     }
 
-    /// It does.
+    /// Notes that the current statement reads the lake.
     pub(super) fn reads_the_lake(&self) {
         self.asking.set();
     }
 
-    /// What has to be said before the client hears anything: the statement reads the lake, and it was not said yet.
+    /// Returns the report that must precede any output to the client, if the statement reads the
+    /// lake and has not been reported yet.
     pub(super) fn to_say(&self) -> Option<PgWireBackendMessage> {
         if !self.asking.take() {
             return None;
@@ -195,18 +203,22 @@ impl State {
     }
 }
 
-/// `WHERE lake_index > 7 AND …` as `WHERE lake_index > 0 AND …`, and the 7: from a later place on, the same question is about fewer
-/// records. All other numbers count, and this one, too, where `lake_index` may be something else than the place of a record.
+/// Recognizes a query that tails the audit log, so that repeated polls can be deduplicated.
+///
+/// Returns the digest of `WHERE lake_index > 7 AND …` with the 7 replaced by 0, and the position 7.
+/// From a later position, the same query covers fewer records. All other numbers remain part of the
+/// digest. Returns `None` if `lake_index` might be something other than a record's position.
 pub(super) fn following(query: &Query) -> Option<Following> {
     let mut query = Some(query).filter(|query| is_in_order(query))?.clone();
     let SetExpr::Select(select) = query.body.as_mut() else { return None };
     let number = select.selection.as_mut().and_then(place_of)?;
     let place = std::mem::replace(number, "0".to_owned()).parse().ok()?;
-    // As SQL, two texts with quotes in them may be printed alike.
+    // Hash the debug form, because two different strings with quotes in them may print as the same
+    // SQL.
     Some(Following(Sha256::digest(format!("{query:?}")).into(), place))
 }
 
-/// Whether a query reads one table alone, in no other order than that of its records.
+/// Returns true if a query reads a single table and is either unordered or ordered by `lake_index`.
 fn is_in_order(query: &Query) -> bool {
     let SetExpr::Select(select) = query.body.as_ref() else { return false };
     let is_table = |from: &TableWithJoins| {
@@ -219,7 +231,7 @@ fn is_in_order(query: &Query) -> bool {
         && query.order_by.as_ref().is_none_or(is_place)
 }
 
-/// The number of the one condition that says from where on.
+/// Returns the number in the first `lake_index > n` conjunct of `condition`.
 fn place_of(condition: &mut Expr) -> Option<&mut String> {
     let Expr::BinaryOp { left, op, right } = condition else { return None };
     if *op == BinaryOperator::And {

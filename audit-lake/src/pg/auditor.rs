@@ -1,5 +1,5 @@
-//! Who a session is for, as the side that checked it tells the side that runs SQL. It is said before anything that comes
-//! from the client, so no client can say it.
+//! The identity header that the authenticating side sends to the SQL side. It precedes all client
+//! data on the connection, so a client cannot forge it.
 
 use std::io;
 
@@ -9,14 +9,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::Identity;
 use crate::scope::Scope;
 
-/// Who asks; nobody: the connection only asks to cancel what another one runs.
+/// The identity of a session's user. An empty identity marks a connection that only carries a
+/// cancel request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Auditor {
     /// The principal that has logged in.
     pub(crate) principal: String,
-    /// Who is responsible for it: itself, or the person whom an agent acts for.
+    /// The responsible person: the principal itself, or the person that an agent acts for.
     pub(crate) responsible: String,
-    /// What the session shows.
+    /// The data that the session may read.
     pub(crate) scope: Scope,
 }
 
@@ -36,14 +37,14 @@ impl Auditor {
         self.principal.is_empty()
     }
 
-    /// Says it at the begin of a connection.
+    /// Writes the header at the start of a connection.
     pub(super) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let said = serde_json::to_vec(self)?;
         let length = u32::try_from(said.len()).map_err(io::Error::other)?;
         to.write_all(&[length.to_be_bytes().as_slice(), &said].concat()).await
     }
 
-    /// Hears it at the begin of a connection, and takes nothing of what comes after it.
+    /// Reads the header at the start of a connection, without consuming any later bytes.
     pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let mut said = vec![0; from.read_u32().await? as usize];
         from.read_exact(&mut said).await?;

@@ -1,5 +1,5 @@
-//! From a connection to a person: TLS first, then a token as the password. Nothing of a session exists before that,
-//! and no message may be long.
+//! Authenticates a connection: TLS first, then a token as the password. No session state exists
+//! before login, and all messages have small size limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,47 +16,48 @@ use writ_model::sqlstate::{AUTHENTICATION, BAD_PASSWORD, NOT_SUPPORTED, PROTOCOL
 use super::wire::{Refusal, message};
 use super::{AuthError, Identity, PgPorts};
 
-/// The longest packet before the password, in bytes: PostgreSQL's own limit.
+/// The maximum size of a packet before the password, in bytes. This is PostgreSQL's own limit.
 const STARTUP_BYTES_MAX: usize = 10_000;
-/// The longest password message, in bytes: a token and then some.
+/// The maximum size of the password message, in bytes. It fits a token with room to spare.
 const PASSWORD_BYTES_MAX: usize = 16_384;
-/// The length and the code that every packet before the login begins with, in bytes.
+/// The size of the length and code fields that start every pre-login packet, in bytes.
 const PACKET_HEAD_BYTES: usize = 8;
 
-/// The codes of packets that are no start of a session.
+/// The request codes of packets that do not start a session.
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 const CANCEL_REQUEST: u32 = 80_877_102;
-/// The protocol's version in the upper half of a code.
+/// The major protocol version, which is the upper half of the startup code.
 const MAJOR_VERSION: u32 = 3;
-/// The newest minor version that sessions speak. There is no 3.1.
+/// The newest supported minor protocol version. There is no version 3.1.
 const MINOR_VERSION: u32 = 2;
-/// Options of the protocol itself begin with this; none is known here.
+/// The prefix of protocol extension options. None is supported.
 const PROTOCOL_OPTION: &str = "_pq_.";
 
-/// What a connection is for.
+/// The outcome of the login phase.
 pub(super) enum Opened {
-    /// Someone has proven who they are.
+    /// The client has authenticated.
     Session(Box<LoggedIn>),
-    /// A token was refused, which the client has been told.
+    /// The token was refused, and the client has been told.
     Refused(ConnectionRefused),
-    /// A running query is to be cancelled: the whole packet, and where it came over TLS, the connection that has to be closed in order.
+    /// A cancel request: the whole packet and, if it came over TLS, the connection, which must be
+    /// shut down cleanly.
     Cancel(Vec<u8>, Option<Box<TlsStream<TcpStream>>>),
 }
 
 /// A connection whose client has logged in.
 pub(super) struct LoggedIn {
-    /// The client.
+    /// The connection to the client.
     pub(super) client: TlsStream<TcpStream>,
-    /// Who it is.
+    /// The authenticated identity.
     pub(super) identity: Identity,
     /// The start-up packet for the session.
     pub(super) startup: Vec<u8>,
-    /// The name that the client gave itself.
+    /// The client's `application_name`.
     pub(super) application: String,
 }
 
-/// Talks with a client until it has logged in. What is refused is said to the client.
+/// Runs the login handshake. Any refusal is sent to the client.
 pub(super) async fn log_in(
     mut socket: TcpStream,
     peer: SocketAddr,
@@ -74,7 +75,7 @@ pub(super) async fn log_in(
             CANCEL_REQUEST => return Ok(Opened::Cancel(packet.bytes, None)),
             _ => {
                 let text =
-                    "the lake takes tokens only over TLS; connect with sslmode=require or stricter";
+                    "the lake accepts tokens only over TLS; connect with sslmode=require or stricter";
                 return Err(refuse(&mut socket, &Refusal::new(AUTHENTICATION, text), ports).await);
             }
         }
@@ -128,14 +129,14 @@ async fn over_tls(
     }
 }
 
-/// Tells the client why it ends here; the error is for the log.
+/// Sends `refusal` to the client and closes the connection. Returns an error for the log.
 pub(super) async fn refuse(
     client: &mut (impl AsyncWrite + Unpin),
     refusal: &Refusal,
     ports: &PgPorts,
 ) -> io::Error {
     ports.usage.refused.fetch_add(1, Ordering::Relaxed);
-    // It may have gone already; then there is nobody to tell.
+    // The client may already have disconnected.
     let _told = client.write_all(&refusal.message()).await;
     let _closed = client.shutdown().await;
     io::Error::new(io::ErrorKind::PermissionDenied, refusal.text.clone())
@@ -145,10 +146,10 @@ fn broken(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// A packet without a type, as clients send them before a session.
+/// A packet without a type byte, as clients send before a session starts.
 struct Packet {
     code: u32,
-    /// All of it, with its length.
+    /// The whole packet, including its length.
     bytes: Vec<u8>,
 }
 
@@ -178,12 +179,12 @@ async fn password(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<St
     }))
 }
 
-/// What a client wants of its session.
+/// A parsed `StartupMessage`.
 #[derive(Debug, PartialEq, Eq)]
 struct Startup {
     minor: u32,
     parameters: Vec<(String, String)>,
-    /// Options of the protocol that are asked for and not known.
+    /// The requested protocol options that are not supported.
     unknown: Vec<String>,
 }
 
@@ -192,7 +193,7 @@ impl Startup {
         let (major, minor) = (packet.code >> 16, packet.code & 0xffff);
         if major != MAJOR_VERSION {
             let text = format!(
-                "version {major}.{minor} of the protocol is not spoken here; use a client that speaks 3.0"
+                "unsupported frontend protocol {major}.{minor}; use a client that supports protocol 3.0"
             );
             return Err(Refusal::new(NOT_SUPPORTED, text));
         }
@@ -221,7 +222,8 @@ impl Startup {
         (MAJOR_VERSION << 16) | self.minor
     }
 
-    /// What to say where the client asked for more than there is.
+    /// Returns a `NegotiateProtocolVersion` message if the client requested an unsupported version
+    /// or option.
     fn negotiation(&self, packet: &Packet) -> Option<Vec<u8>> {
         if packet.code == self.code() && self.unknown.is_empty() {
             return None;
@@ -235,7 +237,8 @@ impl Startup {
         Some(message(b'v', &body))
     }
 
-    /// The packet that begins the session, with what was agreed on.
+    /// Builds the startup packet for the session, with the negotiated version and without
+    /// unsupported options.
     fn packet(&self) -> Vec<u8> {
         let mut bytes = vec![0; 4];
         bytes.extend(self.code().to_be_bytes());

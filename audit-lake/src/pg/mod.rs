@@ -1,4 +1,5 @@
-//! The auditors' PostgreSQL port: who gets in, and what passes between them and their SQL sessions, which run elsewhere.
+//! The PostgreSQL-protocol port for auditors. It authenticates clients and relays messages between
+//! them and their SQL sessions, which run elsewhere.
 
 mod admission;
 mod asked;
@@ -39,30 +40,31 @@ pub use admission::{LOGINS_MAX, SESSIONS_MAX, SESSIONS_PER_PERSON_MAX};
 pub use relay::MESSAGE_BYTES_MAX;
 pub use session::STATEMENT_MAX;
 
-/// How long a client may take from its connection to its password.
+/// The time limit from connecting to sending the password.
 pub const LOGIN_MAX: Duration = Duration::from_secs(15);
-/// How long a request to cancel may take.
+/// The time limit for handling a cancel request.
 const CANCEL_MAX: Duration = Duration::from_secs(5);
-/// How long connections outlast the lake's stop, to be told of it.
+/// How long connections stay open after shutdown begins, so that clients can be notified.
 const STOP_MAX: Duration = Duration::from_millis(500);
 
-/// Who an auditor has proven to be.
+/// The authenticated identity of an auditor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// What they proved it with.
+    /// The token that the auditor presented.
     pub token: VerifiedToken,
-    /// What they read.
+    /// The data that the auditor may read.
     pub scope: Scope,
 }
 
 impl Identity {
-    /// The principal and everyone it acts for: the session ends with any of them. Whoever is responsible is the last.
+    /// Returns the principal and everyone it acts for, ending with the responsible person. Logging
+    /// out any of them ends the session.
     pub fn involved(&self) -> impl Iterator<Item = &PrincipalId> {
         std::iter::once(self.token.principal()).chain(self.token.actor().chain_ids())
     }
 }
 
-/// Why somebody may not read the lake.
+/// The reason why a client may not read the lake.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// The token is not valid.
@@ -73,7 +75,7 @@ pub enum AuthError {
     NotAllowed(String),
 }
 
-/// Says who may read the lake. The password is a token.
+/// Decides who may read the lake. The password is a token.
 pub trait Authenticator: Send + Sync {
     /// Checks `password` for `user` at `now`.
     fn authenticate(
@@ -83,32 +85,32 @@ pub trait Authenticator: Send + Sync {
         now: Timestamp,
     ) -> Result<Identity, AuthError>;
 
-    /// Whether somebody who has logged in may still read at `now`.
+    /// Checks that a logged-in user may still read at `now`.
     fn still_reads(&self, identity: &Identity, now: Timestamp) -> Result<(), AuthError>;
 }
 
-/// What the server needs beside its listener.
+/// The server's dependencies, other than its listener.
 #[derive(Clone)]
 pub(crate) struct PgPorts {
-    /// Where sessions are.
+    /// Connects to the SQL sessions.
     pub(crate) connector: Arc<Connector>,
-    /// Who may have one.
+    /// Authenticates clients.
     pub(crate) authenticator: Arc<dyn Authenticator>,
-    /// Where it is recorded what they ask.
+    /// Records queries and refused logins.
     pub(crate) recorder: Arc<Recorder>,
-    /// What time it is.
+    /// The source of the current time.
     pub(crate) clock: Clock,
-    /// The certificate; a new one is used from the next connection on.
+    /// The TLS configuration. A new certificate applies from the next connection on.
     pub(crate) tls: watch::Receiver<Arc<rustls::ServerConfig>>,
-    /// Whose sessions end now.
+    /// Announces principals whose sessions must end now.
     pub(crate) end_sessions: broadcast::Sender<PrincipalId>,
     /// Cancelled when the lake stops.
     pub(crate) stop: CancellationToken,
-    /// Who is there, and what is counted.
+    /// Open connections and usage counters.
     pub(crate) usage: Arc<Usage>,
 }
 
-/// How the port is used, for metrics.
+/// Usage of the port, for metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     admission: Arc<Admission>,
@@ -117,23 +119,23 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// Sessions that are open.
+    /// Returns the number of open sessions.
     pub(crate) fn sessions(&self) -> u64 {
         self.admission.sessions() as u64
     }
 
-    /// Questions that were recorded since the start.
+    /// Returns the number of queries recorded since startup.
     pub(crate) fn questions(&self) -> u64 {
         self.questions.load(Ordering::Relaxed)
     }
 
-    /// Connections that were told why they get no session.
+    /// Returns the number of connections that were refused with an error message.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 }
 
-/// Serves auditors until the lake stops, which they are told.
+/// Serves auditors until the lake stops, and then notifies them of the shutdown.
 pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
     let sum_up = async {
         while tokio::time::timeout(refusals::PERIOD, ports.stop.cancelled()).await.is_err() {
@@ -141,7 +143,7 @@ pub(crate) async fn serve(listener: TcpListener, ports: PgPorts) {
         }
     };
     tokio::join!(connections(listener, &ports), sum_up);
-    // What is in the queue by then is committed when the lake closes.
+    // Records that are queued by then are committed when the lake closes.
     let _slow_disk = tokio::time::timeout(STOP_MAX, ports.recorder.sum_up_refusals()).await;
 }
 
@@ -172,7 +174,7 @@ async fn connections(listener: TcpListener, ports: &PgPorts) {
     tasks.wait().await;
 }
 
-/// One connection, from its first byte to its end.
+/// Handles one connection from start to end.
 async fn connection(
     socket: TcpStream,
     peer: SocketAddr,
@@ -181,14 +183,14 @@ async fn connection(
 ) -> io::Result<()> {
     let opened = tokio::select! {
         opened = tokio::time::timeout(LOGIN_MAX, login::log_in(socket, peer, ports)) => opened??,
-        () = login.given_up.cancelled() => return Err(io::Error::other("newer connections took its place")),
+        () = login.given_up.cancelled() => return Err(io::Error::other("evicted before login by newer connections")),
     };
     match opened {
         Opened::Cancel(packet, client) => {
-            // Anybody may send one, so it keeps its place among those who have not logged in.
+            // Cancel requests are unauthenticated, so the connection keeps its pending-login slot.
             let heard = login.given_up.run_until_cancelled(cancel(&packet, ports)).await;
             if let Some(mut client) = client {
-                // libpq takes a connection that is only cut off for a failure.
+                // libpq reports a failure if the connection closes without a TLS shutdown.
                 client.shutdown().await?;
             }
             heard.unwrap_or(Ok(()))
@@ -205,7 +207,8 @@ async fn connection(
     }
 }
 
-/// Passes a request to cancel on to where the session is, and waits until it is heard there.
+/// Forwards a cancel request to every process that hosts sessions, and waits until each has handled
+/// it.
 async fn cancel(packet: &[u8], ports: &PgPorts) -> io::Result<()> {
     let tell = async |way: &Way| {
         let mut session = way.connect().await?;
@@ -235,7 +238,8 @@ async fn session(logged_in: LoggedIn, peer: SocketAddr, ports: &PgPorts) -> io::
     let watcher = Watcher { ports, identity: &identity, peer, application, logouts };
     let mut session = ports.connector.connect(&identity.scope).await?;
     Auditor::of(&identity).write(&mut session).await?;
-    // The relay does not read from a client while its session does not take what was said before.
+    // Watch for a disconnect separately, because the relay stops reading from the client under
+    // backpressure.
     let same = listen::Twin::of(client.get_ref().0)?;
     let refusal = tokio::select! {
         () = same.closed() => None,

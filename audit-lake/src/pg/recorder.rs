@@ -1,8 +1,9 @@
-//! What the lake itself writes down: what auditors ask, who is refused, and for how long records stay. Nobody gets an answer before the record is
-//! committed.
+//! Writes the lake's own audit records: auditors' queries, refused logins and the retention rule.
+//! No result is returned before its query's record is committed.
 //!
-//! Edges know what the lake has acknowledged, and notice where it goes back. Of its own records nobody else knows: so where they end is
-//! kept beside the keys, and whoever takes the newest away leaves a gap (L1).
+//! An edge knows what the lake has acknowledged, and so detects a rollback of its records. Nobody
+//! else knows the lake's own records. The end of their chain is therefore stored next to the keys,
+//! so removing the newest ones leaves a gap (L1).
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -25,22 +26,22 @@ use crate::ingest::{Ingest, IngestPort, Pending, blocking};
 use crate::kept_file;
 use crate::peer::LAKE_PREFIX;
 
-/// The file that says where the lake's own records end.
+/// The file that stores the end of the lake's own record chain.
 const FILE: &str = "own_records.json";
-/// So many bytes of questions one principal has recorded in [`SHARE_LASTS`].
+/// The number of bytes of queries that one principal may have recorded per [`SHARE_LASTS`].
 const SHARE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const SHARE_LASTS: Duration = Duration::from_secs(3_600);
 
-/// What is in the queue, and where the chain is after it.
+/// The queued records, and the chain state after them.
 type Written = Result<(Pending, ChainState), IngestError>;
 
-/// Where the lake's own records end.
+/// The last record in the lake's own chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct End {
     seq: u64,
     /// Its chain hash, in hexadecimal.
     chain: String,
-    /// Whether the lake was stopped in order after it.
+    /// True if the lake shut down cleanly after this record.
     clean: bool,
 }
 
@@ -49,7 +50,7 @@ impl End {
         Self { seq: state.seq, chain: hex::encode(state.chain.0), clean: false }
     }
 
-    /// What is missing in a lake that is at `state`.
+    /// Returns the range of records that are missing if the lake's chain is at `state`.
     fn lost_in(&self, state: ChainState) -> Option<Gap> {
         let other = state.seq == self.seq && hex::encode(state.chain.0) != self.chain;
         let first = if other { state.seq } else { state.seq + 1 };
@@ -63,26 +64,26 @@ impl End {
     }
 }
 
-/// Keeps where the lake's own records end.
+/// Persists the end of the lake's own record chain.
 #[derive(Debug)]
 pub(crate) struct Ends {
     file: PathBuf,
-    /// What the file says.
+    /// The current contents of the file.
     last: Lock<End>,
 }
 
 impl Ends {
-    /// In this directory, which only the lake writes.
+    /// Loads the file from the directory `private`, which only the lake writes.
     pub(crate) fn read(private: &Path) -> Arc<Self> {
         let file = private.join(FILE);
         let last = std::fs::read(&file).ok();
         let last = last.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        // The first one begins after nothing.
+        // A first start counts as following a clean shutdown.
         let last = Lock::new(last.unwrap_or(End { clean: true, ..End::default() }));
         Arc::new(Self { file, last })
     }
 
-    /// The lake has stopped in order.
+    /// Marks a clean shutdown.
     pub(crate) fn finish(&self) {
         let last = self.last.lock().clone();
         self.keep(End { clean: true, ..last });
@@ -90,38 +91,38 @@ impl Ends {
 
     fn keep(&self, end: End) {
         let mut last = self.last.lock();
-        // Others may have come after it, and are committed, too.
+        // Later records may have been committed already.
         if end.seq < last.seq {
             return;
         }
         let kept = serde_json::to_vec(&end).unwrap_or_default();
         if let Err(error) = kept_file::replace(&self.file, &kept) {
-            tracing::warn!(%error, path = %self.file.display(), "where the lake's own records end cannot be kept");
+            tracing::warn!(%error, path = %self.file.display(), "could not save the end of the lake's own record chain");
         }
         *last = end;
     }
 }
 
-/// Writes what was asked.
+/// Writes the lake's own audit records.
 pub(crate) struct Recorder {
     ingest: Ingest,
     source: String,
     clock: Clock,
     rule: RetentionRule,
-    /// Where its chain is; `None`: it has to be asked for.
+    /// The current chain state, or `None` if it must be fetched from ingestion.
     head: Mutex<Option<ChainState>>,
-    /// Where the last process left it, as far as this machine knows.
+    /// The end of the chain when the previous process stopped, as far as this machine knows.
     left: End,
-    /// Where it was when this one began.
+    /// The chain's sequence number when this process started.
     began: OnceLock<u64>,
     ends: Arc<Ends>,
-    /// Since when each asks, and how many bytes that were.
+    /// For each principal, the start of its quota period and the bytes used in it.
     shares: Lock<HashMap<PrincipalId, (Instant, usize)>>,
     refusals: Lock<Refusals>,
 }
 
 impl Recorder {
-    /// For the lake of this name.
+    /// Creates the recorder for the lake named `lake`.
     pub(crate) fn new(
         ingest: Ingest,
         (lake, ends): (&str, &Arc<Ends>),
@@ -144,18 +145,18 @@ impl Recorder {
         })
     }
 
-    /// Writes down that the lake runs, and for how long it keeps records. What comes in afterwards stands behind it; the rest is to be
-    /// waited for.
+    /// Queues the records of the lake's start and of its retention rule, ahead of anything ingested
+    /// later. The returned future waits for their commit.
     pub(crate) async fn begin(self: &Arc<Self>) -> impl Future<Output = ()> + Send + 'static {
         let (recorder, written) = (Arc::clone(self), self.put(None).await);
         async move {
             if let Err(error) = recorder.settle(written).await {
-                tracing::warn!(%error, "for how long records stay is recorded with the next question");
+                tracing::warn!(%error, "could not record the retention rule; will retry with the next query");
             }
         }
     }
 
-    /// Whether `id` may have a question of so many bytes recorded.
+    /// Charges `bytes` to the quota of `id`. Returns false if the quota is exceeded.
     pub(super) fn has_room(&self, id: &PrincipalId, bytes: usize) -> bool {
         let mut shares = self.shares.lock();
         shares.retain(|_, (since, _)| since.elapsed() < SHARE_LASTS);
@@ -164,19 +165,19 @@ impl Recorder {
         *used <= SHARE_BYTES_MAX
     }
 
-    /// Records a question. It is committed afterwards, and the lake can't lose it unnoticed.
+    /// Records a query. On success the record is committed, and its loss would be detected.
     pub(super) async fn write(&self, question: Question) -> Result<(), IngestError> {
         let written = self.put(Some(Body::Question(question))).await;
         self.settle(written).await
     }
 
-    /// Records a login that was refused, or counts it.
+    /// Records a refused login, or only counts it if the rate limit is reached.
     pub(super) async fn refused(&self, refused: ConnectionRefused) {
         let recorded = self.refusals.lock().count(refused);
         self.write_refused(recorded).await;
     }
 
-    /// Records how many were only counted, and begins another period.
+    /// Records the number of refused logins that were only counted, and starts a new period.
     pub(super) async fn sum_up_refusals(&self) {
         let rest = std::mem::take(&mut *self.refusals.lock()).rest();
         self.write_refused(rest).await;
@@ -192,7 +193,7 @@ impl Recorder {
         }
     }
 
-    /// Waits until what was written is committed.
+    /// Waits until the queued records are committed.
     async fn settle(&self, written: Written) -> Result<(), IngestError> {
         let committed = async {
             let (pending, state) = written?;
@@ -201,12 +202,13 @@ impl Recorder {
         };
         match committed.await {
             Ok(state) => {
-                // These threads hear the edges too.
+                // Do not block the runtime, whose threads also serve the edges.
                 blocking(|| self.ends.keep(End::of(state)));
                 Ok(())
             }
             Err(error) => {
-                // What was not committed takes all after it with it: the next question begins where the lake is.
+                // A failed commit also fails all later records, so the next write resumes from the
+                // lake's state.
                 *self.head.lock().await = None;
                 Err(error)
             }
@@ -227,27 +229,28 @@ impl Recorder {
         bodies.extend(body);
         let at = (self.clock)();
         let framed = bodies.into_iter().map(|body| self.frame(&mut state, at, body)).collect();
-        // Only what is in the queue counts.
+        // Advance the head only once the records are queued.
         *head = None;
         let pending = self.ingest.submit_soon(&self.source, framed).await?;
         *head = Some(state);
         Ok((pending, state))
     }
 
-    /// What comes first where its chain is at `state`: nothing, once the lake has heard that this process runs.
+    /// Returns the startup records to write if the chain is at `state`. Empty once this process's
+    /// start has been recorded.
     fn opening(&self, state: ChainState) -> Vec<Body> {
         if state.seq > *self.began.get_or_init(|| state.seq) {
             return Vec::new();
         }
         let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
-        // What went on on another machine is not known to have ended in order.
+        // A chain that was written on another machine is not known to have ended cleanly.
         let clean = self.left.clean && (self.left.seq > 0 || state.seq == 0);
         let mut bodies = vec![Body::SourceStarted(SourceStarted { version, environment, clean })];
         let mut end = self.ends.last.lock();
         if let Some(gap) = end.lost_in(state) {
-            tracing::error!(%gap, "the lake's tables lack what it had recorded itself");
+            tracing::error!(%gap, "some of the lake's own records are missing from its tables");
             bodies.push(Body::Gap(gap));
-            // It goes on from there.
+            // Continue the chain from the lake's state.
             *end = End::of(state);
         }
         bodies.push(Body::Retention(self.rule.clone()));

@@ -1,27 +1,30 @@
-//! Which refused logins are recorded. Anybody on the network can make one, and nobody may fill the lake with them.
+//! Rate-limits the recording of refused logins. Anyone on the network can cause one, and must not
+//! be able to fill the lake with them.
 
 use std::time::Duration;
 
 use writ_audit::ConnectionRefused;
 
-/// So many are recorded in a [`PERIOD`], and at its end the last one, with the number of the others.
+/// The number of refusals recorded per [`PERIOD`]. Of the rest, only the last is recorded, with
+/// their count, when the period ends.
 const RECORDED_MAX: u64 = 60;
 pub(super) const PERIOD: Duration = Duration::from_secs(60);
-/// So much stays of a name that a client gives, in bytes: what PostgreSQL keeps, and less than any token.
+/// The length to which client-supplied names are truncated, in bytes. It is PostgreSQL's limit, and
+/// shorter than any token.
 pub(super) const NAME_BYTES_MAX: usize = 63;
-/// And of the reason, which may quote the client.
+/// The length to which the reason is truncated, in bytes. The reason may quote the client.
 const REASON_BYTES_MAX: usize = 256;
 
-/// Those of one period.
+/// The refused logins of one period.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     count: u64,
-    /// Of those that are not recorded.
+    /// The latest refusal that was not recorded.
     last: Option<ConnectionRefused>,
 }
 
 impl Refusals {
-    /// What is to be recorded of one more.
+    /// Counts a refusal. Returns it, truncated, if it should be recorded.
     pub(super) fn count(&mut self, mut refused: ConnectionRefused) -> Option<ConnectionRefused> {
         let ConnectionRefused { user, database, reason, .. } = &mut refused;
         for (text, most) in
@@ -34,7 +37,8 @@ impl Refusals {
         self.last.take_if(|_| self.count <= RECORDED_MAX)
     }
 
-    /// What is to be recorded at the end of the period. The number stands first, where no client can put one.
+    /// Returns the summary to record at the end of the period. The count starts the reason, where a
+    /// client cannot forge it.
     pub(super) fn rest(self) -> Option<ConnectionRefused> {
         let last = self.last?;
         let reason =

@@ -1,5 +1,7 @@
-//! What passes between an auditor's client and their session, from the login to the end. The right to read is asked
-//! for again whenever one of them says something, and the session ends without it also while both are silent.
+//! Relays messages between an auditor's client and its session after login.
+//!
+//! Authorization is checked again whenever either side sends data. Losing it also ends an idle
+//! session.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,42 +13,48 @@ use writ_model::sqlstate::{CANNOT_CONNECT_NOW, CONNECTION_FAILURE, TOO_LARGE};
 
 use super::wire::{ERROR, Frames, Refusal, Said, TERMINATE};
 
-/// How much is passed on at once, in bytes.
+/// The size of the relay's buffer, in bytes.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The longest message of a client, in bytes: more than a text or its values may have, so that who sends too much is told in a session that goes on.
+/// The maximum size of a client message, in bytes. It exceeds the limits on SQL and parameter
+/// values, so that exceeding those gives an error without ending the session.
 pub const MESSAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// How long a session may take to begin.
+/// The time limit for a session to start.
 const BEGIN_MAX: Duration = Duration::from_secs(15);
-/// How long a client has to take the last words: one that does not read would keep its place.
+/// The time limit for sending the final error. Without it, a client that does not read would keep
+/// its session slot.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
 
-/// How often a client is knocked at that is not read from. Where it has closed behind bytes that nobody takes, only a write shows that.
+/// The interval at which a client is probed while the relay is not reading from it. If it has
+/// closed with data still unread, only a write reveals that.
 const KNOCK_EVERY: Duration = Duration::from_millis(200);
-/// A `ParameterStatus`, which may come between any two messages, of what never changes.
+/// The probe: a `ParameterStatus`, which is valid between any two messages, for a setting that
+/// never changes.
 const KNOCK: &[u8] = b"S\0\0\0\x19server_encoding\0UTF8\0";
 
-/// What the way to a session tells the way back.
+/// State that the client-to-session direction shares with the opposite direction.
 #[derive(Debug, Default)]
 struct Signs {
-    /// The client has said its last.
+    /// True if the client has sent `Terminate`.
     goodbye: AtomicBool,
-    /// Its session has not taken all that it said.
+    /// True while the session has not accepted all of the client's data.
     is_held_up: AtomicBool,
 }
 
-/// Who watches over what passes.
+/// Authorization and audit hooks for the relay.
 pub(super) trait Watch {
-    /// Whether the client may still ask.
+    /// Checks that the client is still authorized.
     fn may_go_on(&self) -> Result<(), Refusal>;
 
-    /// Returns when the session has to end, whatever passes at that moment.
+    /// Completes when the session must end, regardless of any traffic in flight.
     async fn ended(&self) -> Refusal;
 
-    /// The session says what it was asked: its client hears no more before this returns.
+    /// Handles a query that the session reports. The client receives nothing more until this
+    /// returns.
     async fn asked(&self, question: &[u8]) -> Result<(), Refusal>;
 }
 
-/// Passes everything on until one side ends or `watch` refuses. Returns what was refused; the client was told.
+/// Relays messages until one side closes or `watch` refuses. Returns the refusal, if any, after
+/// trying to send it to the client.
 pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     client: C,
     mut session: UnixStream,
@@ -76,7 +84,7 @@ pub(super) async fn relay<C: AsyncRead + AsyncWrite>(
     Ok(refusal)
 }
 
-/// Begins a session. One that is not there soon is given up.
+/// Starts a session. Fails if it does not respond within [`BEGIN_MAX`].
 async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), Refusal> {
     let begun = async {
         session.write_all(startup).await?;
@@ -85,13 +93,13 @@ async fn begin(session: &mut UnixStream, startup: &[u8]) -> Result<(), Refusal> 
     match tokio::time::timeout(BEGIN_MAX, begun).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) | Err(_) => {
-            let text = "the lake's SQL does not answer just now; try again, and look at the lake's log if that goes on";
+            let text = "the lake's SQL process is not responding; try again, and check the lake's log if the problem persists";
             Err(Refusal::new(CANNOT_CONNECT_NOW, text))
         }
     }
 }
 
-/// Passes on what the client says; `None`: it has gone.
+/// Forwards the client's messages to the session. Returns `None` if the client disconnects.
 async fn ask<C: AsyncRead>(
     from_client: &mut ReadHalf<C>,
     to_session: &mut (impl AsyncWrite + Unpin),
@@ -105,14 +113,15 @@ async fn ask<C: AsyncRead>(
         if bytes.is_empty() {
             return Ok(None);
         }
-        // Also for the rest of a message: a statement that was begun in time may be sent to its end much later.
+        // Check in the middle of a message too: a statement that was started while authorized may
+        // be completed much later.
         if let Err(refusal) = watch.may_go_on() {
             return Ok(Some(refusal));
         }
         let longest = frames.pass(bytes);
         if longest > MESSAGE_BYTES_MAX {
             let text = format!(
-                "a message has {longest} bytes; the lake takes {MESSAGE_BYTES_MAX} at most, so ask in smaller parts"
+                "a message has {longest} bytes, but the maximum is {MESSAGE_BYTES_MAX}; split it into smaller statements"
             );
             return Ok(Some(Refusal::new(TOO_LARGE, text)));
         }
@@ -123,16 +132,17 @@ async fn ask<C: AsyncRead>(
     }
 }
 
-/// What the session says to the client.
+/// The state of the session-to-client direction.
 #[derive(Debug, Default)]
 struct Answers {
     frames: Frames,
-    /// Whether some bytes may be with the client and some not.
+    /// True if a write to the client may be incomplete.
     under_way: bool,
 }
 
 impl Answers {
-    /// Passes on what the session says. It ends only after its client's goodbye or its own error: else its process died.
+    /// Forwards the session's messages to the client. A session closes only after the client's
+    /// `Terminate` or its own error; any other close means that its process died.
     async fn pass<C: AsyncWrite>(
         &mut self,
         from_session: &mut (impl AsyncRead + Unpin),
@@ -149,15 +159,15 @@ impl Answers {
                 }
                 continue;
             };
-            // A process that dies may leave a reset behind.
+            // A process that dies may cause a connection reset.
             let read = read.unwrap_or(0);
             if read == 0 {
                 let in_order = signs.goodbye.load(Ordering::Relaxed) || self.frames.kind() == ERROR;
-                let text = "the lake's SQL ended while it worked for you, perhaps because this statement asks for too \
-                            much; connect again, and ask for less at once";
+                let text = "the lake's SQL process exited unexpectedly, perhaps because this statement needs too many resources; connect again, and query less data at a time";
                 return Ok((!in_order).then(|| Refusal::new(CONNECTION_FAILURE, text)));
             }
-            // What was sent in time may be answered much later: a text has many statements, and a client may read slowly.
+            // Results may come long after the request: a query string can have many statements, and
+            // a client may read slowly.
             if let Err(refusal) = watch.may_go_on() {
                 return Ok(Some(refusal));
             }
@@ -186,7 +196,7 @@ impl Answers {
         Ok(())
     }
 
-    /// Says the last words, where they are not lost in the middle of a message.
+    /// Sends the final error, unless a message is partly written, and closes the connection.
     async fn end<C: AsyncWrite>(
         &self,
         to_client: &mut WriteHalf<C>,

@@ -1,4 +1,5 @@
-//! Watches over one auditor's session: that they may still read, and that nobody hears an answer whose question is not recorded.
+//! Supervises an auditor's session. It checks that the auditor is still authorized, and that no
+//! result is sent before its query is recorded.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -15,31 +16,32 @@ use super::relay::Watch;
 use super::wire::Refusal;
 use super::{Identity, PgPorts};
 
-/// How often the right to read is asked for while nothing passes: it ends with time too, which nobody announces.
+/// The interval at which an idle session's authorization is checked. Authorization also expires
+/// with time, without any notification.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// What the rest of a question's record counts as, in bytes: names, address and hashes.
+/// The bytes charged for the rest of a query's record: names, address and hashes.
 const BESIDE_QUESTION_BYTES: usize = 512;
 
-/// The watch over one session.
+/// The authorization and audit checks for one session.
 pub(super) struct Watcher<'a> {
     pub(super) ports: &'a PgPorts,
     pub(super) identity: &'a Identity,
     pub(super) peer: SocketAddr,
-    /// The name that the client gave itself.
+    /// The client's `application_name`.
     pub(super) application: String,
-    /// Whose sessions an administrator has ended since the login.
+    /// Receives the principals whose sessions an administrator has ended since the login.
     pub(super) logouts: Mutex<broadcast::Receiver<PrincipalId>>,
 }
 
 impl Watcher<'_> {
-    /// Returns when the principal who has logged in, or one it acts for, is to be logged out.
+    /// Completes when the logged-in principal, or one that it acts for, is logged out.
     async fn logged_out(&self) {
         let mut logouts = self.logouts.lock().await;
         loop {
             match logouts.recv().await {
                 Ok(id) if self.identity.involved().any(|involved| *involved == id) => return,
                 Ok(_) => {}
-                // Missed some: it may have been one of them.
+                // Some logouts were missed, and one of them may apply to this session.
                 Err(broadcast::error::RecvError::Lagged(_)) => return,
                 Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
             }
@@ -87,17 +89,17 @@ impl Watch for Watcher<'_> {
     async fn asked(&self, question: &[u8]) -> Result<(), Refusal> {
         let refusal = |why: &str| {
             let text = format!(
-                "what you ask cannot be recorded, so it is not answered: {why}; try again, and look at the lake's log if that goes on"
+                "the query cannot be recorded, so its result is withheld: {why}; try again, and check the lake's log if the problem persists"
             );
             Refusal::new(UNAVAILABLE, text)
         };
-        let asked = Asked::read(question).ok_or_else(|| refusal("it cannot be read"))?;
+        let asked = Asked::read(question).ok_or_else(|| refusal("the query could not be decoded"))?;
         let recorder = &self.ports.recorder;
         if !recorder.has_room(
             &self.identity.token.actor().principal.id,
             question.len() + BESIDE_QUESTION_BYTES,
         ) {
-            let text = "what you asked in the last hour takes too much room in the record; ask shorter questions, or go on in an hour";
+            let text = "your queries in the last hour exceed the size limit for the audit log; send shorter queries, or try again in an hour";
             return Err(Refusal::new(LIMIT_REACHED, text.to_owned()));
         }
         recorder.write(self.question(asked)).await.map_err(|error| refusal(&error.to_string()))?;

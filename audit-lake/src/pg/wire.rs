@@ -1,19 +1,19 @@
-//! The few things of the PostgreSQL protocol that are needed around a session: where messages end, and errors.
+//! The parts of the PostgreSQL wire protocol that the relay needs: message framing and errors.
 
 use writ_model::sqlstate::SqlState;
 
-/// The type of each message, and its length, which counts itself.
+/// The size of a message header: the type byte and the length field.
 const HEAD_BYTES: usize = 5;
-/// What the length counts of the head.
+/// The size of the length field, which the length includes.
 const LENGTH_BYTES: usize = 4;
-/// An ErrorResponse.
+/// The type byte of `ErrorResponse`.
 pub(super) const ERROR: u8 = b'E';
-/// A NotificationResponse, by which a session says what it is asked.
+/// The type byte of `NotificationResponse`, which a session uses to report a query for auditing.
 pub(super) const QUESTION: u8 = b'A';
-/// What a client says last.
+/// The type byte of `Terminate`.
 pub(super) const TERMINATE: u8 = b'X';
 
-/// Why a connection ends, in the words that its client is told.
+/// The error with which a connection is closed, as it is sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) state: SqlState,
@@ -25,13 +25,13 @@ impl Refusal {
         Self { state, text: text.into() }
     }
 
-    /// The ErrorResponse, of severity FATAL.
+    /// Encodes an `ErrorResponse` with severity FATAL.
     pub(super) fn message(&self) -> Vec<u8> {
         let fields = [('S', "FATAL"), ('V', "FATAL"), ('C', self.state.0), ('M', &self.text)];
         let mut body = String::new();
         for (kind, value) in fields {
             body.push(kind);
-            // Only the end of a field may be a zero.
+            // A NUL byte would end the field early.
             body.extend(value.chars().filter(|c| *c != '\0'));
             body.push('\0');
         }
@@ -40,40 +40,41 @@ impl Refusal {
     }
 }
 
-/// A message of this type.
+/// Encodes a message with this type byte and body.
 pub(super) fn message(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len() + LENGTH_BYTES).unwrap_or(u32::MAX);
     [[kind].as_slice(), &length.to_be_bytes(), body].concat()
 }
 
-/// Follows a stream of messages, so that it is known where one ends.
+/// Tracks message boundaries in a byte stream.
 #[derive(Debug, Default)]
 pub(super) struct Frames {
     head: Vec<u8>,
-    /// How much of the current message is still to come, in bytes.
+    /// The number of bytes of the current message that are still to come.
     rest: usize,
     /// The type of the last message that began.
     kind: u8,
-    /// What there is of a question.
+    /// The part of a query report that has been received so far.
     question: Vec<u8>,
 }
 
-/// What a session says.
+/// A piece of a session's output.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Said {
-    /// To its client.
+    /// Bytes to forward to the client.
     Answer(Vec<u8>),
-    /// What its client asks: the content of the message.
+    /// The body of a query report.
     Question(Vec<u8>),
 }
 
 impl Frames {
-    /// Takes note of the next bytes; returns the length of the longest message that begins in them.
+    /// Advances over `bytes`. Returns the length of the longest message that starts in them.
     pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
         self.follow(bytes, |_, _, _| {})
     }
 
-    /// The same; `part` gets the type of each message, its next piece, and whether that is the last one. The first piece is its head.
+    /// Like [`Self::pass`], and calls `part` with the message type, each piece of the message, and
+    /// whether it is the last piece. The first piece is the header.
     fn follow(&mut self, mut bytes: &[u8], mut part: impl FnMut(u8, &[u8], bool)) -> usize {
         let mut longest = 0;
         while !bytes.is_empty() {
@@ -99,7 +100,7 @@ impl Frames {
         longest
     }
 
-    /// The next bytes that a session says, in parts: what is for its client, and the questions between.
+    /// Splits a session's output into bytes for the client and query reports, in order.
     pub(super) fn sift(&mut self, bytes: &[u8]) -> Vec<Said> {
         let (mut said, mut question) = (Vec::new(), std::mem::take(&mut self.question));
         self.follow(bytes, |kind, part, is_last| {
@@ -120,12 +121,12 @@ impl Frames {
         said
     }
 
-    /// Whether the last message is complete.
+    /// Returns true if the stream is at a message boundary.
     pub(super) fn is_between(&self) -> bool {
         self.rest == 0 && self.head.is_empty()
     }
 
-    /// The type of the last message that began; 0: there was none.
+    /// Returns the type of the last message that began, or 0 if there was none.
     pub(super) fn kind(&self) -> u8 {
         self.kind
     }

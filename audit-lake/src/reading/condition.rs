@@ -1,5 +1,5 @@
-//! One of the things that a filter asks of a row, and the cheapest way to its answer: from a row group's footer, once for each value of a
-//! dictionary, or row by row.
+//! One conjunct of a scan's filter, evaluated in the cheapest possible way: from row group
+//! statistics, once per dictionary value, or row by row.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -25,19 +25,19 @@ use super::Turn;
 use super::group::{Group, Unpacked};
 use super::wanted::Wanted;
 
-/// What it takes to look at a row at all, beside the bytes of its columns, in bytes.
+/// The fixed cost of evaluating a row, in bytes, on top of the size of its columns.
 const ROW_BYTES: u64 = 2;
 
-/// An expression that is true or not, over the columns that it names.
+/// A boolean expression over only the columns that it uses.
 #[derive(Debug)]
 struct Term {
     expr: Arc<dyn PhysicalExpr>,
     schema: SchemaRef,
-    /// Their places in the table.
+    /// The indexes of those columns in the table.
     columns: Vec<usize>,
 }
 
-/// What a term says of each value of a dictionary, and then of NULL.
+/// A term's result for each value of a dictionary, followed by its result for NULL.
 #[derive(Debug)]
 struct Verdicts {
     values: ArrayData,
@@ -52,13 +52,14 @@ impl Term {
         Ok(Self { expr: reassign_expr_columns(Arc::clone(expr), &schema)?, schema, columns })
     }
 
-    /// The one column on whose value alone it depends.
+    /// Returns the term's column, if it uses exactly one and is not volatile.
     fn only_column(&self) -> Option<usize> {
         let [column] = self.columns[..] else { return None };
         (!is_volatile(&self.expr)).then_some(column)
     }
 
-    /// For which of so many rows it is true; where `among` is said, it is evaluated for no others.
+    /// Returns a mask of the rows for which the term is true. With `among`, evaluates only those
+    /// rows.
     fn holds(
         &self,
         columns: impl IntoIterator<Item = ArrayRef>,
@@ -85,7 +86,8 @@ impl Term {
         self.schema.fields().iter().map(|field| rows.column(field)).collect()
     }
 
-    /// The same by the values of a dictionary where there is one, and it has no more of them than are worked on at once.
+    /// Like `holds`, but evaluates once per dictionary value if the column has a dictionary of at
+    /// most `at_once` values.
     fn holds_by_values(
         &self,
         rows: &Unpacked,
@@ -111,7 +113,8 @@ impl Term {
         Ok(known.insert(verdicts).of_rows(keys))
     }
 
-    /// Whether it is true of all rows by what the footer says: of the least and the greatest number, and so of all between.
+    /// Returns `Some(true)` if the statistics prove the term for all rows: it is a comparison that
+    /// holds for both the minimum and the maximum.
     fn holds_throughout(&self, group: &Group) -> Option<bool> {
         use Operator::{Gt, GtEq, Lt, LtEq};
         let compared = self.expr.downcast_ref::<BinaryExpr>()?;
@@ -133,7 +136,7 @@ impl Verdicts {
         let keys = rows.keys().values();
         let of_key = |key: &i32| self.holds.get(key.cast_unsigned() as usize) == Some(&true);
         let word = |keys: &[i32]| match keys {
-            // In sorted files most neighbours are the same.
+            // In sorted files, adjacent keys are usually equal.
             [first, rest @ ..] if keys.starts_with(rest) => u64::from(of_key(first)) * u64::MAX,
             _ => keys.iter().rfold(0, |word, key| word << 1 | u64::from(of_key(key))).to_le(),
         };
@@ -146,7 +149,8 @@ impl Verdicts {
         }
     }
 
-    /// What it says of all rows of a group, where that is the same. A dictionary that has values has all of its group.
+    /// Returns the result for the whole row group, if it is the same for all rows. A non-empty
+    /// dictionary holds every value in its row group.
     fn of_all(&self, may_have_nulls: bool) -> Option<bool> {
         let (null, values) = self.holds.split_last()?;
         let first = values.first()?;
@@ -154,26 +158,27 @@ impl Verdicts {
     }
 }
 
-/// What a row has to meet.
+/// A predicate that a row must satisfy.
 #[derive(Debug)]
 pub(super) struct Condition {
     whole: Term,
-    /// One of these is enough.
+    /// The disjuncts of the predicate.
     terms: Vec<Term>,
-    /// How many rows it was asked about, and how many of them it took away.
+    /// The number of rows evaluated. `removed` counts those that were rejected.
     asked: AtomicU64,
     removed: AtomicU64,
 }
 
 impl Condition {
-    /// Of an expression over the columns of `table`.
+    /// Creates a predicate from an expression over the columns of `table`.
     pub(super) fn new(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Self> {
         let terms = split_disjunction(expr).into_iter().map(|term| Term::new(term, table));
         let (whole, terms) = (Term::new(expr, table)?, terms.collect::<Result<_>>()?);
         Ok(Self { whole, terms, asked: AtomicU64::new(2), removed: AtomicU64::new(1) })
     }
 
-    /// What it costs for each row that it takes away, in thousandths of bytes: the least is asked first.
+    /// Returns the estimated cost per rejected row, in thousandths of a byte. The cheapest
+    /// predicate is evaluated first.
     pub(super) fn price(&self, group: &Group) -> u64 {
         let bytes: u64 = self.whole.columns.iter().map(|column| group.bytes(*column)).sum();
         let each = bytes.saturating_mul(1_000) / (group.rows() as u64).max(1) + ROW_BYTES * 1_000;
@@ -181,7 +186,8 @@ impl Condition {
         each.saturating_mul(asked) / removed.max(1)
     }
 
-    /// Those of the rows that meet it. It is evaluated for others too, so an error may be about none of these.
+    /// Returns the `wanted` rows that satisfy the predicate. Other rows are evaluated too, so an
+    /// error may come from an unwanted row.
     pub(super) async fn sift(
         &self,
         (group, file): (&Group, &File),
@@ -228,7 +234,8 @@ impl Condition {
         Ok(wanted.and(&kept.finish()))
     }
 
-    /// The same as it is written, and for these rows alone: an error is the statement's.
+    /// Like `sift`, but evaluates the predicate as written and only on the `wanted` rows. An error
+    /// therefore fails the statement.
     pub(super) async fn sift_strictly(
         &self,
         (group, file): (&Group, &File),

@@ -1,4 +1,4 @@
-//! One row group of a file: what its footer says of it, and its columns for the rows that are wanted.
+//! One Parquet row group: its statistics, and the decoding of its columns for selected rows.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -21,17 +21,17 @@ use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMeta
 use super::pages::Pages;
 use super::wanted::Wanted;
 
-/// A row group of a file of a table. Columns are named by their places in the table.
+/// A row group in one of a table's files. Columns are identified by their index in the table.
 #[derive(Debug, Clone)]
 pub(super) struct Group {
     pub(super) table: SchemaRef,
-    /// How many of the table's columns the file has; the others are NULL.
+    /// The number of the table's columns that the file has. The rest read as NULL.
     pub(super) columns: usize,
     pub(super) footer: Arc<ParquetMetaData>,
     pub(super) number: usize,
 }
 
-/// Some rows of some columns, as they were unpacked.
+/// A decoded batch, with a mask of its wanted rows.
 #[derive(Debug)]
 pub(super) struct Unpacked {
     batch: RecordBatch,
@@ -54,13 +54,13 @@ impl Group {
         usize::try_from(self.said().num_rows()).unwrap_or(0)
     }
 
-    /// `None`: the file has no such column, or it has columns of its own.
+    /// Returns a column's chunk, or `None` if the column is missing from the file or is nested.
     fn chunk(&self, column: usize) -> Option<&ColumnChunkMetaData> {
         let name = std::slice::from_ref(self.table.field(column).name());
         self.said().columns().iter().find(|chunk| chunk.column_path().parts() == name)
     }
 
-    /// What a column takes when it is unpacked.
+    /// Returns a column's uncompressed size, in bytes.
     pub(super) fn bytes(&self, column: usize) -> u64 {
         self.chunk(column).map_or(0, |chunk| chunk.uncompressed_size().unsigned_abs())
     }
@@ -69,14 +69,15 @@ impl Group {
         self.chunk(column).and_then(|chunk| chunk.statistics()?.null_count_opt()) != Some(0)
     }
 
-    /// Whether a column has texts, each of them once, and its rows only say which.
+    /// Returns true if a column holds strings and is entirely dictionary-encoded.
     pub(super) fn is_dictionary(&self, column: usize) -> bool {
         let encodings = self.chunk(column).and_then(|chunk| chunk.page_encoding_stats_mask());
         *self.table.field(column).data_type() == DataType::Utf8
             && encodings.is_some_and(|all| all.is_only(Encoding::RLE_DICTIONARY))
     }
 
-    /// These columns for the rows that are wanted, so many at once; those of `as_keys` stay dictionaries.
+    /// Decodes `columns` for the wanted rows, in batches of `at_once`. The columns in `as_keys`
+    /// stay dictionary-encoded.
     pub(super) fn unpack(
         &self,
         file: &File,
@@ -103,7 +104,8 @@ impl Group {
                     there,
                 ))
                 .with_row_selection(wanted.selection())
-                // The other way unpacks rows that no batch counts, however long they are.
+                // The mask policy decodes skipped rows beyond the batch size, however long they
+                // are.
                 .with_row_selection_policy(RowSelectionPolicy::Selectors)
                 .with_batch_size(at_once)
                 .build()?;
@@ -112,7 +114,7 @@ impl Group {
             let left = flags.len().checked_sub(at).filter(|left| *left > 0)?;
             let next = reader.next().transpose().map_err(Into::into).and_then(|batch| {
                 let batch = batch.filter(|batch| (1..=left).contains(&batch.num_rows()));
-                batch.ok_or_else(|| exec_datafusion_err!("a file has other rows than it says"))
+                batch.ok_or_else(|| exec_datafusion_err!("a file's row count differs from its metadata"))
             });
             let rows = next.as_ref().map_or(left, RecordBatch::num_rows);
             at += rows;

@@ -1,5 +1,8 @@
-//! How the lake itself reads its files. Most questions want few rows, and most of the time goes into unpacking: so a column is unpacked only for
-//! the rows that are still wanted. The engine can do that too, but then holds its thread for a whole row group, and nobody could cancel.
+//! The lake's own Parquet scan, with late materialization.
+//!
+//! Most queries want few rows, and decoding takes most of the time, so each column is decoded only
+//! for the rows that still match. DataFusion can do this too, but it blocks its thread for a whole
+//! row group and so cannot be cancelled.
 
 mod condition;
 mod group;
@@ -45,20 +48,22 @@ use self::condition::Condition;
 use self::part::Part;
 use crate::scan::{Scan, Scanned};
 
-/// How long a thread reads before others get their turn, a request to cancel too.
+/// The time that a scan may run before it yields, which also allows cancellation.
 const TURN_MAX: Duration = Duration::from_millis(10);
-/// A filter is taken to want one of so many rows, as the engine does.
+/// A filter is assumed to keep one row in this many, as in DataFusion.
 const FILTERED_TIMES: usize = 5;
 
-/// What every session begins with that reads the lake's files. Of several `min` and `max` the engine would hint at some alone, and the others
-/// would never see their rows.
+/// Returns the base configuration of every session that reads the lake's files.
+///
+/// It disables dynamic filters for aggregates. With several `min` and `max` calls, DataFusion would
+/// filter for only some of them, and the others would miss rows.
 pub(crate) fn config() -> SessionConfig {
     let mut config = SessionConfig::new().set_str("datafusion.sql_parser.dialect", "PostgreSQL");
     config.options_mut().optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     config
 }
 
-/// How a reader works: on so many rows at once, and for so long.
+/// A reader's batch size, and the time at which it last yielded.
 #[derive(Debug)]
 struct Turn {
     rows: usize,
@@ -78,7 +83,7 @@ impl Turn {
     }
 }
 
-/// What is read. Expressions are over all columns of the table.
+/// The definition of a scan. Its expressions refer to the table's full schema.
 #[derive(Debug)]
 struct Read {
     url: &'static str,
@@ -87,18 +92,18 @@ struct Read {
     is_newest_first: bool,
     columns: Vec<usize>,
     filter: Option<Arc<dyn PhysicalExpr>>,
-    /// The parts of the filter.
+    /// The conjuncts of the filter.
     conditions: Vec<Condition>,
-    /// What it says of footers; made by whoever first needs it.
+    /// The filter as a predicate on row group statistics, built on first use.
     pruning: OnceLock<Option<PruningPredicate>>,
     statistics: Statistics,
 }
 
-/// The rows of some files that a filter wants.
+/// A plan node that reads the rows of some files that match a filter.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadExec {
     read: Arc<Read>,
-    /// What sorts and joins above it have found out so far about rows that they will not need, over the columns that are read.
+    /// Dynamic filters from the sorts and joins above, over the projected columns.
     hints: Vec<Arc<dyn PhysicalExpr>>,
     properties: Arc<PlanProperties>,
 }
@@ -138,12 +143,13 @@ impl ReadExec {
         Ok(Self { read: Arc::new(read), hints: Vec::new(), properties })
     }
 
-    /// The size of its files.
+    /// Returns the total size of the files, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.read.files.iter().map(|file| file.size_bytes).sum()
     }
 
-    /// The hints as they are now, over the table's columns. None takes a NULL away: what that is worth to a join is for the join to say.
+    /// Returns the current dynamic filters, rewritten over the table's columns. They keep all
+    /// NULLs, because only the join knows how to treat those.
     fn hints_now(&self) -> Result<Vec<Arc<dyn PhysicalExpr>>> {
         let in_table = |expr: Arc<dyn PhysicalExpr>| {
             let Some(column) = expr.downcast_ref::<Column>() else {
@@ -206,7 +212,7 @@ impl ExecutionPlan for ReadExec {
         Ok(self)
     }
 
-    /// Who gave the hints begins anew, and what they say is of the run before.
+    /// Drops the dynamic filters, which belong to the previous execution.
     fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
         Ok(Arc::new(Self { hints: Vec::new(), ..Self::clone(&self) }))
     }
@@ -219,7 +225,7 @@ impl ExecutionPlan for ReadExec {
         Ok(Arc::new(self.read.statistics.clone()))
     }
 
-    /// Takes hints, and promises nothing for them.
+    /// Accepts dynamic filters as hints, and reports them as not applied.
     fn handle_child_pushdown_result(
         &self,
         _: FilterPushdownPhase,

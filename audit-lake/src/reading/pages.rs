@@ -1,5 +1,5 @@
-//! A file as the Parquet reader takes it. Its own way makes four calls of the system for a page's header and four for the page, and most pages here
-//! have a few hundred bytes.
+//! A file reader for Parquet that uses positioned reads. The default reader makes four system calls
+//! for each page header and four for each page, and most pages here have only a few hundred bytes.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -10,10 +10,10 @@ use bytes::Bytes;
 use parquet::errors::Result;
 use parquet::file::reader::{ChunkReader, Length};
 
-/// So much is read for a page's header, in bytes; a longer one takes another call.
+/// The read size for a page header, in bytes. A longer header takes another call.
 const HEADER_BYTES: usize = 128;
 
-/// A file, read from a place on.
+/// A file and a read offset.
 pub(super) struct Pages {
     file: Arc<File>,
     at: u64,

@@ -1,4 +1,5 @@
-//! What one core reads of a scan: file after file, and of each row group first what the filter asks about, then the rest for the rows that are left.
+//! Reads one partition of a scan, file by file. In each row group it decodes the filter's columns
+//! first, and then the other columns for the matching rows.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -25,7 +26,7 @@ use crate::scan::Scanned;
 
 type Rows = Box<dyn Iterator<Item = Result<Unpacked>> + Send>;
 
-/// Whether the footer says that no row of a group can meet something.
+/// Returns true if the statistics prove that no row of the group matches.
 fn is_ruled_out(by: Option<&PruningPredicate>, group: &Group) -> bool {
     by.is_some_and(|by| by.prune(group).is_ok_and(|may| may == [false]))
 }
@@ -36,9 +37,9 @@ pub(super) struct Part {
     store: Arc<dyn ObjectStore>,
     turn: Turn,
     files: std::vec::IntoIter<Scanned>,
-    /// What is left of the file that is being read.
+    /// The remaining row groups of the current file.
     groups: VecDeque<(ObjectMeta, Group)>,
-    /// What is left of the row group that is being read.
+    /// The remaining batches of the current row group.
     rows: Rows,
 }
 
@@ -54,7 +55,7 @@ impl Part {
         Ok(Self { scan, context, store, turn, files, groups: VecDeque::new(), rows })
     }
 
-    /// The next rows that the filter wants.
+    /// Returns the next batch of matching rows.
     pub(super) async fn next(&mut self) -> Result<Option<RecordBatch>> {
         loop {
             self.turn.share().await;
@@ -80,7 +81,7 @@ impl Part {
         let Scanned { path, size_bytes: size, columns, .. } = file;
         let (location, last_modified) = (path.into(), Default::default());
         let object = ObjectMeta { location, last_modified, size, e_tag: None, version: None };
-        // Files never change, so what is known of their inside is kept from query to query.
+        // Files are immutable, so their footers are cached across queries.
         let known = self.context.runtime_env().cache_manager.get_file_metadata_cache();
         let footer = DFParquetMetadata::new(&*self.store, &object)
             .with_file_metadata_cache(Some(known))
@@ -103,7 +104,7 @@ impl Part {
         builder.try_build(Arc::clone(by)).ok()
     }
 
-    /// Finds the rows of a group that are wanted, and begins to read them.
+    /// Finds the matching rows of a row group, and starts reading them.
     async fn begin(&mut self, object: &ObjectMeta, group: &Group) -> Result<()> {
         let read = Arc::clone(&self.scan.read);
         let by_filter = read.pruning.get_or_init(|| self.pruning(read.filter.as_ref()?));
@@ -116,7 +117,7 @@ impl Part {
         }
         let GetResultPayload::File(file, _) = self.store.get(&object.location).await?.payload
         else {
-            return exec_err!("{} is no file of this machine", object.location);
+            return exec_err!("{} is not a local file", object.location);
         };
         let hints = hints.iter().map(|hint| Condition::new(hint, &read.table));
         let wanted = self.sift((group, &file), &hints.collect::<Result<Vec<_>>>()?).await?;
@@ -127,7 +128,8 @@ impl Part {
         Ok(())
     }
 
-    /// Conditions are asked by their price. One that fails is asked again after all others: only a row that these want can fail a statement.
+    /// Applies the predicates, cheapest first. One that fails is retried after all others, so that
+    /// only a row that passes those can fail the statement.
     async fn sift(
         &mut self,
         (group, file): (&Group, &File),

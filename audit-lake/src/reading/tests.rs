@@ -1,4 +1,4 @@
-//! However little of a file is unpacked: answers are those of the engine over the same rows in memory.
+//! Checks that the scan returns the same results as DataFusion over the same rows in memory.
 
 use arrow::array::RecordBatch;
 use arrow::util::pretty::pretty_format_batches;
@@ -18,7 +18,8 @@ use crate::visible::Snapshot;
 const FILES: i64 = 3;
 const FILE_ROWS: i64 = 500;
 
-/// Columns that are the same for long, that change with each row, and that are NULL for long or now and then.
+/// Returns a row. Some columns have long runs, some change with each row, and some are NULL in runs
+/// or occasionally.
 fn row(n: i64) -> Row {
     let any = n.wrapping_mul(0x5851_f42d_4c95_7f2d).rotate_left(17).rem_euclid(1_000);
     Row {
@@ -38,7 +39,8 @@ fn row(n: i64) -> Row {
     }
 }
 
-/// The same rows as files with small groups and pages, of which the first is of the first version, and in memory.
+/// Returns two sessions with the same rows: one in files with small row groups and pages, and one
+/// in memory. The first file has column version 1.
 fn both(at_once: usize) -> (TempDir, [SessionContext; 2]) {
     let lake = tempfile::tempdir().expect("a directory");
     std::fs::create_dir(lake.path().join(DIRECTORY)).expect("made");
@@ -87,7 +89,7 @@ async fn answer(session: &SessionContext, sql: &str) -> Result<(usize, String)> 
     Ok((rows.iter().map(RecordBatch::num_rows).sum(), pretty_format_batches(&rows)?.to_string()))
 }
 
-/// Returns how many of the statements have rows.
+/// Compares both sessions on each statement, and returns the number of statements that return rows.
 async fn alike(statements: &[String]) -> usize {
     let mut with_rows = 0;
     for at_once in [7, 2_048] {
@@ -187,7 +189,7 @@ async fn what_footers_rule_out_is_not_unpacked() {
     let (lake, [read, kept]) = both(64);
     let oldest = lake.path().join(DIRECTORY).join("0.parquet");
     let mut bytes = std::fs::read(&oldest).expect("read");
-    // The pages of its first rows, which stand behind four letters.
+    // Corrupt the first pages, which follow the four-byte magic number.
     bytes[4..2_000].fill(0xff);
     std::fs::write(oldest, bytes).expect("written");
     answer(&read, "SELECT * FROM r").await.expect_err("the control");

@@ -1,4 +1,4 @@
-//! Which rows of a row group are still wanted, and which are unpacked for their sake.
+//! Tracks which rows of a row group still match, and which rows must be decoded to read them.
 
 use std::ops::Range;
 
@@ -6,15 +6,15 @@ use arrow::array::BooleanBufferBuilder;
 use arrow::buffer::BooleanBuffer;
 use parquet::arrow::arrow_reader::RowSelection;
 
-/// So many rows between two that are wanted are unpacked with them: to leave them out would take longer.
+/// The longest gap between wanted rows that is decoded anyway, because skipping it would be slower.
 const GAP_ROWS_MAX: usize = 16;
 
-/// The rows of a row group that are unpacked, and which of those are wanted.
+/// The rows of a row group to decode, and which of those are wanted.
 #[derive(Debug, Clone)]
 pub(super) struct Wanted {
-    /// In their order; each begins and ends with a row that is wanted.
+    /// The row ranges to decode, in order. Each starts and ends with a wanted row.
     spans: Vec<Range<usize>>,
-    /// One for each row of the spans.
+    /// One flag per row in `spans`, set if the row is wanted.
     flags: BooleanBuffer,
 }
 
@@ -40,7 +40,7 @@ impl Wanted {
         RowSelection::from_consecutive_ranges(self.spans.iter().cloned(), end)
     }
 
-    /// Those of them that `kept` has too, which has a flag for each row that is unpacked.
+    /// Returns the intersection with `kept`, which has one flag per decoded row.
     pub(super) fn and(&self, kept: &BooleanBuffer) -> Self {
         let (kept, mut at) = (&self.flags & kept, 0);
         let mut spans: Vec<Range<usize>> = Vec::new();

@@ -1,4 +1,5 @@
-//! `to_char` as PostgreSQL has it. The engine's own takes other patterns, and writes PostgreSQL's out as they are.
+//! PostgreSQL's `to_char`. DataFusion's own function uses different patterns, and would output
+//! PostgreSQL's patterns literally.
 
 mod numbers;
 mod times;
@@ -15,7 +16,7 @@ use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility,
 };
 
-/// Writes a time or a number by a pattern.
+/// Formats a date, timestamp or number with a template pattern.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ToChar {
     signature: Signature,
@@ -24,13 +25,13 @@ pub(crate) struct ToChar {
 
 impl ToChar {
     pub(crate) fn new() -> Self {
-        // The engine's own has this alias, and would come back by it.
+        // DataFusion's `to_char` has this alias, and would otherwise remain reachable through it.
         let aliases = ["date_format".to_owned()];
         Self { signature: Signature::any(2, Volatility::Stable), aliases }
     }
 }
 
-/// What is not known is refused: a text that is nearly right is worse than none.
+/// Returns the error for unsupported input. Output that is almost right is worse than an error.
 fn refused(text: String) -> DataFusionError {
     DataFusionError::NotImplemented(text)
 }
@@ -83,7 +84,7 @@ fn write(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray> {
                 Ok(pattern.write(&array_value_to_string(values, at)?))
             })
         }
-        other => Err(refused(format!("to_char of {other}; it writes times and numbers here"))),
+        other => Err(refused(format!("to_char does not support type {other}; it formats only times and numbers"))),
     }
 }
 
@@ -95,7 +96,7 @@ fn write_times(values: &ArrayRef, patterns: &StringArray) -> Result<StringArray>
     })
 }
 
-/// Writes each value by its pattern, which is mostly that of the value before.
+/// Formats each value with its pattern. The parsed pattern is reused while it stays the same.
 fn write_each<'p, P>(
     values: &ArrayRef,
     patterns: &'p StringArray,
@@ -124,7 +125,7 @@ mod tests {
     use super::*;
     use datafusion::prelude::SessionContext;
 
-    /// What PostgreSQL 15 answers, and what this does.
+    /// Checks `to_char` against the output of PostgreSQL 15.
     async fn check(value: &str, cases: &[(&str, &str)]) {
         let context = SessionContext::new();
         context.register_udf(ToChar::new().into());

@@ -1,29 +1,30 @@
-//! Patterns for numbers: digits, groups, a point, a sign, and texts before and after them.
+//! Template patterns for numbers: digits, group separators, a decimal point, a sign, and literal
+//! text before and after them.
 
 use datafusion::error::Result;
 
 use super::refused;
 
-/// Where the sign stands.
+/// The position of the sign.
 #[derive(Clone, Copy, PartialEq)]
 enum Sign {
-    /// Before the first digit, where there is a minus.
+    /// Directly before the first digit, for negative numbers only.
     Minus,
-    /// The same, and a plus too (S).
+    /// Plus or minus, directly before the first digit (`S`).
     Before,
-    /// After the last digit, and a plus too (S).
+    /// Plus or minus, after the last digit (`S`).
     After,
-    /// In a place of its own before the number (MI).
+    /// Minus in a fixed position before the number (`MI`).
     First,
-    /// In a place of its own after the number (MI).
+    /// Minus in a fixed position after the number (`MI`).
     Last,
 }
 
-/// A pattern, taken apart.
+/// A parsed number pattern.
 pub(super) struct Pattern {
     before: String,
     after: String,
-    /// Whether places without a digit are filled with spaces; not so after FM.
+    /// True if unused digit positions are padded with spaces. `FM` turns this off.
     fills: bool,
     sign: Sign,
     /// `9`, `0` and `,` before the point.
@@ -32,7 +33,7 @@ pub(super) struct Pattern {
     fraction: Option<Vec<char>>,
 }
 
-/// A number in the decimal system, without zeros in front.
+/// A number as decimal digits, without leading zeros.
 struct Decimal {
     negative: bool,
     whole: String,
@@ -40,7 +41,7 @@ struct Decimal {
 }
 
 impl Decimal {
-    /// Reads what a number is shown as, and rounds it to so many places.
+    /// Parses a formatted number and rounds it to `places` decimal places.
     fn read(text: &str, places: usize) -> Self {
         let plain = match text.parse::<f64>() {
             Ok(value) if text.contains(['e', 'E']) => format!("{value:.places$}"),
@@ -84,14 +85,15 @@ impl Pattern {
         while !rest.is_empty() {
             rest = pattern.take(rest).ok_or_else(|| {
                 refused(format!(
-                    "to_char does not write numbers by `{text}` here; it knows 9, 0, D, G, S, MI and FM, and texts before and after"
+                    "to_char does not support the number pattern `{text}`; use 9, 0, D, G, S, MI and FM, with literal text only before or after the number"
                 ))
             })?;
         }
         Ok(pattern)
     }
 
-    /// Takes the next part off a text; `None`: it is not known there.
+    /// Parses the next element of a pattern and returns the rest. Returns `None` if the element is
+    /// not supported at this position.
     fn take<'p>(&mut self, text: &'p str) -> Option<&'p str> {
         let has_digits = !self.whole.is_empty() || self.fraction.is_some();
         let upper = text.get(..2).unwrap_or(text).to_uppercase();
@@ -105,7 +107,7 @@ impl Pattern {
         let next = text.chars().next()?;
         let rest = text.get(next.len_utf8()..)?;
         match next {
-            // After a text that follows the number no digit may come.
+            // No digit may follow the trailing literal text.
             '9' | '0' | ',' | 'G' | 'g' | '.' | 'D' | 'd' if !self.after.is_empty() => return None,
             '9' | '0' => self.fraction.as_mut().unwrap_or(&mut self.whole).push(next),
             ',' | 'G' | 'g' if self.fraction.is_none() => self.whole.push(','),
@@ -148,7 +150,7 @@ impl Pattern {
         format!("{}{number}{}", self.before, self.after)
     }
 
-    /// What stands for a number that has more digits than there are places.
+    /// Returns the `#` placeholder for a number that has more digits than the pattern.
     fn overflowing(&self) -> String {
         let place = |place: &char| if *place == ',' { ',' } else { '#' };
         let whole: String = self.whole.iter().map(place).collect();
@@ -170,7 +172,7 @@ impl Pattern {
             left -= 1;
         }
         let Some(places) = &self.fraction else {
-            // Zero is a digit where nothing else is.
+            // Print 0 if there is no other digit.
             if !begun && out.pop().is_some() {
                 out.push('0');
             }

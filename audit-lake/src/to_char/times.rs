@@ -1,4 +1,4 @@
-//! Patterns for times, with the words that PostgreSQL knows in them. Everything else stands for itself.
+//! PostgreSQL's template patterns for dates and times. Any other text is copied literally.
 
 use chrono::{DateTime, TimeZone};
 use chrono_tz::Tz;
@@ -10,25 +10,25 @@ use time::{Date, Month};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 const SECONDS_PER_DAY: i64 = 86_400;
-/// The day of 1970-01-01 as astronomers count.
+/// The Julian day number of 1970-01-01.
 const UNIX_EPOCH_JULIAN_DAY: i64 = 2_440_588;
 
-/// A moment as the clocks of a place show it.
+/// A local date and time.
 pub(super) struct Local {
     date: Date,
-    /// Since midnight.
+    /// The seconds since midnight.
     seconds: i64,
     micros: i64,
-    /// How far the clocks are ahead of UTC.
+    /// The UTC offset, in minutes.
     offset_minutes: i64,
-    /// What they are called then.
+    /// The time zone abbreviation at this instant.
     zone: String,
 }
 
-/// The clocks of a column's time zone.
+/// The local date and time fields of a timestamp column.
 pub(super) struct Clock {
     parts: [Int32Array; 5],
-    /// `None`: the times have none, or it has no name.
+    /// The named time zone. `None` if the column has no zone, or only an offset.
     zone: Option<Tz>,
 }
 
@@ -52,7 +52,7 @@ impl Clock {
         Ok(Self { parts, zone })
     }
 
-    /// What they show at `micros` of Unix time, the value of this row.
+    /// Returns the local time of `row`, whose value is `micros` since the Unix epoch.
     pub(super) fn at(&self, micros: i64, row: usize) -> Result<Local> {
         let [year, month, day, hour, minute] = self.parts.each_ref().map(|part| part.value(row));
         let wrong = |error: &dyn std::fmt::Display| DataFusionError::Execution(error.to_string());
@@ -73,14 +73,14 @@ impl Clock {
     }
 }
 
-/// What a word of a pattern stands for.
+/// The output of one template pattern.
 #[derive(Clone, Copy)]
 enum Field {
-    /// A number with at least so many digits; FM takes the zeros away.
+    /// A number, zero-padded to this width unless `FM` is given.
     Number(usize, fn(&Local) -> i64),
-    /// So many digits, always.
+    /// A number that is always zero-padded to this width.
     Digits(usize, fn(&Local) -> i64),
-    /// A name, with spaces up to this length; FM takes them away.
+    /// A name, padded with spaces to this width unless `FM` is given.
     Name(usize, fn(&Local) -> String),
     /// The abbreviation of the time zone.
     Zone(fn(&str) -> String),
@@ -91,7 +91,7 @@ enum Part<'p> {
     Field { field: Field, fills: bool, ending: &'p str },
 }
 
-/// A pattern, taken apart.
+/// A parsed date/time template.
 pub(super) struct Pattern<'p>(Vec<Part<'p>>);
 
 impl<'p> Pattern<'p> {
@@ -123,7 +123,7 @@ impl<'p> Pattern<'p> {
     }
 }
 
-/// Takes the next part off a pattern.
+/// Parses the next element of a template into `parts`, and returns the rest.
 fn next<'p>(text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
     if let Some(quoted) = text.strip_prefix('"') {
         return quote(quoted, parts);
@@ -154,14 +154,14 @@ fn next<'p>(text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
     rest
 }
 
-/// Takes what is in quotes, up to their end or that of the pattern.
+/// Parses quoted text, up to the closing quote or the end of the template.
 fn quote<'p>(mut text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
     while let Some(at) = text.find(['"', '\\']) {
         parts.push(Part::Text(&text[..at]));
         if text[at..].starts_with('"') {
             return &text[at + 1..];
         }
-        // A backslash stands before what is meant as it is.
+        // A backslash makes the next character literal.
         let escaped = &text[at + 1..];
         let length = escaped.chars().next().map_or(0, char::len_utf8);
         parts.push(Part::Text(&escaped[..length]));
@@ -171,7 +171,7 @@ fn quote<'p>(mut text: &'p str, parts: &mut Vec<Part<'p>>) -> &'p str {
     ""
 }
 
-/// The text, and whether it is a number.
+/// Formats one field. Also returns true if it is a number.
 fn written(field: Field, fills: bool, local: &Local) -> Result<(String, bool)> {
     Ok(match field {
         Field::Number(width, get) if fills => (format!("{:0width$}", get(local)), true),
@@ -242,7 +242,7 @@ fn offset(l: &Local) -> String {
 
 use Field::{Digits, Name, Number, Zone};
 
-/// The words, in both ways of writing them where both are known.
+/// The template patterns, in upper and lower case where PostgreSQL accepts both.
 const FIELDS: &[(&str, Field)] = &[
     ("HH24", Number(2, |l| l.seconds / 3_600)),
     ("hh24", Number(2, |l| l.seconds / 3_600)),
@@ -300,7 +300,7 @@ const FIELDS: &[(&str, Field)] = &[
     ("iy", Number(2, |l| iso_year(l) % 100)),
     ("I", Number(1, |l| iso_year(l) % 10)),
     ("i", Number(1, |l| iso_year(l) % 10)),
-    // Times before Christ are not shown here.
+    // BC dates are not supported.
     ("BC", Name(2, |_| "AD".to_owned())),
     ("AD", Name(2, |_| "AD".to_owned())),
     ("bc", Name(2, |_| "ad".to_owned())),

@@ -1,7 +1,9 @@
-//! What a file says of its rows before anybody reads them: schema, counts, statistics, page indexes. Readers skip rows by it, so a lie
-//! there hides records without touching one (L2).
+//! Verifies a Parquet file's metadata against its rows: schema, counts, statistics and page
+//! indexes. Readers skip rows based on it, so false metadata could hide records without changing
+//! any (L2).
 //!
-//! Statistics must bound the rows, not equal what would be written today: another version of the writer may cut long values elsewhere.
+//! Statistics need only bound the rows, because another version of the writer may truncate long
+//! values differently.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,10 +20,10 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::serialized_reader::SerializedPageReader;
 
-/// The one entry that the lake's writer leaves beside the schema: the same schema in Arrow's words.
+/// The only key-value metadata that the lake writes: the Arrow schema.
 const ARROW_SCHEMA: &str = "ARROW:schema";
 
-/// An error is what the file says and its rows do not.
+/// Checks a file's metadata against its rows. The error describes the mismatch.
 pub(super) fn check(
     file: &Bytes,
     metadata: &ParquetMetaData,
@@ -33,17 +35,17 @@ pub(super) fn check(
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
     let said: i64 = metadata.row_groups().iter().map(|group| group.num_rows()).sum();
     if usize::try_from(said) != Ok(rows) || metadata.file_metadata().num_rows() != said {
-        return Err(format!("it says that it has {said} records, and it has {rows}"));
+        return Err(format!("its metadata claims {said} records, but it has {rows}"));
     }
     for (position, field) in schema.fields().iter().enumerate() {
-        // No reader skips rows by what is inside of lists.
+        // No reader prunes by the contents of lists.
         if field.data_type().is_nested() {
             continue;
         }
         let name = field.name();
         let parts: Vec<&ArrayRef> = batches.iter().map(|batch| batch.column(position)).collect();
         let ranges = ranges(file, metadata, schema, name)
-            .map_err(|error| format!("what it says of column `{name}` cannot be read: {error}"))?;
+            .map_err(|error| format!("its statistics of column `{name}` cannot be read: {error}"))?;
         for range in ranges {
             if !range.holds(&parts).map_err(|error| error.to_string())? {
                 return Err(format!(
@@ -57,7 +59,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// The schema is the lake's, for readers of Arrow's and of Parquet's, and there is nothing that the lake does not write.
+/// Checks that the Arrow and Parquet schemas are the lake's, and that there is no metadata that the
+/// lake does not write.
 fn check_structure(
     metadata: &ParquetMetaData,
     schema: &Schema,
@@ -78,23 +81,23 @@ fn check_structure(
     let mut groups = metadata.row_groups().iter();
     if groups.any(|group| group.sorting_columns().is_some() || group.columns().iter().any(foreign))
     {
-        let text = "it has a filter, an order or columns elsewhere, which the lake does not write";
+        let text = "it has a Bloom filter, a sort order or external columns, which the lake does not write";
         return Err(text.to_owned());
     }
     Ok(())
 }
 
-/// What is said of one column in some rows of the file.
+/// The claimed statistics of one column over a range of rows.
 struct Said {
     rows: Range<usize>,
-    /// One value, or NULL: not said.
+    /// A single value, which is NULL if the statistic is absent.
     min: ArrayRef,
     max: ArrayRef,
     nulls: Option<u64>,
 }
 
 impl Said {
-    /// Whether it is true of these values, which are all of the file's.
+    /// Returns true if the statistics are correct. `parts` must hold the whole column.
     fn holds(&self, parts: &[&ArrayRef]) -> Result<bool, ArrowError> {
         let (mut at, mut nulls) = (0, 0);
         for part in parts {
@@ -129,7 +132,8 @@ impl Statistics {
     }
 }
 
-/// Everything that is said of a column, as readers take it: by the same code that the lake's own queries skip by.
+/// Returns all row group and page statistics of a column, read with the same code that the lake's
+/// queries prune with.
 fn ranges(
     file: &Bytes,
     metadata: &ParquetMetaData,
@@ -162,7 +166,7 @@ fn ranges(
             let column = converter.parquet_column_index().map(|column| group.column(column));
             if column.map(|column| page_rows(file, column, rows)).transpose()? != Some(said.clone())
             {
-                return Err(ParquetError::General("its pages begin at other records".to_owned()));
+                return Err(ParquetError::General("its page index does not match its pages".to_owned()));
             }
             let mut at = first;
             for (page, rows) in said.into_iter().enumerate() {
@@ -175,7 +179,7 @@ fn ranges(
     Ok(all)
 }
 
-/// How many rows each page has, by the pages themselves.
+/// Returns the row count of each page, from the page headers.
 fn page_rows(
     file: &Bytes,
     column: &ColumnChunkMetaData,

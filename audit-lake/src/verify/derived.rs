@@ -1,4 +1,5 @@
-//! The derived tables, held against the records that they come from: auditors read them instead.
+//! Verifies the derived tables against their records, because auditors query them instead of the
+//! records.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,8 +17,9 @@ use crate::derived::{self, DIRECTORY, Derived, LIST, Open, Part, Rows, Stored, T
 use crate::log::{Log, sha256};
 use crate::table::DataFile;
 
-/// Derives the tables again, from the first part on that has records after `begun`. `said` is what their list said before `log` was read:
-/// a running lake goes on.
+/// Derives the tables again and compares them, starting with the first part that has records after
+/// `begun`. `said` is the manifest, which must be read before `log` because the lake may be
+/// running.
 pub(crate) fn check(
     lake: &Path,
     (said, keys): (Result<Derived, String>, &[PublicKey]),
@@ -33,13 +35,13 @@ pub(crate) fn check(
     };
     let files: Vec<DataFile> = log.files.values().map(|listed| listed.file.clone()).collect();
     if said.end() > files.last().map_or(0, DataFile::end) {
-        return altered(LIST, format!("it says that there are {} records", said.end()));
+        return altered(LIST, format!("it covers {} records, more than the lake has", said.end()));
     }
     let first = files.first().map_or(0, |file| file.first);
     if said.begin > first {
         return altered(LIST, format!("it begins at record {}, the lake at {first}", said.begin));
     }
-    // The lake lets records go first, and then what was derived of them.
+    // Retention deletes the records first, and their derived parts later.
     said.forget(first);
     let older = said.parts.iter().map(Part::end).take_while(|end| *end <= begun).last();
     said.forget(older.unwrap_or(0));
@@ -53,12 +55,12 @@ pub(crate) fn check(
         }
     }
     if said.open.len() != again.open.len() {
-        let text = format!("it has {} files of what is open", said.open.len());
+        let text = format!("it has an unexpected number of files of open records: {}", said.open.len());
         return altered(LIST, text);
     }
     for (stored, expected) in said.open.iter().zip(&again.open) {
         if let Err(reason) = compare(lake, stored, expected)
-            // A running lake has replaced it meanwhile, and removed it later.
+            // A running lake may have replaced and removed the file in the meantime.
             && derived::said(lake, keys).is_ok_and(|now| now.open.contains(stored))
         {
             altered(&stored.path, reason);
@@ -66,21 +68,21 @@ pub(crate) fn check(
     }
 }
 
-/// Makes the tables again.
+/// The state of the verifier's own derivation of the tables.
 struct Again<'a> {
     lake: &'a Path,
     files: Arc<Vec<DataFile>>,
     /// The lake index after the last record that was read.
     from: u64,
-    /// What had not ended there, file by file.
+    /// The records that were open at that index, one batch per file.
     open: Vec<RecordBatch>,
-    /// Whether anything has been set aside.
+    /// True if any open records have been set aside.
     are_aside: bool,
 }
 
 impl<'a> Again<'a> {
-    /// Begins where the tables do. Of what had not ended there the records are gone, so it is taken as it is. An error: the file, and
-    /// what is wrong with it.
+    /// Starts where the derived tables start. The open records there are trusted, because their
+    /// originals are gone. The error is a file name and its problem.
     fn begin(
         lake: &'a Path,
         files: Arc<Vec<DataFile>>,
@@ -99,13 +101,13 @@ impl<'a> Again<'a> {
         Ok(Self { lake, files, from: said.begin, open, are_aside })
     }
 
-    /// Compares a part, step by step; an error is why that is not possible.
+    /// Compares a part, step by step. Fails only if it cannot be derived again.
     fn part(
         &mut self,
         part: &Part,
         altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
-        // It is what a later verification begins with, once the records before it went.
+        // A later verification starts from this file, once the earlier records are deleted.
         if let (Some(before), Some(expected)) = (&part.before, self.open.last())
             && let Err(reason) = compare(self.lake, before, expected)
         {
@@ -138,7 +140,7 @@ impl<'a> Again<'a> {
     }
 }
 
-/// The rows of a file, and how many of them are known to be right.
+/// The rows of a derived file, and the number of them verified so far.
 struct Found {
     rows: Result<RecordBatch, String>,
     checked: usize,
@@ -153,7 +155,7 @@ impl Found {
             && rows.slice(self.checked, next).columns() == expected.columns();
         self.checked += next;
         if !is_right {
-            self.rows = Err("its rows are not those that the records give".to_owned());
+            self.rows = Err("its rows differ from those derived from the records".to_owned());
         }
     }
 
@@ -162,19 +164,19 @@ impl Found {
         if rows == self.checked {
             Ok(())
         } else {
-            Err(format!("it has {rows} rows, the records give {}", self.checked))
+            Err(format!("it has {rows} rows, but the records yield {}", self.checked))
         }
     }
 }
 
-/// An error is in which way the file is not what it should be.
+/// Compares a file with the expected rows. The error describes the difference.
 fn compare(lake: &Path, stored: &Stored, expected: &RecordBatch) -> Result<(), String> {
     let mut found = Found { rows: found(lake, stored, &expected.schema()), checked: 0 };
     found.check(expected);
     found.end()
 }
 
-/// All rows of a file, which is what the list says.
+/// Reads all rows of a file, and checks the file against its manifest entry.
 fn found(lake: &Path, stored: &Stored, schema: &Arc<Schema>) -> Result<RecordBatch, String> {
     let bytes = std::fs::read(lake.join(DIRECTORY).join(&stored.path));
     let bytes = Bytes::from(bytes.map_err(|error| error.to_string())?);

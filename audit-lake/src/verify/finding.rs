@@ -1,34 +1,35 @@
-//! What verification finds, each kind with its place.
+//! The problems that verification can find, each with its location.
 
 use writ_audit::SignatureError;
 
-/// One thing that is not as the lake left it. Record ranges are lake indices, counted from 0.
+/// A way in which the lake differs from what it wrote. Record ranges are lake indices, counted from
+/// 0.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Finding {
     /// A commit between others is gone.
     #[error("commit {version} is missing from _delta_log: it was removed")]
     CommitMissing {
-        /// Which.
+        /// The commit's version.
         version: u64,
     },
     /// A commit's file cannot be read as the lake writes it.
     #[error("commit {version} is damaged: {reason}")]
     CommitDamaged {
-        /// Which.
+        /// The commit's version.
         version: u64,
-        /// What is wrong.
+        /// The problem with the commit.
         reason: String,
     },
-    /// A commit's file is not the one that the next commit followed.
-    #[error("commit {version} was edited: its SHA-256 is not the one that commit {next} repeats")]
+    /// A commit's file does not match the hash in the next commit.
+    #[error("commit {version} was edited: its SHA-256 differs from the one in commit {next}")]
     CommitAltered {
-        /// Which.
+        /// The commit's version.
         version: u64,
         /// The commit after it.
         next: u64,
     },
-    /// A file in the log that the lake does not write, but that readers would believe.
-    #[error("_delta_log/{name} is not the lake's: it was put there")]
+    /// A file in the log that the lake did not write, but that readers would trust.
+    #[error("_delta_log/{name} was not written by the lake")]
     LogForeign {
         /// Its name.
         name: String,
@@ -44,34 +45,33 @@ pub enum Finding {
     /// A snapshot of the table is not what the lake wrote.
     #[error("snapshots/{version:020}.json was altered: {reason}")]
     SnapshotDamaged {
-        /// After which commit it was made.
+        /// The snapshot's commit version.
         version: u64,
-        /// What is wrong.
+        /// The problem with the snapshot.
         reason: String,
     },
-    /// A derived table does not say what the records say.
+    /// A derived table disagrees with the records.
     #[error(
-        "{path} was altered: {reason}; answers from the derived tables are not to be trusted. The records are another matter: \
-         stop the lake and remove the directory `derived`, and it is made again from them"
+        "{path} was altered: {reason}; do not trust answers from the derived tables. To rebuild them from the records, stop the lake and remove the directory `derived`"
     )]
     DerivedAltered {
         /// The file, inside the lake.
         path: String,
-        /// In which way.
+        /// The difference.
         reason: String,
     },
-    /// Records went, and not by the lake's rule.
-    #[error("the first {records} records were removed, and the lake did not do it: {reason}")]
+    /// Records were deleted without a valid retention proof.
+    #[error("the first {records} records were removed without a valid retention proof: {reason}")]
     Removed {
-        /// How many.
+        /// The number of deleted records.
         records: u64,
-        /// What is wrong with the proof.
+        /// The problem with the proof.
         reason: String,
     },
-    /// Texts went, and not by the lake's order.
-    #[error("the log has an order to erase that the lake did not sign: {order}")]
+    /// Text was erased under an order that the lake did not sign.
+    #[error("the log has an erasure order that the lake did not sign: {order}")]
     Erased {
-        /// What it says.
+        /// A description of the order.
         order: String,
     },
     /// A data file is gone.
@@ -93,10 +93,10 @@ pub enum Finding {
         first: u64,
         /// Its last record.
         last: u64,
-        /// In which way.
+        /// The difference.
         reason: String,
     },
-    /// A record does not follow from the one before it at its source.
+    /// A record is invalid, or does not continue its source's chain.
     #[error("record {index} in {path} (source {source_name}, number {seq}): {reason}")]
     Record {
         /// The file, inside the table.
@@ -107,13 +107,13 @@ pub enum Finding {
         source_name: String,
         /// Its number at that source.
         seq: u64,
-        /// What is wrong.
+        /// The problem with the record.
         reason: String,
     },
-    /// A column does not say what the record's signed bytes say.
+    /// A column disagrees with the record's signed bytes.
     #[error(
         "record {index} in {path} (source {source_name}, number {seq}): column `{column}` was edited: \
-         it does not say what the record's canonical bytes say"
+         it disagrees with the record's canonical bytes"
     )]
     Column {
         /// The file, inside the table.
@@ -124,10 +124,10 @@ pub enum Finding {
         source_name: String,
         /// Its number at that source.
         seq: u64,
-        /// Which column.
+        /// The column's name.
         column: String,
     },
-    /// The records of a commit are not those that its author counted into the tree.
+    /// A commit's records do not match the Merkle tree that it recorded.
     #[error(
         "records {first} to {last} ({path}) are not the ones that were committed: \
          one of them was edited, removed, inserted or moved"
@@ -145,7 +145,7 @@ pub enum Finding {
     CheckpointDamaged {
         /// The file's name.
         name: String,
-        /// What is wrong.
+        /// The problem with the file.
         reason: String,
     },
     /// A checkpoint that no trusted key signed.
@@ -153,7 +153,7 @@ pub enum Finding {
     CheckpointForged {
         /// Its number.
         number: u64,
-        /// What is wrong.
+        /// The signature error.
         error: SignatureError,
     },
     /// A checkpoint is gone.
@@ -162,15 +162,15 @@ pub enum Finding {
         /// Its number.
         number: u64,
     },
-    /// A checkpoint that does not go with the others.
+    /// A checkpoint is inconsistent with the others.
     #[error("checkpoint {number}: {reason}")]
     CheckpointMisplaced {
         /// Its number.
         number: u64,
-        /// In which way.
+        /// The inconsistency.
         reason: String,
     },
-    /// The table has fewer records than were signed for.
+    /// The table has fewer records than a checkpoint seals.
     #[error(
         "the table was rolled back or truncated: checkpoint {number} seals {sealed} records, {found} are there; \
          records {found} to {} are gone", sealed - 1
@@ -178,9 +178,9 @@ pub enum Finding {
     RolledBack {
         /// The checkpoint.
         number: u64,
-        /// How many it seals.
+        /// The number of records that it seals.
         sealed: u64,
-        /// How many are there.
+        /// The number of records in the table.
         found: u64,
     },
     /// The records are not those that were signed.
@@ -196,45 +196,45 @@ pub enum Finding {
         /// The last record that it seals.
         last: u64,
     },
-    /// A source's chain is not where the checkpoint says.
+    /// A source's chain head differs from the one in the checkpoint.
     #[error("checkpoint {number}: the records of source {source_name} are not the ones it sealed")]
     Head {
         /// The checkpoint.
         number: u64,
-        /// Which source.
+        /// The source's name.
         source_name: String,
     },
-    /// What proves the control plane's own events does not go with them.
+    /// A control plane's signed log head does not match its events.
     #[error(
-        "heads/{source_name}, which proves the control plane's events, was altered, or they were: {reason}; a control plane that is \
+        "heads/{source_name}, which proves the control plane's events, was altered, or the events were: {reason}; a control plane that is \
          restored from a backup would not get them back"
     )]
     LogHead {
-        /// Whose log.
+        /// The log's source name.
         source_name: String,
-        /// In which way.
+        /// The mismatch.
         reason: String,
     },
-    /// A node said, through the control plane's log, that the lake has other records under its name than it wrote.
+    /// A node reported, in the control plane's log, that the lake holds records under its name that
+    /// it did not write.
     #[error(
-        "the records of source {source_name} are not all its own (event {event}): {reason}; those from before and after \
-         cannot be told apart by this lake alone"
+        "the records of source {source_name} are not all its own (event {event}): {reason}; this lake alone cannot distinguish its own records from the others"
     )]
     Diverged {
-        /// Whose name they are under.
+        /// The node's source name.
         source_name: String,
         /// The control plane's event.
         event: u64,
-        /// What the node found.
+        /// The node's description of the problem.
         reason: String,
     },
-    /// There are records and nothing to hold them against.
+    /// There are records, but no checkpoint to verify them against.
     #[error(
         "no checkpoint seals the {records} records: they prove nothing; a lake that has just started \
          seals within seconds, otherwise its checkpoints were removed"
     )]
     Unsealed {
-        /// How many there are.
+        /// The number of records.
         records: u64,
     },
 }

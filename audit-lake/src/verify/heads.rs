@@ -1,5 +1,5 @@
-//! The signed heads of the control plane's logs. A control plane that was restored takes back only what they prove, so they have to go
-//! with the events that are here.
+//! Verifies the signed heads of the control plane's logs. A restored control plane accepts only the
+//! events that a head proves, so the heads must match the stored events.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,7 +12,7 @@ use writ_proto::v1;
 use super::{Finding, VerifyError, names};
 use crate::{kept_file, read_back};
 
-/// The heads that were not met yet.
+/// The log heads whose events have not been reached yet.
 #[derive(Default)]
 pub(super) struct Heads {
     by_source: BTreeMap<String, Head>,
@@ -22,7 +22,7 @@ pub(super) struct Heads {
 struct Head {
     event: u64,
     hash: Vec<u8>,
-    /// The last event of its log that was read, up to this one.
+    /// The last event of its log that was read so far.
     read: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Heads {
         self.findings.push(Finding::LogHead { source_name, reason });
     }
 
-    /// Holds the next event of a log against its head.
+    /// Checks the next event of a log against its head.
     pub(super) fn meet(&mut self, source: &str, event: &ControlEvent) {
         let Some(head) = self.by_source.get_mut(source) else { return };
         head.read = Some(event.event_seq);
@@ -66,23 +66,24 @@ impl Heads {
         let is_same = head.hash == event.hash;
         self.by_source.remove(source);
         if !is_same {
-            let reason = format!("event {} has another hash there", event.event_seq);
+            let reason = format!("event {} has a different hash in it", event.event_seq);
             self.is_wrong(source.to_owned(), reason);
         }
     }
 
-    /// What is left names events that are not here. Where `all` records were not read, one that no event was read of may be older.
+    /// Reports the remaining heads, whose events are missing. Unless `all` records were read, a
+    /// head with no events read may just be older.
     pub(super) fn end(mut self, all: bool) -> Vec<Finding> {
         for (source, Head { event, read, .. }) in std::mem::take(&mut self.by_source) {
             match read {
                 Some(read) if read < event => {
                     self.is_wrong(
                         source,
-                        format!("it proves event {event}, and the last here is {read}"),
+                        format!("it proves event {event}, but the last event in the lake is {read}"),
                     );
                 }
                 None if all => {
-                    self.is_wrong(source, format!("it proves event {event}, and none is here"));
+                    self.is_wrong(source, format!("it proves event {event}, but the lake has no event of that log"));
                 }
                 _ => {}
             }

@@ -1,5 +1,5 @@
-//! Offline verification (L2): reads the log, the Parquet files and the checkpoints, trusts nothing but the
-//! checkpoint keys, and names whatever is not as the lake left it. Needs no service and changes nothing.
+//! Offline verification (L2). It reads the log, the Parquet files and the checkpoints, trusts only
+//! the checkpoint keys, and reports every alteration. It needs no service and changes nothing.
 
 mod claims;
 mod derived;
@@ -23,60 +23,62 @@ pub use finding::Finding;
 
 use crate::{delta_checkpoints, log, snapshots, table};
 
-/// So often a directory is read whose files go meanwhile.
+/// The maximum number of attempts to read a directory whose files are being removed concurrently.
 const READS_MAX: usize = 5;
 
-/// Why nothing could be verified. Tampering is never an error: it is a [`Finding`].
+/// An error that prevents verification. Tampering is never an error: it is a [`Finding`].
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     /// A file or directory cannot be read.
     #[error("{path}: {source}; name the directory that holds records/ and checkpoints/")]
     File {
-        /// Which.
+        /// Its path.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// Without keys, anyone could have signed.
-    #[error("no checkpoint key was given; get the lake's checkpoint.pub from where you trust it")]
+    #[error("no checkpoint key was given; get the lake's checkpoint.pub from a source that you trust")]
     NoKeys,
 }
 
-/// What verification saw.
+/// The result of a verification.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// The lake's id.
     pub lake: String,
     /// Records read.
     pub records: u64,
-    /// Files that commits name.
+    /// Data files in the log.
     pub files: u64,
-    /// Checkpoints whose signature holds.
+    /// Checkpoints with a valid signature.
     pub checkpoints: u64,
     /// Records that a checkpoint seals; the others are too new.
     pub sealed: u64,
     /// Every source and its last record's number.
     pub sources: BTreeMap<String, u64>,
-    /// So many records were not read: a checkpoint seals them, and all that comes after them follows from it.
+    /// The number of older records that were not read. A checkpoint seals them, and later records
+    /// are verified from it.
     pub skipped: u64,
-    /// Which records went by the lake's rule, with its signed proof.
+    /// The records that retention deleted with a valid proof.
     pub retired: Option<String>,
-    /// By which of the lake's signed orders texts and values were erased.
+    /// The valid erasure orders.
     pub erased: Vec<String>,
-    /// Gaps that the sources themselves recorded (L1): no tampering, but records that were lost.
+    /// Gaps that the sources themselves recorded (L1). These are lost records, not tampering.
     pub gaps: Vec<String>,
-    /// Events of the control plane whose content had no room in a record: their length and SHA-256 are there instead.
+    /// Control-plane events that were too large for a record, which holds their length and SHA-256
+    /// instead.
     pub left_out: Vec<String>,
-    /// Files that no commit names, from interrupted writes: no reader sees them.
+    /// Files of interrupted writes that no commit refers to. No reader sees them.
     pub leftovers: Vec<String>,
     /// Files that are newer than the last commit: a running lake is about to commit them.
     pub uncommitted: Vec<String>,
-    /// What is wrong; empty: the lake is intact.
+    /// The problems found. Empty if the lake is intact.
     pub findings: Vec<Finding>,
 }
 
 impl Report {
-    /// Whether nothing is wrong.
+    /// Returns true if no problems were found.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.findings.is_empty()
@@ -98,7 +100,7 @@ impl fmt::Display for Report {
         if self.skipped > 0 {
             writeln!(
                 f,
-                "not read, as they are older than was asked for: the first {} records",
+                "not read, because they are older than requested: the first {} records",
                 self.skipped
             )?;
         }
@@ -128,17 +130,19 @@ impl fmt::Display for Report {
     }
 }
 
-/// Hears up to which record the lake was verified, and how many there are.
+/// A callback that receives the number of records verified so far, and the total.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
 
-/// What of a lake is verified, and against what.
+/// Options for a verification.
 #[derive(Clone, Copy)]
 pub struct Extent<'a> {
-    /// Checkpoints that were kept in another place: only they can show that a lake was rolled back together with its own.
+    /// Checkpoints that were stored elsewhere. Only these can reveal that the lake was rolled back
+    /// together with its own checkpoints.
     pub kept: &'a [SignedCheckpoint],
-    /// Records that the lake had before this time are not read again: its checkpoint of then seals them. `None`: all are read.
+    /// Skips records received before this time, which the checkpoint of that time seals. `None`
+    /// reads all records.
     pub since: Option<Timestamp>,
-    /// Who hears how far it is.
+    /// The progress callback.
     pub progress: Progress<'a>,
 }
 
@@ -155,7 +159,7 @@ pub fn verify(lake: &Path, keys: &[PublicKey]) -> Result<Report, VerifyError> {
     verify_with(lake, keys, Extent::default())
 }
 
-/// Verifies so much of the lake in `lake`.
+/// Verifies the lake in `lake` with the given options.
 pub fn verify_with(
     lake: &Path,
     keys: &[PublicKey],
@@ -175,7 +179,7 @@ pub fn verify_with(
         log.map_err(|(path, source)| VerifyError::File { path, source })
     })?;
     for version in snapshots.into_iter().filter(|version| *version > log.version) {
-        let reason = "the log has no such commit, and a lake would begin with it".to_owned();
+        let reason = "the log has no such commit, but a lake would start from this snapshot".to_owned();
         log.findings.push(Finding::SnapshotDamaged { version, reason });
     }
     seals.complete((lake, log.checkpoint), keys, kept)?;
@@ -196,7 +200,7 @@ pub fn verify_with(
     report.skipped = begun - log.begin().frontier.size();
     derived::check(lake, (said, keys), (&log, begun), &mut report.findings);
     report.leftovers.extend(unlisted(&table, &log)?);
-    // A lake writes one commit after the other, so what it is writing is newer than the last one.
+    // Commits are sequential, so a file that is being written is newer than the last commit.
     let committed =
         written_at(&table, &format!("{}/{}", log::DIRECTORY, log::commit_name(log.version)));
     let is_new = |name: &String| written_at(&table, name).is_none_or(|at| Some(at) >= committed);
@@ -204,7 +208,7 @@ pub fn verify_with(
     Ok(report)
 }
 
-/// What went must have gone by the lake's own rule: only its key makes the proof.
+/// Checks that deleted records have a retention proof signed by this lake.
 fn check_retired(log: &log::Log, keys: &[PublicKey], report: &mut Report) {
     let Some(signed) = &log.retired else { return };
     let records = log.begin().frontier.size();
@@ -216,7 +220,7 @@ fn check_retired(log: &log::Log, keys: &[PublicKey], report: &mut Report) {
             report.retired = Some(format!("records 0 to {last}, {on}as {}", retirement.rule));
         }
         Ok(_) => {
-            let reason = "its proof is of another lake".to_owned();
+            let reason = "its proof belongs to another lake".to_owned();
             report.findings.push(Finding::Removed { records, reason });
         }
         Err(error) => {
@@ -226,7 +230,8 @@ fn check_retired(log: &log::Log, keys: &[PublicKey], report: &mut Report) {
     }
 }
 
-/// The same for texts. An order that is not the lake's stands for nothing: each record that lacks its text by it is named.
+/// Checks the signatures of the erasure orders. An invalid order is dropped, so every record that
+/// it erased is reported.
 fn check_erased(log: &mut log::Log, keys: &[PublicKey], report: &mut Report) {
     for erasure in std::mem::take(&mut log.erased) {
         let order = erasure.order.to_string();
@@ -239,7 +244,7 @@ fn check_erased(log: &mut log::Log, keys: &[PublicKey], report: &mut Report) {
     }
 }
 
-/// Reads again where files went meanwhile: a running lake puts what is old elsewhere.
+/// Retries `read` if files disappear, because a running lake bundles and removes old files.
 fn while_running<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, VerifyError> {
     for _ in 1..READS_MAX {
         match read() {
@@ -250,7 +255,8 @@ fn while_running<T>(read: impl Fn() -> Result<T, VerifyError>) -> Result<T, Veri
     read()
 }
 
-/// What stands for the commits up to here must say what they say: readers begin with it.
+/// Checks that the snapshot and Delta checkpoint of this commit agree with the log, because readers
+/// start from them.
 fn check_copies(table: &Path, log: &mut log::Log) {
     if let Err(name) = delta_checkpoints::check(table, log) {
         log.findings.push(Finding::LogForeign { name });
@@ -260,7 +266,7 @@ fn check_copies(table: &Path, log: &mut log::Log) {
     }
 }
 
-/// When a file was last written; `None`: it is gone.
+/// Returns a file's modification time, or `None` if it is gone.
 fn written_at(table: &Path, name: &str) -> Option<SystemTime> {
     std::fs::metadata(table.join(name)).and_then(|file| file.modified()).ok()
 }
@@ -269,7 +275,7 @@ fn names(directory: &Path) -> Result<Vec<String>, VerifyError> {
     log::names(directory).map_err(|source| VerifyError::File { path: directory.to_owned(), source })
 }
 
-/// What no commit names, and what a merge replaced and left for its readers.
+/// Returns the files that are neither in the log nor replaced by a merge.
 fn unlisted(table: &Path, log: &log::Log) -> Result<Vec<String>, VerifyError> {
     let listed: BTreeSet<&str> = log
         .files

@@ -1,4 +1,4 @@
-//! The checkpoints: whether they are whole, signed and linked, and whether the records are what they seal.
+//! Verifies that the checkpoints are complete, signed and linked, and that they match the records.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,21 +12,21 @@ use crate::log::MISSING_NAMED_MAX;
 use crate::table::Position;
 use crate::{bundles, checkpoints};
 
-/// By how much a clock may be set between a commit and its checkpoint, in microseconds.
+/// The tolerated clock change between a commit and its checkpoint, in microseconds.
 const CLOCK_SET_US: i64 = 3_600_000_000;
 
-/// The checkpoints whose signature holds, by number.
+/// The checkpoints with a valid signature, by number.
 #[derive(Default)]
 pub(super) struct Seals {
     trusted: BTreeMap<u64, Checkpoint>,
-    /// Their numbers, by how many records they seal.
+    /// The checkpoint numbers for each tree size.
     by_size: BTreeMap<u64, Vec<u64>>,
     /// The highest number in the names of the files that were read.
     listed: u64,
     pub(super) findings: Vec<Finding>,
 }
 
-/// Reads the checkpoints of `lake`. They are of use after [`Seals::complete`].
+/// Reads the checkpoints of `lake`. Call [`Seals::complete`] before using them.
 pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<Seals, VerifyError> {
     let mut seals = Seals::default();
     seals.take_files(lake, keys, |_| true)?;
@@ -34,7 +34,8 @@ pub(super) fn read(lake: &Path, keys: &[PublicKey]) -> Result<Seals, VerifyError
 }
 
 impl Seals {
-    /// Adds those that a running lake has made meanwhile, up to the one that its log knows, and those that were `kept` elsewhere.
+    /// Adds the checkpoints that a running lake has written since, up to number `known`, and those
+    /// `kept` elsewhere. Then checks the links.
     pub(super) fn complete(
         &mut self,
         (lake, known): (&Path, u64),
@@ -102,7 +103,7 @@ impl Seals {
         }
         if let Some(number) = expected.and_then(|mut left| left.next()) {
             let reason =
-                format!("checkpoint {number} and what comes after it were removed from it");
+                format!("checkpoint {number} and all later ones were removed from it");
             self.findings.push(Finding::CheckpointDamaged { name, reason });
         }
         Ok(())
@@ -117,11 +118,11 @@ impl Seals {
         match self.trusted.get(&number) {
             Some(own) if own == kept => {}
             Some(_) => {
-                let reason = "the lake has another one under this number than the one you kept: \
+                let reason = "the lake's checkpoint differs from the one you kept: \
                               its history was replaced";
                 self.misplaced(number, reason);
             }
-            // Missing here: the link check says so, and what it sealed is checked all the same.
+            // Missing from the lake: report it, and still check the records that it sealed.
             None => {
                 self.findings.push(Finding::CheckpointMissing { number });
                 self.trusted.insert(number, kept.clone());
@@ -150,7 +151,8 @@ impl Seals {
         }
     }
 
-    /// Names the numbers from `from` up to before `to`, except those that another finding names already.
+    /// Reports the checkpoints `from..to` as missing, except those that another finding already
+    /// covers.
     fn missing(&mut self, from: u64, to: u64) {
         for number in (from..to).take(MISSING_NAMED_MAX) {
             let named = self.findings.iter().any(|finding| match finding {
@@ -167,24 +169,25 @@ impl Seals {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of trusted checkpoints.
     pub(super) fn count(&self) -> u64 {
         self.trusted.len() as u64
     }
 
-    /// Commits repeat the last checkpoint's number: where the last checkpoints were removed, that shows.
+    /// Reports checkpoints of another lake, and missing ones up to `known`. Commits record the
+    /// latest checkpoint's number, which reveals the removal of the last ones.
     pub(super) fn check_known(&mut self, known: u64, lake: &str, findings: &mut Vec<Finding>) {
         std::mem::swap(&mut self.findings, findings);
         let last = self.trusted.keys().last().copied().unwrap_or(0);
         self.missing(last.saturating_add(1), known.saturating_add(1));
         let foreign = self.trusted.values().filter(|checkpoint| checkpoint.lake != lake);
         for number in foreign.map(|checkpoint| checkpoint.number).collect::<Vec<_>>() {
-            self.misplaced(number, "it is of another lake");
+            self.misplaced(number, "it belongs to another lake");
         }
         std::mem::swap(&mut self.findings, findings);
     }
 
-    /// Holds the records up to this moment against the checkpoints that seal exactly so many.
+    /// Checks the position `at` against the checkpoints of exactly that tree size.
     pub(super) fn check(&self, at: &Position, sealed: &mut u64, findings: &mut Vec<Finding>) {
         let size = at.frontier.size();
         let numbers = self.by_size.get(&size).into_iter().flatten();
@@ -210,21 +213,21 @@ impl Seals {
         }
     }
 
-    /// Whether a checkpoint seals the records up to this moment, and says that they are so.
+    /// Returns true if a checkpoint matches the position `at`.
     pub(super) fn holds(&self, at: &Position) -> bool {
         let numbers = self.by_size.get(&at.frontier.size()).into_iter().flatten();
         let mut sealed = numbers.filter_map(|number| self.trusted.get(number));
         sealed.any(|seal| seal.root == at.frontier.root() && seal.heads == at.source_heads())
     }
 
-    /// How many records the lake had at this time, by its checkpoints.
+    /// Returns the number of records that the checkpoints had sealed at this time.
     pub(super) fn records_at(&self, at: Timestamp) -> u64 {
         let before = self.trusted.values().take_while(|checkpoint| checkpoint.at <= at);
         before.last().map_or(0, |checkpoint| checkpoint.tree_size)
     }
 
-    /// Between which times record `index` came in, by the checkpoints before and after it. Clocks may have been set. What no checkpoint
-    /// seals yet may have any time: nobody has signed for it.
+    /// Returns the plausible receive times of record `index`, from the checkpoints around it,
+    /// allowing for clock changes. An unsealed record may have any time.
     pub(super) fn received(&self, index: u64) -> RangeInclusive<i64> {
         let time = |(_, numbers): (&u64, &Vec<u64>)| {
             let checkpoint = self.trusted.get(numbers.first()?)?;
@@ -240,7 +243,7 @@ impl Seals {
         first..=before.map_or(after, |before| before.max(after)).saturating_add(CLOCK_SET_US)
     }
 
-    /// Holds the end of the table against the checkpoints.
+    /// Checks the table's final record count against the checkpoints.
     pub(super) fn check_end(&self, found: u64, findings: &mut Vec<Finding>) {
         if self.trusted.is_empty() && found > 0 {
             findings.push(Finding::Unsealed { records: found });

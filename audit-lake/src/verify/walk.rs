@@ -1,4 +1,5 @@
-//! The records, file by file in the order of commits: bytes, chains, columns, tree.
+//! Verifies the records, file by file in commit order: file bytes, hash chains, columns and the
+//! Merkle tree.
 
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,27 +29,29 @@ use crate::peer::CONTROL_PLANE_PREFIX;
 use crate::row::Row;
 use crate::table::{DataFile, Position};
 
-/// The most findings about the records of one file: a file that was replaced would have thousands.
+/// The maximum number of record findings per file. A replaced file would have thousands.
 const FINDINGS_PER_FILE_MAX: usize = 16;
-/// What stands for an event's content is shorter, in bytes.
+/// An upper bound on the size of the placeholder for an omitted event payload, in bytes.
 const LEFT_OUT_PAYLOAD_BYTES_MAX: usize = 1_024;
 
 struct Walk<'a> {
     log: &'a Log,
     seals: &'a Seals,
     position: Position,
-    /// Where the lake was at the end of this file, as its commits say.
+    /// The position at the end of this file, according to the commits.
     said: Position,
-    /// How many records are sealed by a checkpoint that holds.
+    /// The number of records sealed by a verified checkpoint.
     sealed: u64,
-    /// What nodes said of records under their names: apart from the findings, which say where a file is not as it was.
+    /// The divergences that nodes reported. They are kept apart from the findings that locate
+    /// altered files.
     diverged: Vec<Finding>,
     heads: Heads,
     report: &'a mut Report,
 }
 
-/// Walks the visible files from about record `from` on; what it finds goes into `report`. Returns with which record it began: everything
-/// before it is as a checkpoint sealed it, or as the log says.
+/// Verifies the visible files from about record `from` onwards, and adds the results to `report`.
+/// Returns the first lake index that it read. Earlier records are taken from a checkpoint or from
+/// the log.
 pub(super) fn walk(
     table: &Path,
     log: &Log,
@@ -79,7 +82,8 @@ pub(super) fn walk(
     begun
 }
 
-/// How many files need not be read, and where the lake is after them: the last place before record `from` that a checkpoint seals.
+/// Returns the number of files to skip and the position after them: the last sealed file boundary
+/// before record `from`.
 fn begin(log: &Log, seals: &Seals, files: &[&Listed], from: u64) -> (usize, Position) {
     let mut said = log.begin();
     let mut begin = (0, said.clone());
@@ -97,7 +101,8 @@ fn begin(log: &Log, seals: &Seals, files: &[&Listed], from: u64) -> (usize, Posi
     begin
 }
 
-/// Makes something of each item on all cores, and takes it in their order. A few are ready ahead of time, not more.
+/// Runs `make` on all items in parallel with bounded lookahead, and passes the results to `take` in
+/// order.
 fn in_order<T: Sync, R: Send>(
     items: &[T],
     make: impl Fn(&T) -> R + Sync,
@@ -119,14 +124,14 @@ fn in_order<T: Sync, R: Send>(
         };
         let workers: Vec<mpsc::Receiver<R>> = (0..cores).map(begin).collect();
         for (item, worker) in items.iter().zip(workers.iter().cycle()) {
-            // One that panicked has nothing more to say; its scope does.
+            // If a worker panicked, the scope propagates the panic.
             let Ok(made) = worker.recv() else { return };
             take(item, made);
         }
     });
 }
 
-/// A file's rows, where it can be read, and what is wrong with it.
+/// A file's rows, if it is readable, and its findings.
 type Read = (Option<Vec<RecordBatch>>, Vec<Finding>);
 
 fn read(table: &Path, Listed { file, sha256 }: &Listed) -> Read {
@@ -149,7 +154,7 @@ fn read(table: &Path, Listed { file, sha256 }: &Listed) -> Read {
     }
     let found = hex::encode(Sha256::digest(&bytes));
     if found != *sha256 {
-        altered(format!("its SHA-256 is {found}, committed was {sha256}"));
+        altered(format!("its SHA-256 is {found}, but {sha256} was committed"));
     }
     let rows = match decode(bytes, &columns::schema_of(file.schema)) {
         Ok((rows, Ok(()))) => Some(rows),
@@ -171,8 +176,8 @@ fn altered(file: &DataFile, reason: String) -> Finding {
 }
 
 impl Walk<'_> {
-    /// Walks one file. Where its records are not what the log says, that is found, and the walk goes on from what
-    /// the log says: so that one place of tampering is not found again in everything after it.
+    /// Verifies one file. If its records disagree with the log, reports that and continues from the
+    /// log's position, so that one alteration is reported only once.
     fn file(&mut self, Listed { file, .. }: &Listed, (rows, findings): Read) {
         let before = self.report.findings.len();
         self.report.findings.extend(findings);
@@ -183,7 +188,7 @@ impl Walk<'_> {
             self.log.steps.range((Bound::Excluded(file.first), Bound::Included(file.end())));
         steps.for_each(|(_, step)| self.said.advance(step));
         if self.log.steps.contains_key(&file.end()) && self.position != self.said {
-            // Located already where a record, a column or the file itself was named.
+            // Skip this if a record, a column or the file itself was already reported.
             if self.report.findings.len() == before {
                 self.report.findings.push(Finding::Commit {
                     path: file.path.clone(),
@@ -254,7 +259,7 @@ impl Walk<'_> {
                 Ok(record) => {
                     let mut orders = self.log.erased.iter().map(|erasure| &erasure.order);
                     if apart::is_bare(bytes) && !orders.any(|order| order.covers(index, &record)) {
-                        let what = "its text and values were taken out".to_owned();
+                        let what = "its text and values were removed without an erasure order".to_owned();
                         self.record(&place, &record.source, record.seq, what);
                     }
                     self.follow(&place, &record, bytes, chain);
@@ -270,7 +275,8 @@ impl Walk<'_> {
         }
     }
 
-    /// When the lake says that it committed a record: the one thing that the record itself does not say, and its checkpoints do.
+    /// Returns a record's receive time if the checkpoints make it plausible, and `i64::MIN`
+    /// otherwise. It is the only column that the record's bytes do not determine.
     fn received(&self, index: u64, times: &TimestampMicrosecondArray, row: usize) -> i64 {
         let said = times.is_valid(row).then(|| times.value(row));
         said.filter(|at| self.seals.received(index).contains(at)).unwrap_or(i64::MIN)
@@ -286,7 +292,8 @@ impl Walk<'_> {
         });
     }
 
-    /// Follows the record's chain, and goes on from what is there so that each break is found once.
+    /// Checks the record's chain link, then continues from the stored hash so that each break is
+    /// reported once.
     fn follow(&mut self, place: &Place<'_>, record: &Record, bytes: &[u8], chain: ChainHash) {
         let (source, seq) = (&record.source, record.seq);
         let mut head = self.position.heads.get(source).copied().unwrap_or_default();
@@ -307,7 +314,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Every column must say what the canonical bytes say.
+    /// Checks that every column agrees with the canonical bytes.
     fn columns(&mut self, file: &DataFile, batch: &RecordBatch, rows: &[Row]) {
         let expected = match columns::batch_of(file.schema, rows) {
             Ok(expected) => expected,
@@ -349,7 +356,7 @@ impl Walk<'_> {
     }
 }
 
-/// What a node found in the lake under its own name, where the event is about that.
+/// Returns a finding if the event is a node's report of diverged records.
 fn diverged(event: &ControlEvent) -> Option<Finding> {
     if event.kind != "records_diverged" {
         return None;
@@ -360,9 +367,9 @@ fn diverged(event: &ControlEvent) -> Option<Finding> {
     Some(Finding::Diverged { source_name, event: event.event_seq, reason })
 }
 
-/// What is recorded of an event without its content, where it is one of those.
+/// Describes the event if it was recorded without its content.
 fn left_out(source: &str, event: &ControlEvent) -> Option<String> {
-    // Content that is there may be long, and is not read for this.
+    // Avoid parsing real payloads, which may be long.
     if event.payload.len() > LEFT_OUT_PAYLOAD_BYTES_MAX || !event.payload.contains(LEFT_OUT_FIELD) {
         return None;
     }
@@ -388,12 +395,12 @@ fn broken(error: &ChainError) -> String {
     match error {
         ChainError::Hole { expected, found } if found > expected => {
             format!(
-                "it comes where {expected} is due: records {expected} to {} were removed",
+                "expected number {expected} here: records {expected} to {} were removed",
                 found - 1
             )
         }
         ChainError::Hole { expected, .. } => {
-            format!("it comes where {expected} is due: it was inserted, repeated or moved")
+            format!("expected number {expected} here: it was inserted, repeated or moved")
         }
         ChainError::Broken { expected, found, .. } => {
             format!("it was edited: its chain hash is {found}, its bytes give {expected}")
@@ -401,14 +408,14 @@ fn broken(error: &ChainError) -> String {
     }
 }
 
-/// A file's rows, and whether what it says of them is so.
+/// A file's rows, and the result of checking its metadata against them.
 pub(super) type Decoded = (Vec<RecordBatch>, Result<(), String>);
 
 /// Reads a file that should have the schema `expected`.
 pub(super) fn decode(bytes: Bytes, expected: &Schema) -> Result<Decoded, String> {
     let text = |error: &dyn std::fmt::Display| format!("it cannot be read: {error}");
     let read = || {
-        // As queries read it: the pages are where its index says.
+        // Read it as queries do, locating pages by the page index.
         let options = ArrowReaderOptions::new().with_page_index_policy(PageIndexPolicy::Optional);
         let reader = ParquetRecordBatchReaderBuilder::try_new_with_options(bytes.clone(), options)
             .map_err(|error| text(&error))?;
@@ -418,7 +425,7 @@ pub(super) fn decode(bytes: Bytes, expected: &Schema) -> Result<Decoded, String>
         let claims = claims::check(&bytes, &metadata, &schema, &batches, expected);
         Ok((batches, claims))
     };
-    // The reader was not made for damaged files: on some it panics. That is a finding like any other.
+    // The Parquet reader panics on some damaged files. Report that as a finding.
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err(text(&"its structure is damaged")))
 }
 

@@ -1,5 +1,5 @@
-//! A worker's part of a question ends with the question. The library only forgets a plan then, at some later time, and what runs of it goes on
-//! until that: a join that nobody waits for would keep its cores.
+//! Cancels a worker's part of a query when the query ends. `datafusion-distributed` drops the plan
+//! only later, so an abandoned join would keep using its cores.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,11 +21,12 @@ use crate::around::Way;
 use crate::work::Work;
 
 tokio::task_local! {
-    /// Of the request that a task answers.
+    /// The task tracker of the request that this task serves.
     static REQUEST: Work;
 }
 
-/// Says to what it calls when the request is over. That which brings a plan goes on for as long as its question.
+/// A service layer that ends a request's work when the request is over. The request that carries a
+/// plan lasts as long as its query.
 #[derive(Clone)]
 pub(super) struct Ending<S>(pub(super) S, pub(super) Leftovers);
 
@@ -66,19 +67,19 @@ impl Drop for Open {
     }
 }
 
-/// Runs a plan as the work of a request, and gives no more rows once that is over.
+/// Runs a plan as part of a request's work, and stops producing rows when the request ends.
 #[derive(Debug, Clone)]
 pub(super) struct UntilEnded(Work);
 
 impl UntilEnded {
-    /// Of the request that is being answered.
+    /// Binds to the request that is being served.
     pub(super) fn of_request() -> Self {
         Self(REQUEST.try_get().unwrap_or_else(|_| Work::new()))
     }
 }
 
 fn ended<T>() -> Result<T> {
-    exec_err!("nobody waits for this answer any more")
+    exec_err!("the query has ended")
 }
 
 impl Way for UntilEnded {

@@ -1,5 +1,7 @@
-//! Large questions are spread over workers: processes on other machines that read the lake's files and run parts of a plan, by
-//! datafusion-distributed. They only make answers quicker: what they cannot answer the lake answers itself.
+//! Distributes large queries across workers with `datafusion-distributed`.
+//!
+//! Workers are processes on other machines that read the lake's files and run parts of a plan. They
+//! are only an optimization: the lake itself runs any query that they cannot.
 
 mod ending;
 mod plans;
@@ -29,29 +31,31 @@ use crate::error::LakeError;
 pub(crate) use spread::Spread;
 pub use worker::{Config, Running, start};
 
-/// How many bytes of files make work for one core, unless configured.
+/// The default size of the files that one core scans, in bytes.
 pub const SHARE_BYTES: usize = 16 * 1024 * 1024;
-/// How long a worker has to say that it is there.
+/// The timeout for a worker's health check.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// How long one that did not is left alone.
+/// The time for which a worker is skipped after a failed health check.
 const LOST_FOR: Duration = Duration::from_secs(30);
-/// What may be on its way from a worker for one part of a question, and for all together: the most that HTTP/2 has.
+/// The HTTP/2 flow-control windows for one stream and for the connection. The latter is the
+/// protocol's maximum.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
-/// Plans are understood by the version that made them.
+/// The version that workers must have, because plans are not portable between versions.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The workers of a lake.
+/// The configuration of a lake's workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Team {
-    /// `host:port` of each.
+    /// The `host:port` of each worker.
     pub addresses: Vec<String>,
-    /// How many bytes of files make work for one core: a question that reads less than that for each of its own stays with the lake.
+    /// The size of the files that one core scans, in bytes. A query that reads less than this per
+    /// local core runs on the lake.
     pub share_bytes: usize,
 }
 
 impl Team {
-    /// Where they are; an error names the address that is none.
+    /// Returns the workers' URLs. The error names the first invalid address.
     pub(crate) fn urls(&self) -> Result<Vec<Url>, LakeError> {
         let url = |address: &String| {
             let url = Url::parse(&format!("https://{address}")).ok();
@@ -71,7 +75,8 @@ fn keys(config: &EdgeConfig) -> Keys {
     lakes.filter_map(|(name, node)| Some((name.to_string(), node.key?))).collect()
 }
 
-/// All that it takes to reach workers. The lake tells it to its process for SQL, which follows no control plane.
+/// The addresses and credentials needed to reach the workers. The lake sends them to its SQL
+/// process, which has no connection to the control plane.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Roster {
     team: Team,
@@ -88,7 +93,8 @@ impl std::fmt::Debug for Roster {
 }
 
 impl Roster {
-    /// Tells the roster at once, and what is returned tells it whenever a certificate is renewed or somebody is enrolled or removed (C6).
+    /// Calls `tell` with the roster now. The returned future calls it again whenever a certificate
+    /// is renewed or a node is enrolled or removed (C6).
     pub(crate) fn follow<F: Fn(Self) + Send + 'static>(
         team: Team,
         followed: &Followed,
@@ -116,7 +122,7 @@ impl Roster {
         }
     }
 
-    /// C6: it is a lake's certificate, with the key that its name is enrolled with.
+    /// C6: opens a channel that accepts only a lake certificate with the key enrolled for its name.
     fn channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
         let keys = self.keys.clone();
         let enrolled = move |peer: &Peer, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
@@ -125,17 +131,17 @@ impl Roster {
         let endpoint = Endpoint::from_shared(url.to_string())?
             .connect_timeout(ANSWERS_WITHIN)
             .tcp_nodelay(true)
-            // All questions have one connection: those whose rows nobody takes must not use up its window.
+            // All queries share one connection, so a stalled query must not exhaust its window.
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // A machine that is gone closes no connection.
+            // A dead machine does not close its connections.
             .http2_keep_alive_interval(ANSWERS_WITHIN)
             .keep_alive_timeout(2 * ANSWERS_WITHIN);
         Ok(peer::tls(endpoint, self.ca_pem.as_bytes(), expected, Some(own))?.connect_lazy())
     }
 }
 
-/// The ways to workers, from a lake or from one of them.
+/// The connections to the workers, from a lake or from another worker.
 #[derive(Debug, Default)]
 pub(crate) struct Workers(Mutex<Ways>);
 
@@ -143,12 +149,12 @@ pub(crate) struct Workers(Mutex<Ways>);
 struct Ways {
     roster: Roster,
     channels: HashMap<Url, Channel>,
-    /// Since when each is left alone.
+    /// The time at which each unreachable worker failed its health check.
     lost: HashMap<Url, Instant>,
 }
 
 impl Workers {
-    /// From now on it is these; no connection of before is used again.
+    /// Replaces the roster, and discards all existing connections.
     pub(crate) fn set(&self, roster: Roster) {
         *self.0.lock() = Ways { roster, ..Ways::default() };
     }
@@ -157,7 +163,7 @@ impl Workers {
         self.0.lock().roster.team.share_bytes.max(1)
     }
 
-    /// Those that are not known to be lost.
+    /// Returns the workers that are not marked as unreachable.
     fn present(&self) -> Vec<Url> {
         let mut ways = self.0.lock();
         ways.lost.retain(|_, since| since.elapsed() < LOST_FOR);
@@ -177,21 +183,21 @@ impl Workers {
         Ok(Box::new(streams::StreamPerPartition(client)))
     }
 
-    /// Why a worker cannot be given work; `None`: it can.
+    /// Checks a worker's health. Returns the reason if it cannot take work.
     async fn fault(&self, url: &Url) -> Option<String> {
         let asked = async { self.client(url)?.get_worker_info(GetWorkerInfoRequest {}).await };
         match tokio::time::timeout(ANSWERS_WITHIN, asked).await {
             Ok(Ok(said)) if said.version == VERSION => None,
-            Ok(Ok(said)) => Some(format!("it is of version {}, not {VERSION}", said.version)),
+            Ok(Ok(said)) => Some(format!("it runs version {}, not {VERSION}", said.version)),
             Ok(Err(error)) => {
-                tracing::debug!(%error, "a worker was asked whether it is there");
-                Some("it cannot be reached, or one of us is not enrolled".to_owned())
+                tracing::debug!(%error, "worker health check failed");
+                Some("it cannot be reached, or it or this node is not enrolled".to_owned())
             }
             Err(_) => Some("it does not answer".to_owned()),
         }
     }
 
-    /// Asks each whether it is there, and returns those that are not. They are left alone for a while.
+    /// Checks each worker, and returns those that fail. They are skipped for a while.
     async fn find_lost(&self, urls: &[Url]) -> Vec<Url> {
         let faults = futures::future::join_all(urls.iter().map(|url| self.fault(url))).await;
         let mut ways = self.0.lock();
@@ -210,14 +216,15 @@ impl Workers {
     }
 }
 
-/// The same for the library.
+/// Adapts the worker connections to `datafusion-distributed`.
 struct Channels(Arc<Workers>);
 
 #[async_trait]
 impl ChannelResolver for Channels {
     async fn get_worker_client_for_url(&self, url: &Url) -> Result<Box<dyn WorkerChannel>> {
-        // A channel connects only while a request waits for it. This one outlasts a question that ends early, which would leave half a
-        // handshake for the next question to fail on.
+        // A channel connects only while a request is waiting. This health check outlasts a query
+        // that ends early, which would otherwise leave a half-finished handshake for the next query
+        // to fail on.
         let (workers, to) = (Arc::clone(&self.0), url.clone());
         tokio::spawn(async move { workers.fault(&to).await });
         self.0.client(url)

@@ -1,5 +1,6 @@
-//! What of a plan is the lake's own, on its way to a worker: paced joins, counted windows, bounded functions and the session's settings. A statement has the
-//! same limits and the same meaning there.
+//! Serializes the lake's own parts of a plan for workers: cooperative joins, window accounting,
+//! bounded functions and session settings. A statement therefore has the same limits and meaning on
+//! a worker.
 
 use std::sync::Arc;
 
@@ -23,14 +24,14 @@ use crate::paced::Paced;
 use crate::thinned::Thinned;
 use crate::windows::{Gathered, Turns};
 
-/// Has the [`Settings`] of a plan, as JSON.
+/// The header that carries a plan's [`Settings`] as JSON.
 const SETTINGS_HEADER: &str = "writ-settings";
 
-/// What a plan does not say itself.
+/// The session settings that a serialized plan does not contain.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
     rows_at_once: usize,
-    /// Functions travel by their names alone.
+    /// The limits of the bounded functions, which are serialized only by name.
     bounds: Bounds,
 }
 
@@ -39,7 +40,7 @@ impl Settings {
         Ok(Self { rows_at_once: config.batch_size(), bounds: Bounds::of(plan)? })
     }
 
-    /// Has a session say them with each plan.
+    /// Configures a session to send these settings with each plan.
     pub(super) fn send(&self, session: SessionStateBuilder) -> Result<SessionStateBuilder> {
         let said = serde_json::to_vec(self).map_err(external)?;
         let mut headers = HeaderMap::new();
@@ -47,13 +48,13 @@ impl Settings {
         session.with_distributed_user_codec(Codec).with_distributed_passthrough_headers(headers)
     }
 
-    /// Those that came with a plan.
+    /// Reads the settings that came with a plan.
     pub(super) fn received(headers: &HeaderMap) -> Result<Self> {
         let said = headers.get(SETTINGS_HEADER).map(HeaderValue::as_bytes).unwrap_or_default();
         serde_json::from_slice(said).map_err(external)
     }
 
-    /// The session that a worker reads and runs the plan in.
+    /// Builds the session in which a worker decodes and runs the plan.
     pub(super) fn session(
         &self,
         mut session: SessionStateBuilder,
@@ -69,7 +70,8 @@ impl Settings {
     }
 }
 
-/// Writes and reads the steps of plans that the library does not know. Beside their input they have a name, and one has columns behind that.
+/// Encodes and decodes the lake's own plan nodes. Each is encoded as its name, followed by its
+/// columns for the deduplication node.
 #[derive(Debug)]
 struct Codec;
 
@@ -82,7 +84,7 @@ impl PhysicalExtensionCodec for Codec {
         _: &dyn PhysicalProtoConverterExtension,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let input =
-            inputs.first().ok_or_else(|| internal_datafusion_err!("a step without input"))?;
+            inputs.first().ok_or_else(|| internal_datafusion_err!("a plan node has no input"))?;
         if let Some(columns) = name.strip_prefix(Thinned::NAME.as_bytes()) {
             return Ok(Thinned(serde_json::from_slice(columns).map_err(external)?)
                 .around(Arc::clone(input)));

@@ -1,5 +1,8 @@
-//! Where the work of a question goes on after its end, the engine is in one of the places where it cannot be interrupted, and only the end of
-//! the process ends that. A worker keeps nothing, and whoever asks it meanwhile asks the others.
+//! Detects a stuck worker.
+//!
+//! If a query's work continues after the query has ended, DataFusion is in code that cannot be
+//! interrupted, and only exiting the process stops it. That is safe: a worker is stateless, and the
+//! lake uses the other workers meanwhile.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,17 +14,17 @@ use parking_lot::Mutex;
 use crate::resident::{self, LOOK_EVERY, PROCESS_BYTES_MAX};
 use crate::work::{GRACE, WORKED_MIN, Work};
 
-/// How long all threads may be busy, so that not even the end of a request is heard.
+/// The longest that all threads may be too busy to notice even the end of a request.
 const DEAF_MAX: Duration = Duration::from_secs(30);
 
-/// The requests of a worker that have ended, while their work has not.
+/// The requests that have ended while their work is still running.
 #[derive(Clone, Default)]
 pub(super) struct Leftovers(Arc<Mutex<Vec<Leftover>>>);
 
 struct Leftover {
     end: BoxFuture<'static, ()>,
     since: Instant,
-    /// How long the process had had the processors by then.
+    /// The process's CPU time when the request ended.
     busy: Duration,
 }
 
@@ -30,7 +33,7 @@ fn busy() -> Duration {
 }
 
 impl Leftovers {
-    /// The request of this work has ended.
+    /// Notes that the request of `work` has ended.
     pub(super) fn add(&self, work: Work) {
         let end = async move { work.end().await }.boxed();
         self.0.lock().push(Leftover { end, since: Instant::now(), busy: busy() });
@@ -43,7 +46,8 @@ impl Leftovers {
         all.iter().any(|it| it.since.elapsed() > GRACE && busy() >= it.busy + WORKED_MIN)
     }
 
-    /// Blocks until this process works for nobody, or has grown too large.
+    /// Blocks until this process is running abandoned work, is unresponsive, or has grown too
+    /// large.
     pub(super) fn wait_until_stuck(&self, runtime: &tokio::runtime::Handle) {
         let mut asked = (runtime.spawn(async {}), Instant::now());
         let is_too_large =

@@ -1,5 +1,8 @@
-//! Who answers a question: the workers, where it reads much and nothing but files. If one of them is lost before the first row, the others
-//! are asked once more; what fails for another reason the lake runs itself, so that answers and errors are those of a lake without workers.
+//! Decides whether a query runs on the workers or locally. It goes to the workers if it reads a
+//! lot, and only from files.
+//!
+//! If a worker is lost before the first row, the query is retried once on the others. After any
+//! other failure the lake runs it locally, so results and errors are the same as without workers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,14 +42,14 @@ use crate::once::{self, OnceExec};
 use crate::reading::ReadExec;
 use crate::scan::ForWorkers;
 
-/// How often the workers are asked.
+/// The maximum number of attempts on the workers.
 const ATTEMPTS_MAX: usize = 2;
-/// What has come for one partition of a worker and was not taken yet, in bytes. One message more always has room.
+/// The receive buffer for one partition of a worker, in bytes. One more message is always accepted.
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 type Rows = BoxStream<'static, Result<RecordBatch>>;
 
-/// Plans questions for these workers, or for none.
+/// A query planner that uses these workers, if there are any.
 #[derive(Debug)]
 pub(crate) struct Spread(pub(crate) Arc<Workers>);
 
@@ -58,7 +61,7 @@ impl QueryPlanner for Spread {
         session: &dyn Session,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let Some(state) = session.as_any().downcast_ref::<SessionState>() else {
-            return internal_err!("a session of another kind reads the lake");
+            return internal_err!("unexpected session type in the lake's query planner");
         };
         let mut state = state.clone();
         let config = state.config_mut();
@@ -73,7 +76,8 @@ impl QueryPlanner for Spread {
         if !is_worth_it {
             return Ok(here);
         }
-        // That it reads the lake has been noted; planning it again is no other question.
+        // The read of the lake is already noted, and planning again must not count as another
+        // query.
         Asking::of(state.config_mut());
         let properties = Arc::new(PlanProperties::new(
             EquivalenceProperties::new(here.schema()),
@@ -86,7 +90,8 @@ impl QueryPlanner for Spread {
     }
 }
 
-/// The plan by which the lake answers itself, as `state` would; the statement is of `session`, which may take more rows at once.
+/// Plans for local execution with the batch size of `state`. The statement belongs to `session`,
+/// whose batch size may be larger.
 async fn alone(
     plan: &LogicalPlan,
     state: &SessionState,
@@ -99,14 +104,15 @@ async fn alone(
     }
     let mut told = state.clone();
     if let Some(session) = session.as_any().downcast_ref().filter(|_| rows < rule) {
-        // Files whose rows are short are read as ever.
+        // Files with short rows keep the session's batch size.
         told.config_mut().set_extension(Arc::new(AtOnce::of(session)));
     }
     let planned = planner.create_physical_plan(plan, &told).await?;
     Ok(AtOnce::of(state).around(planned))
 }
 
-/// Whether it is an error of the plan if a subquery has several rows. For workers that becomes a join, which would take them all.
+/// Returns true if the plan must fail when a scalar subquery returns several rows. On workers the
+/// subquery becomes a join, which would accept them all.
 fn counts_rows_of_a_subquery(plan: &LogicalPlan) -> Result<bool> {
     let may_have_several = |expr: &Expr| {
         let Expr::ScalarSubquery(it) = expr else { return Ok(false) };
@@ -121,7 +127,8 @@ fn counts_rows_of_a_subquery(plan: &LogicalPlan) -> Result<bool> {
     Ok(ended == TreeNodeRecursion::Stop)
 }
 
-/// The size of all files that a plan reads; `None`: it reads something else too, which workers do not have.
+/// Returns the total size of the files that a plan reads, or `None` if it also reads something that
+/// workers lack.
 fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
     if plan.is::<OnceExec>() {
         return None;
@@ -132,7 +139,7 @@ fn bytes_read(plan: &Arc<dyn ExecutionPlan>) -> Option<u64> {
     plan.downcast_ref().map(ReadExec::bytes)
 }
 
-/// A plan over one snapshot of the lake, and the session that it is of.
+/// A plan over one snapshot of the lake, and its session.
 #[derive(Debug)]
 struct Question {
     plan: LogicalPlan,
@@ -148,7 +155,7 @@ impl WorkerResolver for Among {
     }
 }
 
-/// Runs a plan up to its first rows.
+/// Runs a plan until its first batch, and returns the whole stream.
 async fn begun(plan: Arc<dyn ExecutionPlan>, state: &SessionState) -> Result<Rows> {
     let mut rows = execute_stream(plan, state.task_ctx())?.fuse();
     let first = rows.next().await.transpose()?;
@@ -180,7 +187,7 @@ impl Question {
         begun(planner.create_physical_plan(&self.plan, &self.state).await?, &self.state).await
     }
 
-    /// What is said of an error after the first rows, when nothing can be run again.
+    /// Explains an error that occurs after the first rows, when the query can no longer be retried.
     fn explain(
         &self,
         urls: Vec<Url>,
@@ -191,7 +198,7 @@ impl Question {
             let Some(lost) = workers.find_lost(&urls).await.pop() else { return Err(error) };
             let worker = lost.authority();
             let text = format!(
-                "worker {worker} was lost in the middle of the answer, which is not complete; ask again, and the others answer"
+                "worker {worker} was lost in the middle of the query, so the result is incomplete; run the query again to use the other workers"
             );
             Err(DataFusionError::External(text.into()))
         };
@@ -204,7 +211,7 @@ impl Question {
             if urls.is_empty() {
                 break;
             }
-            tracing::info!(workers = urls.len(), "a question is spread over workers");
+            tracing::info!(workers = urls.len(), "distributing a query across workers");
             match self.on_workers(&urls).await {
                 Ok(rows) => {
                     return Ok(rows
@@ -212,9 +219,10 @@ impl Question {
                         .boxed());
                 }
                 Err(error) if self.workers.find_lost(&urls).await.is_empty() => {
-                    // An error of the statement's own comes again here, and may quote records: it is not for the log.
+                    // Log only after the local run succeeds: an error in the statement itself may
+                    // quote records.
                     let rows = self.here().await?;
-                    tracing::warn!(%error, "workers could not answer; the lake does it alone");
+                    tracing::warn!(%error, "workers could not run a query; running it locally");
                     return Ok(rows);
                 }
                 Err(_) => {}
@@ -224,7 +232,7 @@ impl Question {
     }
 }
 
-/// Stands for all of a plan; who runs it is settled when it runs.
+/// A placeholder for a whole plan. It chooses between workers and local execution at run time.
 #[derive(Debug)]
 struct SpreadExec {
     question: Arc<Question>,
@@ -274,7 +282,7 @@ impl ExecutionPlan for SpreadExec {
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let schema = self.schema();
-        // Another plan for the same question may think otherwise of which columns can be NULL.
+        // Another plan for the same query may infer different nullability.
         let as_planned = move |batch: RecordBatch| {
             let rows = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let (schema, columns) = (Arc::clone(&schema), batch.columns().to_vec());

@@ -1,5 +1,7 @@
-//! Each partition of a worker's answer has a stream of its own. The library would send all in one and pause that when its buffer is full; a merge
-//! that waits for one partition while another fills the buffer would wait for ever.
+//! Gives each partition of a worker's result its own stream.
+//!
+//! `datafusion-distributed` multiplexes them on one stream, and pauses it when its buffer is full.
+//! A merge that waits for one partition while another fills the buffer would deadlock.
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use datafusion_distributed::{
 use futures::stream::BoxStream;
 use tonic::codegen::http::HeaderMap;
 
-/// The way to a worker, from a lake or from another worker.
+/// A channel to a worker that requests each partition separately.
 pub(super) struct StreamPerPartition(pub(super) Box<dyn WorkerChannel>);
 
 #[async_trait]

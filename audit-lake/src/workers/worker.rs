@@ -1,4 +1,5 @@
-//! A worker: runs parts of plans for enrolled lakes, over the lake's files as its machine has them mounted. It keeps nothing but its certificate.
+//! The worker server. It runs parts of plans for enrolled lakes, over a mounted copy of the lake's
+//! files. Its only state is its certificate.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -30,23 +31,24 @@ use crate::sql::{self, QUERY_MEMORY_BYTES_MAX};
 use crate::table::{self, file_error};
 use crate::{app, derived, functions, grpc, listen, tls};
 
-/// The directory below its data directory where queries put what does not fit into memory.
+/// The spill directory, relative to the worker's data directory.
 const SPILL: &str = "sql-spill";
-/// How many streams of a connection may be given up before they are accepted; one more ends it. A question that ends early gives up all of its own.
+/// The number of streams that may be reset before they are accepted. One more closes the
+/// connection. A query that ends early resets all of its streams.
 const RESET_STREAMS_MAX: usize = 1_024;
 
-/// Everything that a worker is told.
+/// A worker's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Who it is: it enrols as lakes do.
+    /// Its node identity. A worker enrols as a lake.
     pub node: NodeConfig,
-    /// Where the lake and the other workers reach it (gRPC, mTLS).
+    /// The listen address for the lake and the other workers (gRPC, mTLS).
     pub listen: SocketAddr,
-    /// The lake's directory of tables; it is only read.
+    /// The lake's tables directory, which the worker only reads.
     pub tables: PathBuf,
 }
 
-/// A serving worker. Dropping it stops it: whoever has asked it asks others.
+/// A running worker. Dropping it stops the worker, and its clients fail over to others.
 pub struct Running {
     address: SocketAddr,
     leftovers: Leftovers,
@@ -61,14 +63,14 @@ impl std::fmt::Debug for Running {
 }
 
 impl Running {
-    /// Where it listens.
+    /// Returns the bound address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Calls `begin_anew`, on a thread of its own, when the work of a question goes on after its end, or takes too much memory. Nothing but the end of the process ends
-    /// that, so this is for a process that does nothing else.
+    /// Calls `begin_anew` on a separate thread when a query's work outlives the query, or uses too
+    /// much memory. Only exiting stops such work, so use this only in a dedicated process.
     pub fn when_stuck(&self, begin_anew: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
         let (leftovers, runtime) = (self.leftovers.clone(), tokio::runtime::Handle::current());
         let watch = move || {
@@ -79,7 +81,8 @@ impl Running {
     }
 }
 
-/// Starts a worker; returns when it serves. Its runtime should be like that of [`sql_process`](crate::sql_process).
+/// Starts a worker, and returns once it is serving. Configure its runtime like that of
+/// [`sql_process`](crate::sql_process).
 pub async fn start(config: Config, clock: Clock) -> Result<Running, LakeError> {
     let _installed = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let Config { node, listen, tables } = config;
@@ -87,7 +90,7 @@ pub async fn start(config: Config, clock: Clock) -> Result<Running, LakeError> {
         return Err(LakeError::NoTables(tables));
     }
     private_directory(&node.data_dir).map_err(file_error(&node.data_dir))?;
-    // One that was killed left what it had there.
+    // A killed worker leaves its spill files behind.
     let spill = node.data_dir.join(SPILL);
     let _none = std::fs::remove_dir_all(&spill);
     private_directory(&spill).map_err(file_error(&spill))?;
@@ -118,7 +121,7 @@ fn worker(
 ) -> Result<Worker, LakeError> {
     let runtime =
         sql::runtime(tables, &Shares::new(QUERY_MEMORY_BYTES_MAX), Spill::new(Some(spill))?)?;
-    // A plan names its files itself: it finds none but the lake's.
+    // A plan chooses its own file paths, so allow only the lake's directories.
     runtime.deregister_object_store(ObjectStoreUrl::local_filesystem().as_ref())?;
     let functions = functions::all();
     let session = move |WorkerQueryContext { builder, headers }| {
@@ -136,7 +139,8 @@ fn worker(
     Ok(Worker::from_session_builder(session).with_runtime_env(runtime).with_version(VERSION))
 }
 
-/// C6: who gives a worker a plan reads all of the lake, so it is a lake or a worker that is enrolled with this key at this moment.
+/// C6: admits only a lake or worker that is currently enrolled with this key, because a plan can
+/// read the whole lake.
 fn admit(
     request: Request<()>,
     known: &TokenAuthenticator,
@@ -145,7 +149,7 @@ fn admit(
     let (peer, key) = grpc::peer_of(&request)?;
     let config = known.current(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
     if peer.role != Role::Lake || super::keys(&config).get(&peer.name) != Some(&key) {
-        return Err(Status::permission_denied(format!("{peer} is no enrolled lake")));
+        return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
     }
     Ok(request)
 }

@@ -180,7 +180,7 @@ async fn memory_that_the_engine_does_not_count_ends_the_statement_and_not_the_pr
     };
     let refused = client.simple_query(&ahead(400_000)).await.expect_err("more than a gigabyte");
     let said = refused.as_db_error().map(|error| error.message()).unwrap_or_default();
-    assert!(code(&refused) == Some("53200") && said.contains("grew beyond"), "{refused:?}");
+    assert!(code(&refused) == Some("53200") && said.contains("exceeded its limit"), "{refused:?}");
     let pid = process_of(service.dir.path(), "sql-spill").expect("it runs");
     tokio::time::timeout(IN_TIME, idle(pid)).await.expect("nothing goes on for nobody");
     let row = client.query_one(&ahead(4_000), &[]).await.expect("the control, in the same session");

@@ -128,7 +128,7 @@ async fn an_order_stands_for_what_it_says_and_only_with_the_lakes_signature() {
         std::fs::write(&commit, text.replace(old, new)).expect("written");
         let report = verify(&files.lake(), &[files.public()]).expect("verified");
         let is_named = |finding: &Finding| match finding {
-            Finding::Record { reason, .. } => reason.contains("were taken out"),
+            Finding::Record { reason, .. } => reason.contains("were removed without an erasure order"),
             finding => matches!(finding, Finding::CommitDamaged { .. }),
         };
         assert!(

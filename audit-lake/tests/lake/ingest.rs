@@ -45,7 +45,7 @@ async fn a_hole_is_refused_with_the_number_that_must_come_next() {
     let framed = Source::new("edge-1").statements(3);
     append(&lake, "edge-1", framed[..2].to_vec()).await.expect("appended");
     let refused = append(&lake, "edge-1", framed[3..].to_vec()).await.expect_err("a hole");
-    let text = "source edge-1: record 4 came where 3 was expected; ship from 3 on";
+    let text = "source edge-1: received record 4 but expected record 3; resume shipping from 3";
     assert_eq!(refused.to_string(), text);
     // A batch with a hole inside is refused as a whole.
     let inside: Vec<Framed> = [2, 4].map(|at: usize| framed[at].clone()).to_vec();
@@ -63,7 +63,7 @@ async fn altered_and_mislabelled_records_are_refused() {
     let mut altered = framed.clone();
     altered[0].bytes[20] ^= 1;
     let refused = append(&lake, "edge-1", altered).await.expect_err("altered").to_string();
-    assert!(refused.contains("record 1 does not follow"), "{refused}");
+    assert!(refused.contains("record 1 breaks the hash chain"), "{refused}");
     let refused = append(&lake, "edge-2", framed.clone()).await.expect_err("another's");
     assert!(matches!(refused, IngestError::Mislabelled { .. }), "{refused}");
     let bytes = b"no record".to_vec();

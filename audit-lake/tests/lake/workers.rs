@@ -301,7 +301,7 @@ async fn only_who_is_enrolled_gives_work_or_gets_it() {
     };
     ask(Some(lake)).await.expect("the control");
     for stranger in [edge, same_name, unknown, node] {
-        assert!(ask(Some(stranger)).await.is_err_and(|said| said.contains("is no enrolled lake")));
+        assert!(ask(Some(stranger)).await.is_err_and(|said| said.contains("is not an enrolled lake")));
     }
     assert!(ask(None).await.is_err());
 }

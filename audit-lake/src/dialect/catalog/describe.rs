@@ -1,4 +1,4 @@
-//! The catalog's things in words, and by their names.
+//! Formats catalog objects as names and definitions, and resolves names to OIDs.
 
 use datafusion::error::Result;
 use writ_model::sqlstate::{SqlState, UNDEFINED_FUNCTION, UNDEFINED_TABLE};
@@ -10,9 +10,9 @@ use crate::dialect::functions::in_quotes;
 use crate::dialect::typing::type_and_modifiers;
 use crate::dialect::values::Value;
 
-/// Who owns all.
+/// The OID and name of the role that owns every object.
 pub(in crate::dialect) const OWNER: (i64, &str) = (10, "writ");
-/// Types that SQL has other names for than the catalog.
+/// Types whose SQL name differs from their catalog name, as (catalog name, SQL name).
 const NAMES: [(&str, &str); 14] = [
     ("bool", "boolean"),
     ("int2", "smallint"),
@@ -30,7 +30,7 @@ const NAMES: [(&str, &str); 14] = [
     ("timestamptz", "timestamp with time zone"),
 ];
 
-/// The parts of `schema."Table"`.
+/// Splits a qualified name such as `schema."Table"` into its identifiers.
 pub(in crate::dialect) fn parts(name: &str) -> Result<Vec<String>> {
     let (mut parts, mut part, mut is_quoted, mut letters) =
         (Vec::new(), String::new(), false, name.trim().chars().peekable());
@@ -56,7 +56,7 @@ pub(in crate::dialect) fn parts(name: &str) -> Result<Vec<String>> {
 }
 
 impl Catalog {
-    /// As `format_type` says it.
+    /// Returns the name of a type as `format_type` prints it.
     pub(in crate::dialect) fn type_name(&self, number: i64, modifier: Option<i64>) -> String {
         let Some(kind) = self.row("pg_type", number) else {
             return if number == 0 { "-" } else { "???" }.to_owned();
@@ -66,7 +66,7 @@ impl Catalog {
             return format!("{}[]", self.type_name(kind.int("typelem"), modifier));
         }
         let name = NAMES.iter().find(|(short, _)| *short == own).map_or(own, |(_, long)| long);
-        // Lengths count the four bytes before a value.
+        // A type modifier includes the four-byte varlena header.
         match (own, modifier.filter(|modifier| *modifier >= 0)) {
             ("varchar" | "bpchar", Some(length)) => format!("{name}({})", length - 4),
             ("numeric", Some(both)) => {
@@ -79,7 +79,7 @@ impl Catalog {
         }
     }
 
-    /// Whether it is found without its schema; `None`: it is not there.
+    /// Returns true if the object is on the search path, or `None` if it does not exist.
     pub(in crate::dialect) fn is_visible(&self, table: &str, number: i64) -> Option<bool> {
         let row = self.row(table, number)?;
         let columns = [
@@ -94,7 +94,7 @@ impl Catalog {
         Some(columns.iter().any(|column| [CATALOG, PUBLIC].contains(&row.int(column))))
     }
 
-    /// What `::regclass` and the like show.
+    /// Returns the name that `::regclass` and the other OID alias types print for an OID.
     pub(in crate::dialect) fn name(&self, kind: &str, number: i64) -> Option<String> {
         let of = |table, column| self.row(table, number).map(|row| in_quotes(row.text(column)));
         match kind {
@@ -115,7 +115,7 @@ impl Catalog {
         }
     }
 
-    /// And what they read.
+    /// Resolves a name to an OID, as a cast to `regclass` or another OID alias type does.
     pub(in crate::dialect) fn number(&self, kind: &str, said: &str) -> Result<i64> {
         if let Ok(number) = said.parse() {
             return Ok(number);
@@ -190,7 +190,7 @@ impl Catalog {
             .join(", ")
     }
 
-    /// All of it, or with a `place` one of its columns.
+    /// Returns the definition of an index or, if `place` is positive, the name of that key column.
     pub(in crate::dialect) fn index(&self, number: i64, place: i64) -> Option<String> {
         let index = self.row("pg_index", number)?;
         let (table, keys) = (index.int("indrelid"), index.get("indkey").items());

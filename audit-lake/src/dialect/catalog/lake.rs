@@ -1,4 +1,4 @@
-//! What makes the library's rows the catalog of this lake.
+//! Adapts the rows from `datafusion_pg_catalog` to the lake, and adds the lake's own tables.
 
 use std::collections::HashMap;
 
@@ -11,27 +11,29 @@ use super::{Catalog, Table};
 use crate::dialect::values::{Kind, Value};
 use crate::dialect::{functions, typing};
 
-/// The schema `public`.
+/// The OID of the schema `public`.
 pub(super) const PUBLIC: i64 = 2_200;
-/// PostgreSQL's first number for what is not its own.
+/// The first OID that PostgreSQL assigns to user objects.
 const FIRST_OID: i64 = 16_384;
-/// The schema `pg_catalog`.
+/// The OID of the schema `pg_catalog`.
 pub(super) const CATALOG: i64 = 11;
-/// Columns that have lists of numbers, lists of texts, and functions.
+/// Columns that hold integer arrays. `TEXTS` and `FUNCTIONS` list those that hold text arrays and
+/// function references.
 const NUMBERS: &str = "conkey confkey conpfeqop conppeqop conffeqop confdelsetcols conexclop indkey indcollation indclass indoption polroles prattrs \
     proargtypes proallargtypes protrftypes stxkeys partattrs partclass partcollation extconfig tgattr";
 const TEXTS: &str =
     "proargmodes proargnames proconfig setconfig stxkind evttags extcondition subpublications";
 const FUNCTIONS: &str = "aggfnoid aggtransfn aggfinalfn amhandler amproc conproc oprcode oprrest oprjoin prosupport typsubscript typinput typoutput \
     typreceive typsend typmodin typmodout typanalyze rngcanonical rngsubdiff prsstart prstoken prsend prsheadline prslextype tmplinit tmpllexize";
-/// Each table that has one row for a thing, with the column that names it.
+/// Primary keys, as (table, key column).
 const KEYS: [(&str, &str); 3] =
     [("approvals", "approval_id"), ("sessions", "session_id"), ("statements", "statement_id")];
-/// Tables with a column that is such a key. Nothing enforces them: what they name may have gone by rule.
+/// Foreign keys, as (referencing table, referenced table). They are not enforced, because retention
+/// may have removed the referenced row.
 const REFERENCES: [(&str, &str); 3] =
     [("access", "statements"), ("decisions", "statements"), ("statements", "sessions")];
 
-/// The library writes lists as texts: `[1, 2]`, `1 2` or `{a,b}`.
+/// Parses an array that the library stores as a string: `[1, 2]`, `1 2` or `{a,b}`.
 fn list(said: &Value<'static>, of_numbers: bool) -> Value<'static> {
     let items = said
         .text()
@@ -48,7 +50,7 @@ impl Catalog {
         self.tables.get_mut(name).ok_or_else(|| internal_datafusion_err!("no {name}"))
     }
 
-    /// Lists become lists, and functions their numbers.
+    /// Converts array columns from strings to arrays, and function columns from names to OIDs.
     pub(super) fn give_types(&mut self) {
         let numbers: HashMap<&str, i64> =
             self.functions.iter().map(|(number, name)| (name.as_str(), *number)).collect();
@@ -70,7 +72,8 @@ impl Catalog {
         }
     }
 
-    /// The catalog's own tables, by the numbers that PostgreSQL has for them. What is of things that are not here goes.
+    /// Adds the schemas and the catalog's own tables under PostgreSQL's OIDs, and removes rows for
+    /// objects that the lake does not have.
     pub(super) fn add_itself(&mut self) -> Result<()> {
         for (number, name) in
             [(CATALOG, "pg_catalog"), (PUBLIC, "public"), (FIRST_OID - 2, "information_schema")]
@@ -102,12 +105,12 @@ impl Catalog {
         self.table("pg_type")?.retain(|row| {
             row.int("typnamespace") == CATALOG && !is_of_relation(row.text("typname"))
         });
-        // `\df` says what can be called.
+        // `\df` should list only functions that can be called.
         self.table("pg_proc")?.retain(|row| {
             functions::exists(row.text("proname")) || typing::has(row.text("proname"))
         });
         self.table("pg_language")?.retain(|row| row.int("lanispl") == 0);
-        // As psql 15 and 16 know the locale.
+        // psql 15 and 16 expect this locale column.
         self.table("pg_collation")?.change("colliculocale", Kind::Text, |_| Value::Null);
         self.table("pg_collation")?
             .retain(|row| ["default", "C", "POSIX", "ucs_basic"].contains(&row.text("collname")));

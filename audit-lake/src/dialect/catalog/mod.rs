@@ -1,5 +1,7 @@
-//! `pg_catalog` and `information_schema`, as tools read them: PostgreSQL's own rows, from a library, and those of the lake's tables. It is the
-//! same for all sessions, and is made when the first one asks.
+//! `pg_catalog` and `information_schema`, for client tools.
+//!
+//! The catalog combines PostgreSQL's built-in rows, taken from `datafusion_pg_catalog`, with rows
+//! for the lake's tables. It is built on first use and shared by all sessions.
 
 pub(super) mod describe;
 mod lake;
@@ -17,10 +19,10 @@ use datafusion_pg_catalog::pg_catalog::{ArrowTable, PgCatalogStaticTables};
 
 pub(super) use table::{Row, Table};
 
-/// Queries that stand for views and for functions that give tables, each behind a line `--- name`.
+/// The queries that define views and table functions. Each follows a line `--- name`.
 const VIEWS: &str = include_str!("views.sql");
 
-/// The lake's tables, by their names.
+/// The schemas of the lake's tables, by table name.
 static LAKE: OnceLock<BTreeMap<String, SchemaRef>> = OnceLock::new();
 
 type Exported = fn(&PgCatalogStaticTables) -> &Arc<ArrowTable>;
@@ -29,12 +31,12 @@ macro_rules! exported {
     ($($name:ident)*) => { &[$((stringify!($name), |all| &all.$name)),*] };
 }
 
-/// Tables of which PostgreSQL's own rows hold here too.
+/// Tables that keep PostgreSQL's built-in rows.
 const FILLED: &[(&str, Exported)] = exported!(
     pg_aggregate pg_am pg_amop pg_amproc pg_cast pg_collation pg_description pg_get_keywords pg_language pg_opclass pg_operator pg_opfamily pg_proc
     pg_range pg_tablespace pg_type
 );
-/// Those that begin empty.
+/// Tables that start empty.
 const EMPTY: &[(&str, Exported)] = exported!(
     pg_constraint pg_index pg_attrdef pg_auth_members pg_conversion pg_db_role_setting pg_default_acl pg_depend pg_enum pg_event_trigger pg_extension
     pg_foreign_data_wrapper pg_foreign_server pg_foreign_table pg_inherits pg_init_privs pg_largeobject pg_largeobject_metadata
@@ -43,7 +45,8 @@ const EMPTY: &[(&str, Exported)] = exported!(
     pg_ts_dict pg_ts_parser pg_ts_template pg_user_mapping
 );
 
-/// Those that the library does not give, with their columns: `name:type`, or the name alone for a text.
+/// Tables that the library does not provide, with their columns: `name:type`, or just the name for
+/// a `text` column.
 const OWN: [(&str, &str); 3] = [
     ("pg_namespace", "oid:oid nspname nspowner:oid nspacl:text[]"),
     (
@@ -65,12 +68,12 @@ fn names() -> impl Iterator<Item = &'static str> {
     FILLED.iter().chain(EMPTY).map(|(name, _)| *name).chain(OWN.map(|(name, _)| name))
 }
 
-/// Whether `pg_catalog` has a table or a view of this name.
+/// Returns true if `pg_catalog` has a table or view with this name.
 pub(super) fn has(name: &str) -> bool {
     names().any(|known| known == name) || view(&format!("pg_catalog.{name}")).is_some()
 }
 
-/// The names of a table's columns; `None`: there is no such table.
+/// Returns the column names of a table, or `None` if the table does not exist.
 pub(super) fn columns(schema: &str, table: &str) -> Result<Option<Vec<String>>> {
     let of_lake = |all: &SchemaRef| all.fields().iter().map(|it| it.name().clone()).collect();
     let own = |table: &Table| table.columns().iter().map(|(name, _)| name.clone()).collect();
@@ -81,15 +84,16 @@ pub(super) fn columns(schema: &str, table: &str) -> Result<Option<Vec<String>>> 
     })
 }
 
-/// Its query, by its name with the schema.
+/// Returns the query that defines a view, given its schema-qualified name.
 pub(super) fn view(name: &str) -> Option<&'static str> {
     VIEWS.split("\n--- ").find_map(|view| view.strip_prefix(name)?.strip_prefix('\n'))
 }
 
-/// All tables.
+/// The contents of all catalog tables.
 pub(super) struct Catalog {
     tables: BTreeMap<&'static str, Table>,
-    /// The names of all of PostgreSQL's functions, by their numbers: other tables name also those that cannot be called here.
+    /// The names of all PostgreSQL functions, by OID. Other catalog tables also refer to functions
+    /// that cannot be called in the lake.
     functions: BTreeMap<i64, String>,
 }
 
@@ -98,7 +102,7 @@ impl Catalog {
         static IT: LazyLock<Result<Catalog>> = LazyLock::new(Catalog::new);
         LAKE.get().ok_or_else(|| internal_datafusion_err!("a worker has no catalog"))?;
         IT.as_ref()
-            .map_err(|error| internal_datafusion_err!("the catalog could not be made: {error}"))
+            .map_err(|error| internal_datafusion_err!("could not build the catalog: {error}"))
     }
 
     fn new() -> Result<Self> {
@@ -131,7 +135,7 @@ impl Catalog {
         self.tables.get(table).into_iter().flat_map(Table::rows)
     }
 
-    /// Those that have this number in their first column.
+    /// Returns the rows of `table` whose first column equals `number`.
     pub(super) fn of(&self, table: &str, number: i64) -> impl Iterator<Item = Row<'_>> {
         self.tables.get(table).into_iter().flat_map(move |table| table.of(number))
     }
@@ -141,12 +145,13 @@ impl Catalog {
     }
 }
 
-/// `pg_catalog`, for the engine.
+/// Exposes `pg_catalog` to DataFusion.
 #[derive(Debug)]
 pub(crate) struct Schema;
 
 impl Schema {
-    /// Of a lake with these tables. All lakes have the same.
+    /// Creates the provider for a lake with these tables. Only the first call's tables are used,
+    /// because all lakes have the same ones.
     pub(crate) fn of(tables: BTreeMap<String, SchemaRef>) -> Arc<Self> {
         LAKE.get_or_init(|| tables);
         Arc::new(Self)

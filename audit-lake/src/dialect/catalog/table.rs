@@ -1,4 +1,4 @@
-//! A table of the catalog, value by value.
+//! A catalog table, stored as rows of values.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use crate::dialect::values::{Kind, Reader, Value, Writer, Zone, text};
 pub(in crate::dialect) struct Table {
     columns: Vec<(String, Kind)>,
     rows: Vec<Vec<Value<'static>>>,
-    /// Where the rows are that have a number in their first column.
+    /// Row indexes, keyed by the integer in the first column.
     places: BTreeMap<i64, Vec<usize>>,
-    /// All of it for the engine, once nothing is added any more.
+    /// The whole table as a batch for DataFusion. Set by `finish`.
     batch: Option<RecordBatch>,
 }
 
@@ -39,7 +39,8 @@ impl<'t> Row<'t> {
 }
 
 impl Table {
-    /// Without rows. `columns`: each as `name:type`, or by its name alone where it is a text.
+    /// Creates an empty table. `columns` lists each column as `name:type`, or just the name for a
+    /// `text` column.
     pub(super) fn new(columns: &str) -> Self {
         let column = |said: &str| {
             let (name, kind) = said.split_once(':').unwrap_or((said, "text"));
@@ -104,7 +105,8 @@ impl Table {
             .map(|at| Row { table: self, values: &self.rows[*at] })
     }
 
-    /// Gives a column another type. A column that is not there is added, with what becomes of NULL.
+    /// Changes a column's type and maps its values with `new`. A missing column is added and filled
+    /// with `new(NULL)`.
     pub(super) fn change(
         &mut self,
         column: &str,
@@ -127,7 +129,8 @@ impl Table {
         kept.into_iter().for_each(|row| self.push(row));
     }
 
-    /// Adds a row of what is said as `column=value`, with blanks between. Other numbers are zero, other truths false, and the rest is NULL.
+    /// Adds a row from space-separated `column=value` pairs. Omitted numbers are zero, omitted
+    /// booleans are false, and other omitted columns are NULL.
     pub(super) fn add(&mut self, said: &str) -> Result<()> {
         let unsaid = |(_, kind): &(String, Kind)| {
             Value::from((kind.is_number() || *kind == Kind::Bool).then_some(0))

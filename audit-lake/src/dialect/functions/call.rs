@@ -1,5 +1,8 @@
-//! How the engine runs the functions of the tables. It knows two: the first argument of a call says which of ours is meant, with the type of
-//! its result and the session's zone. So a plan means the same on a worker, which gets functions by their names alone.
+//! Runs the dialect's functions inside DataFusion.
+//!
+//! Only two UDFs are registered. The first argument of each call names the actual function, its
+//! result type and the session's time zone. A plan therefore means the same on a worker, which
+//! looks up UDFs by name only.
 
 use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
@@ -18,15 +21,17 @@ use crate::dialect::Stop;
 use crate::dialect::fault::{OUT_OF_MEMORY, fault};
 use crate::dialect::values::{Decimal, Interval, Kind, Reader, Value, Writer, Zone};
 
-/// The engine's name for functions whose results are no longer than their arguments.
+/// The UDF name for functions whose results are no longer than their arguments.
 pub(crate) const PLAIN: &str = "pg";
-/// And for the others, which a statement has a bound for.
+/// The UDF name for functions whose results can be longer than their arguments. Each statement has
+/// a limit for these.
 pub(crate) const GROWING: &str = "pg_growing";
 
-/// The longest text that a function gives, in bytes: the next one may take many times that for it.
+/// The maximum size of a string that a function returns, in bytes. A function that consumes the
+/// string may need many times as much memory.
 const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// One of the two.
+/// The implementation of the [`PLAIN`] and [`GROWING`] UDFs.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Calls(&'static str, Signature);
 
@@ -45,7 +50,7 @@ pub(in crate::dialect) fn udf(grows: bool) -> Arc<ScalarUDF> {
     Arc::clone(&BOTH[usize::from(grows)])
 }
 
-/// What the first argument says.
+/// The function, result type and time zone that are encoded in the first argument of a call.
 pub(in crate::dialect) struct Described {
     pub(in crate::dialect) function: &'static Function,
     pub(in crate::dialect) gives: Kind,
@@ -57,7 +62,7 @@ impl Described {
         format!("{} {} {}", self.function.name, self.gives.code(), self.zone.name())
     }
 
-    /// The type of the result alone.
+    /// Decodes only the result type.
     pub(in crate::dialect) fn gives(said: &ScalarValue) -> Option<Kind> {
         Kind::named(said.try_as_str()??.rsplit(' ').nth(1)?)
     }
@@ -96,14 +101,14 @@ impl ScalarUDFImpl for Calls {
     }
 }
 
-/// Whether the first argument of a call says `generate_series`.
+/// Returns true if the first argument of a call names `generate_series`.
 pub(crate) fn is_series(said: &ScalarValue) -> bool {
     said.try_as_str().flatten().is_some_and(|said| said.starts_with("generate_series("))
 }
 
-/// Answers for all rows, in so many bytes at most.
+/// Evaluates a call for every row of a batch. Fails if the results exceed `bytes_max` in total.
 pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<ColumnarValue> {
-    let unknown = || internal_datafusion_err!("a function of another version is called");
+    let unknown = || internal_datafusion_err!("the plan calls a function from a different version");
     let Some((ColumnarValue::Scalar(said), given)) = call.args.split_first() else {
         return Err(unknown());
     };
@@ -161,16 +166,17 @@ pub(crate) fn invoke(call: &ScalarFunctionArgs, bytes_max: usize) -> Result<Colu
     })
 }
 
-/// The arguments of one row. One that is not there reads as NULL.
+/// The arguments of a call for one row. A missing argument reads as NULL.
 pub(in crate::dialect) struct Call<'a> {
     pub(super) values: &'a [Value<'a>],
     pub(super) kinds: &'a [Kind],
     described: &'a Described,
-    /// How many bytes the result may have.
+    /// The maximum size of the result, in bytes.
     room: usize,
-    /// That of the row before.
+    /// The compiled regular expression, cached from the previous row.
     pub(super) pattern: &'a RefCell<Option<Compiled>>,
-    /// Whoever goes round long asks it. What is given after it was set is not used.
+    /// The cancellation flag, which long loops must check. A result that is returned after
+    /// cancellation is discarded.
     pub(super) stop: &'a Stop,
 }
 
@@ -179,7 +185,7 @@ impl<'a> Call<'a> {
         self.values.get(at).unwrap_or(&Value::Null)
     }
 
-    /// `None`: it is NULL.
+    /// Returns the argument, or `None` if it is NULL.
     pub(super) fn given(&self, at: usize) -> Option<&'a Value<'a>> {
         self.values.get(at).filter(|value| !value.is_null())
     }
@@ -216,7 +222,7 @@ impl<'a> Call<'a> {
         self.value(at).items()
     }
 
-    /// Without its types.
+    /// Returns the function name without its argument types.
     pub(super) fn name(&self) -> &'a str {
         self.described.function.name.split('(').next().unwrap_or_default()
     }
@@ -225,31 +231,32 @@ impl<'a> Call<'a> {
         &self.described.gives
     }
 
-    /// The session's.
+    /// Returns the session's time zone.
     pub(super) fn zone(&self) -> Zone {
         self.described.zone
     }
 
-    /// The clocks that an argument is read by: a time without a zone is what they show already.
+    /// Returns the zone in which to interpret an argument: the session's for `timestamptz`, and UTC
+    /// for types that already hold local time.
     pub(super) fn clocks(&self, at: usize) -> Zone {
         if *self.kind(at) == Kind::Timestamptz { self.zone() } else { Zone::UTC }
     }
 
-    /// Is asked before so many bytes are made.
+    /// Checks that a result of `bytes` fits and that the statement was not cancelled. Call it
+    /// before allocating.
     pub(super) fn reserve(&self, bytes: usize) -> Result<()> {
         if bytes <= self.room { self.stop.check() } else { Err(self.too_long()) }
     }
 
     fn too_long(&self) -> DataFusionError {
         let text = format!(
-            "{} makes longer texts or lists than there is room for in the rows that are worked on at once; ask for shorter ones, or for \
-             fewer in one statement",
+            "{} produces strings or arrays that exceed the memory limit for a batch of rows; use shorter values, or fewer of them in one statement",
             self.name()
         );
         fault(OUT_OF_MEMORY, text)
     }
 
-    /// A list of these, as long as there is room for it.
+    /// Collects `items` into an array. Fails if the array exceeds the size limit.
     pub(super) fn list<T: Into<Value<'a>>>(
         &self,
         items: impl Iterator<Item = Result<T>>,
@@ -263,7 +270,7 @@ impl<'a> Call<'a> {
         items.map(item).collect()
     }
 
-    /// A text of these with `between` them, as long as there is room for it.
+    /// Joins `parts` with the separator `between`. Fails if the string exceeds the size limit.
     pub(super) fn joined<T: AsRef<str>>(
         &self,
         parts: impl Iterator<Item = Result<T>>,

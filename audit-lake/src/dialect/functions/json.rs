@@ -1,4 +1,4 @@
-//! JSON.
+//! JSON functions and operators.
 
 use datafusion::error::Result;
 use writ_model::sqlstate::SqlState;
@@ -111,7 +111,8 @@ pub(super) const ALL: &[Entry] = &[
     }),
 ];
 
-/// Each member and element on a line of its own. `line`: a line break, and the blanks of this level.
+/// Prints each member and element on its own line. `line` is a newline followed by the current
+/// indentation.
 fn pretty(a: &Call<'_>, value: &str, line: &str) -> Result<String> {
     a.stop.check()?;
     let (open, close, parts): (_, _, Vec<_>) = match Json::of(value)? {
@@ -127,7 +128,7 @@ fn pretty(a: &Call<'_>, value: &str, line: &str) -> Result<String> {
     Ok(format!("{open}{}{line}{close}", a.joined(lines, ",")?))
 }
 
-/// Without the members that are null, at all levels; arrays keep theirs.
+/// Recursively removes object members that are null. Null array elements are kept.
 fn without_nulls(a: &Call<'_>, value: &str) -> Result<String> {
     a.stop.check()?;
     Ok(match Json::of(value)? {
@@ -144,7 +145,7 @@ fn without_nulls(a: &Call<'_>, value: &str) -> Result<String> {
     })
 }
 
-/// As JSON or as text, whichever the function gives.
+/// Returns `found` as JSON or as text, depending on the function's result type.
 fn part<'a>(a: &Call<'a>, found: Option<&'a str>) -> Result<Value<'a>> {
     match (found, a.gives().item().unwrap_or(a.gives())) {
         (Some(found), Kind::Text) => ok(json::unquoted(found)?),
@@ -152,7 +153,7 @@ fn part<'a>(a: &Call<'a>, found: Option<&'a str>) -> Result<Value<'a>> {
     }
 }
 
-/// To `jsonb` what is no array or object is an array of one.
+/// Returns an array element by index. `jsonb` treats a scalar as an array of one element.
 fn element<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     match Json::of(a.text(0))? {
         Json::Scalar(alone) if *a.kind(0) == Kind::Jsonb => {
@@ -176,7 +177,7 @@ fn below<'a>(a: &Call<'a>, path: &[Value<'_>]) -> Result<Value<'a>> {
     part(a, found)
 }
 
-/// Without the zeros at the end of its numbers: values that are equal then have one text.
+/// Strips trailing fractional zeros from numbers, so that equal values have identical text.
 fn bare<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (mut out, mut in_text, mut is_escaped, mut in_fraction) =
         (String::new(), false, false, false);
@@ -193,7 +194,7 @@ fn bare<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(out)
 }
 
-/// Bytes that are in the order of the values: null, texts, numbers, truths.
+/// Returns a byte string that sorts in `jsonb` order: null, strings, numbers, booleans.
 fn rank<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let text = a.text(0);
     ok(match (text.bytes().next(), text.parse::<f64>()) {
@@ -213,14 +214,14 @@ fn rank<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 fn elements<'a>(a: &Call<'a>) -> Result<Vec<&'a str>> {
     match Json::of(a.text(0))? {
         Json::Array(elements) => Ok(elements),
-        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on what is no array", a.name()))),
+        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on a non-array", a.name()))),
     }
 }
 
 fn members<'a>(a: &Call<'a>) -> Result<Vec<(String, &'a str)>> {
     match Json::of(a.text(0))? {
         Json::Object(members) => Ok(members),
-        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on what is no object", a.name()))),
+        _ => Err(fault(INVALID_VALUE, format!("cannot call {} on a non-object", a.name()))),
     }
 }
 
@@ -298,7 +299,8 @@ fn merged<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     }
 }
 
-/// As the name of a member, or as a text in an array.
+/// Returns true if `name` is an object key, a string element of an array, or the scalar string
+/// itself.
 fn has(json: &Json<'_>, name: &str) -> bool {
     match json {
         Json::Object(_) => json.member(name).is_some(),
@@ -312,9 +314,10 @@ fn has_each<'a>(a: &Call<'a>) -> Result<impl Iterator<Item = bool> + use<'a>> {
     Ok(a.items(1).iter().filter(|name| !name.is_null()).map(move |name| has(&json, name.text())))
 }
 
-/// Only at the top does an array contain what is none.
+/// Implements `@>`. An array can contain a bare scalar only at the top level.
 fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
-    /// Each element of one is held against each of the other.
+    /// The maximum number of element pairs to compare. Every element of one array is compared with
+    /// every element of the other.
     const PAIRS_MAX: usize = 1_000_000;
     let among = |all: &[&str], part| {
         all.iter().try_fold(false, |is_there, whole| {
@@ -331,7 +334,7 @@ fn contains(whole: &str, part: &str, is_top: bool) -> Result<bool> {
             })
         }
         (Json::Array(all), Json::Array(parts)) if all.len() * parts.len() > PAIRS_MAX => {
-            Err(unsupported("@> between two such long arrays"))
+            Err(unsupported("@> between two arrays of this length"))
         }
         (Json::Array(all), Json::Array(parts)) => {
             parts.iter().try_fold(true, |are_there, part| Ok(are_there && among(&all, part)?))

@@ -1,4 +1,4 @@
-//! Arrays. They have one dimension, and begin at 1.
+//! Array functions and operators. Arrays have one dimension and a lower bound of 1.
 
 use std::cmp::Ordering;
 
@@ -23,7 +23,7 @@ pub(super) const ALL: &[Entry] = &[
     rows("|| array_prepend(item, list) list", |a| chained(a, &a.values[..1], a.items(1)))
         .with_null()
         .growing(),
-    // NULL is behind all other items; the engine has it before them.
+    // NULL elements sort last in PostgreSQL, but first in DataFusion.
     rows("order of(list, list) int4", |a| {
         let order = |(one, other): (&Value<'_>, _)| {
             one.compare(other).unwrap_or_else(|| one.is_null().cmp(&other.is_null()))
@@ -104,12 +104,12 @@ fn chained<'a>(a: &Call<'a>, first: &[Value<'a>], then: &[Value<'a>]) -> Result<
     a.list(first.iter().chain(then).cloned().map(Ok))
 }
 
-/// An empty one has no dimension.
+/// Returns the array's length, or `None` if it is empty, because an empty array has no dimensions.
 fn length(a: &Call<'_>) -> Option<usize> {
     Some(a.items(0).len()).filter(|length| *length > 0)
 }
 
-/// NULL is the same as NULL.
+/// Returns true if the values are equal or both NULL.
 fn is_same(one: &Value<'_>, other: &Value<'_>) -> bool {
     one.compare(other).map_or(one.is_null() && other.is_null(), Ordering::is_eq)
 }
@@ -118,7 +118,7 @@ fn places<'a>(a: &'a Call<'a>) -> impl Iterator<Item = usize> {
     a.items(0).iter().zip(1..).filter(|(item, _)| is_same(item, a.value(1))).map(|(_, place)| place)
 }
 
-/// For each of `wanted`, whether it is among `all`. NULL never is.
+/// Yields, for each element of `wanted`, whether `all` contains it. NULL never matches.
 fn found<'a>(wanted: &'a [Value<'a>], all: &'a [Value<'a>]) -> impl Iterator<Item = bool> {
     let mut sorted: Vec<&Value<'a>> = all.iter().filter(|item| !item.is_null()).collect();
     sorted.sort_by(|one, other| one.compare(other).unwrap_or(Ordering::Equal));
@@ -127,7 +127,8 @@ fn found<'a>(wanted: &'a [Value<'a>], all: &'a [Value<'a>]) -> impl Iterator<Ite
     })
 }
 
-/// One item that decides does; else one that is NULL leaves it open.
+/// Evaluates `ANY` or `ALL` over an array. If no element decides the result and a comparison is
+/// NULL, the result is NULL.
 fn quantified<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (operator, quantifier) = a.name().split_at(a.name().len() - 3);
     let (is_any, mut is_open) = (quantifier == "any", a.value(1).is_null());
@@ -163,7 +164,7 @@ fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         (Some(text), None) => a.list(text.split_inclusive(|_| true).map(item)),
         (Some(text), Some("")) => a.list(std::iter::once(item(text))),
         (Some(text), Some(between)) => match between.as_bytes() {
-            // Much quicker to look for.
+            // Searching for a single character is much faster.
             [letter] => a.list(text.split(char::from(*letter)).map(item)),
             _ => a.list(text.split(between).map(item)),
         },

@@ -1,5 +1,7 @@
-//! The functions and operators that there are, by PostgreSQL's names and types. What is in none of these tables is not there: the engine has
-//! hundreds more, and many of them have a name of PostgreSQL's with another meaning.
+//! The supported functions and operators, under PostgreSQL's names and types.
+//!
+//! A function exists only if one of these tables lists it. DataFusion has hundreds more, and many
+//! of them share a name with a PostgreSQL function but behave differently.
 
 mod call;
 mod json;
@@ -23,30 +25,32 @@ pub(crate) use texts::in_quotes;
 
 use super::values::{Kind, Value};
 
-/// Makes the result of one row.
+/// Computes the result for one row.
 type Rows = for<'a> fn(&'a Call<'a>) -> Result<Value<'a>>;
 
-/// What answers.
+/// The implementation of a function.
 #[derive(Clone, Copy)]
 pub(super) enum Body {
-    /// The engine's function of this name, which agrees with PostgreSQL's for these types.
+    /// The DataFusion function with this name, which agrees with PostgreSQL for these argument
+    /// types.
     Engine(&'static str),
     Rows(Rows),
 }
 
-/// A line of a table. Its signature is `name(type, …) type`, where
-/// - several names stand with `|` between them, and `...` repeats the last type or leaves it out;
-/// - `INT`, `FLOAT`, `STAMP` and `JSON` stand for each type of their family in turn;
-/// - `any` takes what it gets, and `list` and `item` agree on one type of items;
-/// - a result may be `same` as the first argument, or a number with the decimals of the `widest`, of a `product`, of what is `rounded`,
-///   or of a `field` of a time.
+/// An entry in a function table. Its signature has the form `name(type, …) type`, where:
+/// - `|` separates alternative names, and `...` allows zero or more arguments of the last type;
+/// - `INT`, `FLOAT`, `STAMP` and `JSON` expand to each type of their family;
+/// - `any` accepts every type, and `list` and `item` must agree on one element type;
+/// - the result type `same` is the type of the first argument;
+/// - the result types `widest`, `product`, `rounded` and `field` are `numeric`, with the scale of
+///   the widest argument, of a product, of the rounding, or of a date/time field.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     signature: &'static str,
     pub(super) body: Body,
-    /// NULL in gives NULL out, without asking.
+    /// True if a NULL argument gives NULL without calling the body.
     is_strict: bool,
-    /// Its result may be longer than its arguments.
+    /// True if the result can be longer than the arguments.
     pub(super) grows: bool,
 }
 
@@ -102,9 +106,9 @@ impl Slot {
     }
 }
 
-/// One function with one list of types.
+/// One overload of a function.
 pub(super) struct Function {
-    /// With its types: plans know it by this.
+    /// The name with the argument types, which identifies the overload in plans.
     pub(super) name: String,
     takes: Vec<Slot>,
     repeats: bool,
@@ -138,7 +142,7 @@ static FUNCTIONS: LazyLock<HashMap<String, Vec<Function>>> = LazyLock::new(|| {
 });
 
 impl Entry {
-    /// `None`: its signature is wrongly written.
+    /// Expands the entry into its overloads. Returns `None` if the signature is malformed.
     fn functions(&self) -> Option<Vec<(String, Function)>> {
         let signatures = match FAMILIES.iter().find(|(family, _)| self.signature.contains(family)) {
             Some((family, members)) => {
@@ -175,7 +179,7 @@ impl Entry {
     }
 }
 
-/// Those that can be called by a name.
+/// Returns the names of the functions that SQL can call by name.
 #[cfg(test)]
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     FUNCTIONS
@@ -188,15 +192,15 @@ pub(super) fn exists(name: &str) -> bool {
     FUNCTIONS.contains_key(name)
 }
 
-/// By its [`Function::name`].
+/// Looks up an overload by its [`Function::name`].
 fn known(name: &str) -> Option<&'static Function> {
     FUNCTIONS.get(name.split_once('(')?.0)?.iter().find(|function| function.name == name)
 }
 
-/// The function that PostgreSQL would choose for arguments of these types.
+/// Returns the overload that PostgreSQL would choose for arguments of these types.
 pub(super) fn resolve(name: &str, given: &[Kind]) -> Option<&'static Function> {
     let all = FUNCTIONS.get(name)?;
-    // A constant in quotes is first taken for what stands on the other side of its operator.
+    // An untyped literal is first assumed to have the type of the other operand.
     if let [Kind::Unknown, other] | [other, Kind::Unknown] = given
         && !name.starts_with(char::is_alphabetic)
         && let Some(alike) = all.iter().find(|function| {
@@ -205,7 +209,7 @@ pub(super) fn resolve(name: &str, given: &[Kind]) -> Option<&'static Function> {
     {
         return Some(alike);
     }
-    // Of those that fit alike, the first.
+    // On a tie, the first overload wins.
     all.iter()
         .rev()
         .filter_map(|function| Some((function.fit(given)?, function)))
@@ -214,12 +218,13 @@ pub(super) fn resolve(name: &str, given: &[Kind]) -> Option<&'static Function> {
 }
 
 impl Function {
-    /// What it takes in this place.
+    /// Returns the type of the parameter at index `at`.
     pub(super) fn slot(&self, at: usize) -> Option<&Slot> {
         self.takes.get(at).or(self.takes.last().filter(|_| self.repeats))
     }
 
-    /// How many arguments it takes as they are, and how well liked the types are that the others become; `None`: it does not take them.
+    /// Scores this overload as (exact matches, preference score of the coerced arguments). Returns
+    /// `None` if it does not accept the arguments.
     fn fit(&self, given: &[Kind]) -> Option<(usize, usize)> {
         if given.len() + usize::from(self.repeats) < self.takes.len() {
             return None;

@@ -1,4 +1,5 @@
-//! Arithmetic. What has no result is an error, where the engine would go round or say NaN.
+//! Arithmetic. Overflow and undefined results are errors, where DataFusion would wrap around or
+//! return NaN.
 
 use datafusion::error::{DataFusionError, Result};
 use writ_model::sqlstate::SqlState;
@@ -148,21 +149,22 @@ fn gcd(a: &Call<'_>) -> u64 {
     one
 }
 
-/// Infinity comes of infinity alone. A `numeric` gets the digits that can be trusted.
+/// Rejects an infinite result of finite arguments. A `numeric` result keeps only the significant
+/// digits of the float.
 fn finite<'a>(a: &Call<'a>, result: f64) -> Result<Value<'a>> {
     if result.is_infinite() && a.values.iter().all(|value| value.float().is_finite()) {
         return Err(fault(OUT_OF_RANGE, "value out of range: overflow"));
     }
     match a.gives() {
         Kind::Numeric(_) if result != 0.0 && result.abs() < 1e-12 => {
-            Err(unsupported("so small a numeric result; cast to double precision"))
+            Err(unsupported("a numeric result this small; cast to double precision"))
         }
         Kind::Numeric(_) => ok(Decimal::of_float(result, f64::DIGITS + 1)?),
         _ => ok(result),
     }
 }
 
-/// And zero of zero or infinity.
+/// Like [`finite`], but also rejects underflow: a zero result of finite, non-zero arguments.
 fn not_lost<'a>(a: &Call<'a>, result: f64) -> Result<Value<'a>> {
     if result == 0.0
         && a.values.iter().all(|value| value.float().is_finite() && value.float() != 0.0)
@@ -187,7 +189,7 @@ fn power<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         ));
     }
     match a.value(0) {
-        // All digits of these can be had.
+        // Small integer powers are computed in decimal, to keep all digits.
         Value::Numeric(base) if exponent.fract() == 0.0 && (0.0..=128.0).contains(&exponent) => {
             ok((0..exponent as u8)
                 .try_fold(Decimal::from(1), |all, _| all.times(*base, a.gives().scale()))?)

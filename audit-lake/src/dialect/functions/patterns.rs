@@ -1,5 +1,8 @@
-//! `LIKE`, `SIMILAR TO` and regular expressions. PostgreSQL's are written anew for the library's, where a dot, `\b` and brackets mean
-//! something else; and of the matches that begin first PostgreSQL takes the longest, not the first that it finds.
+//! `LIKE`, `SIMILAR TO` and regular expressions.
+//!
+//! PostgreSQL patterns are translated for `regex_automata`, where `.`, `\b` and bracket expressions
+//! mean something else. PostgreSQL also picks the longest of the leftmost matches, not the first
+//! one found.
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -15,11 +18,12 @@ use super::{Call, Entry, ok, rows};
 use crate::dialect::fault::{INVALID_PATTERN, INVALID_VALUE, fault, quoted, unsupported};
 use crate::dialect::values::Value;
 
-/// The longest regular expression, in bytes.
+/// The maximum length of a regular expression, in bytes.
 const PATTERN_BYTES_MAX: usize = 64 * 1024;
-/// The most that its automaton may take, in bytes, times its groups: a search keeps the place of each for every state.
+/// The limit on the automaton's size in bytes times its number of groups. A search stores the
+/// position of every group for every state.
 const SEARCH_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// What is in brackets by a name, for all letters that there are.
+/// POSIX character classes and their Unicode-aware translations.
 const CLASSES: [(&str, &str); 13] = [
     ("alpha", r"\p{Alphabetic}"),
     ("upper", r"\p{Uppercase}"),
@@ -69,12 +73,12 @@ pub(super) const ALL: &[Entry] = &[
     rows("regexp_split_to_array(text, text, text) text[]", split).growing(),
 ];
 
-/// A regular expression that can be asked.
+/// A compiled regular expression.
 pub(in crate::dialect) struct Compiled {
     pattern: String,
     flags: String,
     first: Regex,
-    /// Where the first that is found need not be the longest.
+    /// Finds the longest match. Present only if the first match found might not be the longest.
     longest: Option<Regex>,
 }
 
@@ -114,7 +118,8 @@ impl Compiled {
         self.all_from(a, 0)
     }
 
-    /// The matches, one behind the other. One without letters may stand right behind another.
+    /// Iterates over the matches from byte offset `from`. An empty match may directly follow
+    /// another match.
     fn all_from(&self, a: &Call<'_>, mut from: usize) -> impl Iterator<Item = Captures> {
         let text = a.text(0);
         std::iter::from_fn(move || {
@@ -145,7 +150,8 @@ impl Compiled {
     }
 }
 
-/// A regular expression as the library and the engine read it, where it is one.
+/// Validates a regular expression and translates it to the syntax of `regex_automata` and
+/// DataFusion.
 pub(in crate::dialect) fn checked(pattern: &str, flags: &str) -> Result<String> {
     Compiled::new(pattern, flags).and_then(|_| written(pattern, flags))
 }
@@ -247,7 +253,7 @@ fn escaped(letter: char, letters: &mut Peekable<Chars<'_>>, pattern: &str) -> Re
     })
 }
 
-/// From behind its `[`.
+/// Translates a bracket expression. `letters` starts after the opening `[`.
 fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> Result<String> {
     let is_negated = letters.next_if_eq(&'^').is_some();
     let mut inside = String::new();
@@ -288,7 +294,7 @@ fn bracket(letters: &mut Peekable<Chars<'_>>, by_lines: bool, pattern: &str) -> 
     ))
 }
 
-/// Asks the pattern of this row.
+/// Calls `ask` with this row's compiled pattern, reusing the previous row's if it is the same.
 fn with<'a>(
     a: &'a Call<'a>,
     flags: &str,
@@ -299,7 +305,7 @@ fn with<'a>(
     ask(known.insert(same.map_or_else(|| Compiled::new(a.text(1), flags), Ok)?))
 }
 
-/// The flags of a function that knows no `g`.
+/// Returns the flags argument of a function that does not accept the `g` flag.
 fn once<'a>(a: &Call<'a>, at: usize) -> Result<&'a str> {
     let wrong =
         || fault(INVALID_VALUE, format!("{}() does not support the \"global\" option", a.name()));
@@ -310,7 +316,7 @@ fn group<'a>(a: &Call<'a>, found: &Captures, number: usize) -> Option<&'a str> {
     found.get_group(number).map(|span| &a.text(0)[span.range()])
 }
 
-/// Its groups, or all of it where it has none.
+/// Returns the capture groups of a match, or the whole match if the pattern has none.
 fn groups<'a>(a: &Call<'a>, found: &Captures) -> Result<Value<'a>> {
     a.list(
         (found.group_len().min(2) - 1..found.group_len()).map(|number| Ok(group(a, found, number))),
@@ -321,7 +327,8 @@ fn first_match<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     with(a, once(a, 2)?, |it| it.all(a).next().map_or(Ok(Value::Null), |found| groups(a, &found)))
 }
 
-/// Each as the text of its list: lists have one dimension.
+/// Implements `regexp_matches`. Each match is returned as an array literal, because arrays cannot
+/// be nested.
 fn matches<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let most = if a.text(2).contains('g') { usize::MAX } else { 1 };
     let written = |found| {
@@ -358,7 +365,7 @@ fn replace<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     })
 }
 
-/// An argument that counts from 1, from 0.
+/// Converts a 1-based argument to a 0-based index.
 fn place(a: &Call<'_>, at: usize) -> Result<usize> {
     match a.given(at).map_or(1, Value::int) {
         place @ 1.. => Ok(count(place - 1)),
@@ -369,7 +376,7 @@ fn place(a: &Call<'_>, at: usize) -> Result<usize> {
     }
 }
 
-/// Where the search begins, in bytes.
+/// Returns the byte offset at which the search starts.
 fn start(a: &Call<'_>) -> Result<usize> {
     let text = a.text(0);
     Ok(text
@@ -399,7 +406,8 @@ fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     with(a, once(a, 2)?, |it| {
         let (mut done, spans) =
             (0, it.all(a).filter_map(|found| Some(Some(found.get_match()?.range()))));
-        // A match without letters parts nothing at either end, or behind another.
+        // An empty match does not split at either end of the string, or directly after another
+        // match.
         a.list(spans.chain([None]).filter_map(|span| match span {
             Some(span) if span.start == text.len() || span.end == done => None,
             Some(span) => Some(Ok(&text[std::mem::replace(&mut done, span.end)..span.start])),
@@ -408,7 +416,7 @@ fn split<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     })
 }
 
-/// That of `ESCAPE`; `None`: there is none.
+/// Returns the `ESCAPE` character, or `None` if escaping is disabled.
 fn escape(a: &Call<'_>) -> Result<Option<char>> {
     let mut letters = a.given(1).map_or("\\", Value::text).chars();
     match (letters.next(), letters.next()) {
@@ -420,7 +428,7 @@ fn escape(a: &Call<'_>) -> Result<Option<char>> {
     }
 }
 
-/// A pattern of `LIKE` with the backslash for its escape.
+/// Rewrites a `LIKE` pattern to use backslash as its escape character.
 fn like_escape<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (escape, mut letters, mut out) = (escape(a)?, a.text(0).chars(), String::new());
     while let Some(letter) = letters.next() {
@@ -437,7 +445,7 @@ fn like_escape<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(out)
 }
 
-/// A pattern of `SIMILAR TO` as a regular expression.
+/// Translates a `SIMILAR TO` pattern to a regular expression.
 fn similar<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (escape, mut letters, mut out, mut in_brackets) =
         (escape(a)?, a.text(0).chars(), "^(?:".to_owned(), false);

@@ -1,4 +1,4 @@
-//! What tools ask about the server and its catalog.
+//! System information functions, which client tools use to inspect the server and its catalog.
 
 use datafusion::error::Result;
 
@@ -9,9 +9,10 @@ use crate::dialect::fault::{OUT_OF_RANGE, SEVERAL_ROWS, fault};
 use crate::dialect::values::decimal::DIGITS_MAX;
 use crate::dialect::values::{Kind, Value};
 
-/// Which server's catalog and functions there are, as far as there are any.
+/// The result of `version()`. It names the PostgreSQL release whose catalog and functions the lake
+/// partly implements.
 const VERSION: &str = "PostgreSQL 17.0 (the audit lake of Writ)";
-/// PostgreSQL's number for UTF-8.
+/// PostgreSQL's encoding id for UTF-8.
 const UTF8: i64 = 6;
 
 pub(super) const ALL: &[Entry] = &[
@@ -42,7 +43,7 @@ pub(super) const ALL: &[Entry] = &[
             false => Err(fault(
                 OUT_OF_RANGE,
                 format!(
-                    "a sum has more than {DIGITS_MAX} digits; round what is added, or cast it to float8"
+                    "a sum has more than {DIGITS_MAX} digits; round the summed values, or cast them to float8"
                 ),
             )),
         }
@@ -128,7 +129,7 @@ pub(super) const ALL: &[Entry] = &[
     rows("pg_size_pretty(numeric) text", |a| ok(size_pretty(a.float(0) as i64))),
     rows("pg_stat_get_numscans(int8) int8", |_| ok(0)),
     rows("pg_partition_ancestors(oid) oid[]", |_| Ok(Value::List(Vec::new()))),
-    // Of things that the lake has none of, or does not say.
+    // These return NULL: the lake has no such objects, or does not report them.
     rows(
         "col_description|shobj_description|pg_describe_object|pg_get_expr|pg_get_functiondef|pg_get_function_sqlbody|pg_get_partkeydef|\
          pg_get_partition_constraintdef|pg_get_ruledef|pg_get_serial_sequence|pg_get_statisticsobjdef_columns|pg_get_triggerdef|pg_get_viewdef(any, any...) text",
@@ -149,7 +150,7 @@ fn nothing<'a>(_: &'a Call<'a>) -> Result<Value<'a>> {
     Ok(Value::Null)
 }
 
-/// Everybody may read, and nobody anything else.
+/// Implements the `has_*_privilege` functions. Every role has read privileges and no others.
 fn may<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let reads = |right: &str| {
         ["select", "usage", "connect", "execute"]
@@ -159,7 +160,8 @@ fn may<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(a.values.last().is_some_and(|rights| rights.text().split(',').any(reads)))
 }
 
-/// In the smallest unit of which it has less than 10,240, rounded away from zero.
+/// Formats a size in the smallest unit that keeps the number below 10,240. Halves round away from
+/// zero.
 fn size_pretty(bytes: i64) -> String {
     if bytes.unsigned_abs() < 10_240 {
         return format!("{bytes} bytes");

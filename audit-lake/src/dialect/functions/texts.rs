@@ -1,4 +1,4 @@
-//! Texts and bytes.
+//! String and `bytea` functions and operators.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -12,9 +12,9 @@ use super::{Call, Entry, engine, ok, rows};
 use crate::dialect::fault::{INVALID_VALUE, fault, quoted, unsupported};
 use crate::dialect::values::{Kind, Value, binary, casts, text};
 
-/// So many letters stand in a line of base64.
+/// The number of characters in a line of base64 output.
 const BASE64_LINE: usize = 76;
-/// Words that are no names without quotes.
+/// Keywords that must be quoted when used as identifiers.
 const KEYWORDS: &str = include_str!("keywords.txt");
 
 pub(super) const ALL: &[Entry] = &[
@@ -138,7 +138,8 @@ fn cast<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     casts::cast(a.value(0), a.kind(0), a.gives(), a.zone(), None)
 }
 
-/// The engine's would go through all of the second text for each letter of the first.
+/// Trims a set of characters. DataFusion's version scans the whole set for each character of the
+/// input.
 fn trimmed<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let letters: BTreeSet<char> = a.text(1).chars().collect();
     let goes = |letter| letters.contains(&letter);
@@ -157,12 +158,12 @@ fn concatenated<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(a.joined([Ok(as_text(a, 0)?.text()), Ok(as_text(a, 1)?.text())].into_iter(), "")?)
 }
 
-/// The arguments from one on that are not NULL.
+/// Formats the non-NULL arguments, starting at index `from`.
 fn written<'a>(a: &'a Call<'a>, from: usize) -> impl Iterator<Item = Result<Cow<'a, str>>> {
     (from..a.values.len()).filter_map(|at| Some(text::write(a.given(at)?, a.kind(at), a.zone())))
 }
 
-/// Letter for letter: `ß` stays.
+/// Converts one character to upper case. A character that would expand, such as `ß`, is unchanged.
 fn upper(letter: char) -> char {
     let mut all = letter.to_uppercase();
     if all.len() == 1 { all.next().unwrap_or(letter) } else { letter }
@@ -172,12 +173,12 @@ fn lower(letter: char) -> char {
     letter.to_lowercase().next().unwrap_or(letter)
 }
 
-/// None, where it is less.
+/// Converts to `usize`, clamping negative numbers to zero.
 pub(super) fn count(number: i64) -> usize {
     usize::try_from(number).unwrap_or(0)
 }
 
-/// From one place, counted from 0, up to another.
+/// Returns the substring for a 0-based range of characters.
 fn letters(text: &str, places: std::ops::Range<usize>) -> &str {
     let byte = |text: &str, place| text.char_indices().nth(place).map_or(text.len(), |(at, _)| at);
     let rest = &text[byte(text, places.start)..];
@@ -234,7 +235,7 @@ fn padded<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(if a.name() == "lpad" { fill + text } else { text.to_owned() + &fill })
 }
 
-/// In quotes, where SQL needs them.
+/// Quotes an identifier if SQL requires it.
 pub(crate) fn in_quotes(text: &str) -> String {
     let is_plain = text.starts_with(|letter: char| letter.is_ascii_lowercase() || letter == '_')
         && text
@@ -255,7 +256,8 @@ fn literal(text: &str) -> String {
     )
 }
 
-/// `%[place$][-][width]s`, `I` or `L`.
+/// Implements `format()`, with specifiers of the form `%[position$][-][width]` followed by `s`, `I`
+/// or `L`.
 fn format<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let Some(pattern) = a.given(0) else { return Ok(Value::Null) };
     let wrong = |text: &str| fault(INVALID_VALUE, format!("{text} for format()"));
@@ -274,7 +276,7 @@ fn format<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
             out.push('%');
             continue;
         }
-        place = said.map_or(Ok(place + 1), str::parse).map_err(|_| wrong("a wrong position"))?;
+        place = said.map_or(Ok(place + 1), str::parse).map_err(|_| wrong("invalid argument position"))?;
         let value =
             a.values.get(place).filter(|_| place > 0).ok_or_else(|| wrong("too few arguments"))?;
         let text = text::write(value, a.kind(place), a.zone())?;
@@ -294,7 +296,7 @@ fn format<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
         };
         let fill = format!("0{}", width.trim_start_matches('-'))
             .parse::<usize>()
-            .map_err(|_| wrong("a wrong width"))?;
+            .map_err(|_| wrong("invalid width"))?;
         a.reserve(fill.saturating_add(out.len() + text.len()))?;
         let fill = " ".repeat(fill.saturating_sub(text.chars().count()));
         out.extend(if width.starts_with('-') { [text, fill] } else { [fill, text] });
@@ -339,5 +341,5 @@ fn decode<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
 
 fn in_utf8(a: &Call<'_>) -> Result<()> {
     let is_it = ["utf8", "utf-8"].iter().any(|name| name.eq_ignore_ascii_case(a.text(1)));
-    if is_it { Ok(()) } else { Err(unsupported("other encodings than UTF8")) }
+    if is_it { Ok(()) } else { Err(unsupported("encodings other than UTF8")) }
 }

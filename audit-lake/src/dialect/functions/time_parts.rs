@@ -14,9 +14,9 @@ use crate::dialect::values::interval::{DAYS_PER_MONTH, Unit};
 use crate::dialect::values::time::{self, DAY, HOUR, MINUTE, SECOND};
 use crate::dialect::values::{Decimal, Interval, Kind, Value, Zone};
 
-/// The first day of 1970 was a Thursday.
+/// The day of the week of 1970-01-01, a Thursday.
 const FIRST_WEEKDAY: i64 = 4;
-/// Where an interval has to be seconds.
+/// The length of a year in microseconds (365.25 days), for converting an interval to seconds.
 const YEAR: i128 = 365 * DAY as i128 + 6 * HOUR as i128;
 
 pub(super) const ALL: &[Entry] = &[
@@ -52,7 +52,8 @@ pub(super) const ALL: &[Entry] = &[
     }),
 ];
 
-/// What is asked most of the time of each record, for a whole column at once; `None`: it is something else. `said` is the first argument.
+/// A vectorized fast path for the most common calls on timestamp columns. Returns `None` for any
+/// other call. `said` is the first argument.
 pub(super) fn of_column(call: &Described, said: &str, times: &ArrayRef) -> Option<ArrayRef> {
     let times = times.as_primitive_opt::<TimestampMicrosecondType>()?;
     let clocks = if times.timezone().is_some() { call.zone } else { Zone::UTC };
@@ -75,12 +76,12 @@ pub(super) fn of_column(call: &Described, said: &str, times: &ArrayRef) -> Optio
     })
 }
 
-/// Sunday is 0.
+/// Returns the day of the week, where Sunday is 0.
 fn weekday(local: i64) -> i64 {
     (local.div_euclid(DAY) + FIRST_WEEKDAY).rem_euclid(7)
 }
 
-/// Fields are in small letters when they get here.
+/// Parses the field argument, which is already in lower case.
 fn unit(a: &Call<'_>) -> Option<Unit> {
     Unit::named(a.text(0))
 }
@@ -106,7 +107,7 @@ fn no_unit(a: &Call<'_>) -> DataFusionError {
     }
 }
 
-/// Of a time of day, or of the time of an interval.
+/// Extracts a field from a time of day, or from the time part of an interval.
 fn of_clock(unit: Unit, micros: i64) -> Option<Value<'static>> {
     let of_minute = |scale| Decimal { digits: (micros % MINUTE).into(), scale }.into();
     Some(match unit {
@@ -177,7 +178,7 @@ fn truncated<'a>(a: &Call<'a>, zone: Zone) -> Result<Value<'a>> {
     let (unit, local) = (unit(a).ok_or_else(|| no_unit(a))?, zone.local(a.int(1)));
     let (day, length) = (local.div_euclid(DAY), unit.length());
     ok(match unit {
-        // The clocks stay as far ahead as they are.
+        // Keep the current UTC offset.
         _ if unit < Unit::Day => a.int(1) - local.rem_euclid(length.micros),
         Unit::Day => zone.moment(day * DAY),
         Unit::Week => zone.moment((day - (day + 3).rem_euclid(7)) * DAY),

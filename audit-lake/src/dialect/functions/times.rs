@@ -1,4 +1,4 @@
-//! Reckoning with dates, times and intervals.
+//! Arithmetic, construction and parsing of dates, times and intervals.
 
 use chrono::Datelike;
 use datafusion::error::Result;
@@ -119,7 +119,8 @@ pub(super) const ALL: &[Entry] = &[
     rows("to_date(text, text) date", by_pattern),
 ];
 
-/// The zone that an argument names, which is mostly that of the row before.
+/// Returns the time zone that an argument names. The last zone is cached, because it rarely changes
+/// between rows.
 pub(super) fn zone(a: &Call<'_>, at: usize) -> Result<Zone> {
     thread_local! {
         static LAST: std::cell::RefCell<Option<(String, Zone)>> = const { std::cell::RefCell::new(None) };
@@ -134,7 +135,7 @@ fn known<'a>(a: &Call<'a>) -> impl Iterator<Item = Interval> + use<'a> {
     a.values.iter().filter(|value| !value.is_null()).map(Value::interval)
 }
 
-/// With as many of the small parts as large ones as can be, and one sign for both.
+/// Carries as many small units into large units as possible, and gives both the same sign.
 fn justified(large: i64, small: i64, per_large: i64) -> (i64, i64) {
     let all = i128::from(large) * i128::from(per_large) + i128::from(small);
     ((all / i128::from(per_large)) as i64, (all % i128::from(per_large)) as i64)
@@ -144,7 +145,8 @@ fn made(a: &Call<'_>) -> Result<i64> {
     Ok(time::day(a.int(0), a.int(1), a.int(2))? + time::clock(a.int(3), a.int(4), a.float(5))?)
 }
 
-/// Field by field. A day that is missing is borrowed from the month of the earlier one.
+/// Subtracts two timestamps field by field. Days are borrowed from the month of the earlier
+/// timestamp.
 fn age<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (late, early) =
         (a.clocks(0).local(a.int(0).max(a.int(1))), a.clocks(0).local(a.int(0).min(a.int(1))));
@@ -162,7 +164,7 @@ fn age<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(if a.int(0) < a.int(1) { age.negated()? } else { age })
 }
 
-/// The words of patterns that are read, each with its place among the parts of a time and its digits.
+/// The supported input template patterns, as (pattern, field index, maximum digits).
 const WORDS: [(&str, usize, usize); 10] = [
     ("yyyy", 0, 4),
     ("yy", 0, 2),
@@ -176,7 +178,8 @@ const WORDS: [(&str, usize, usize); 10] = [
     ("us", 6, 6),
 ];
 
-/// Texts that are just as their pattern says. PostgreSQL reads many others somehow; they are refused.
+/// Implements `to_timestamp` and `to_date`. Input must match the template; much that PostgreSQL
+/// parses leniently is rejected.
 fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (text, pattern) = (
         a.text(0).to_ascii_lowercase(),
@@ -186,7 +189,7 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let invalid = || {
         fault(
             INVALID_TIME,
-            format!("{} is not written as {}", quoted(a.text(0)), quoted(a.text(1))),
+            format!("{} does not match the format {}", quoted(a.text(0)), quoted(a.text(1))),
         )
     };
     let (mut parts, mut is_late) = ([1, 1, 1, 0, 0, 0, 0], None);
@@ -231,7 +234,7 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
             )
         } else {
             return Err(unsupported(format!(
-                "the pattern {} for reading times",
+                "the pattern {} for parsing dates and times",
                 quoted(a.text(1))
             )));
         };
@@ -244,7 +247,8 @@ fn by_pattern<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(if *a.gives() == Kind::Date { day / DAY } else { a.zone().moment(day + clock) })
 }
 
-/// Days and the time of an interval. Its other parts are refused.
+/// Implements `to_char` for the days and time of an interval. Patterns for other fields are
+/// rejected.
 fn written<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     let (Interval { days, micros, .. }, mut rest, mut out) =
         (a.interval(0), a.text(1), String::new());
@@ -275,7 +279,7 @@ fn written<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
             }
             _ if first.is_alphabetic() || "\"\\".contains(first) => {
                 return Err(unsupported(
-                    "other patterns for intervals than DD, HH24, MI, SS, MS and US",
+                    "interval patterns other than DD, HH24, MI, SS, MS and US",
                 ));
             }
             _ => {
@@ -287,7 +291,8 @@ fn written<'a>(a: &'a Call<'a>) -> Result<Value<'a>> {
     ok(Some(out).filter(|_| !a.text(1).is_empty()))
 }
 
-/// What a number of so many digits means for a word of a pattern; `None`: it cannot stand there.
+/// Converts a number of `digits` digits to the field value for the pattern `word`. Returns `None`
+/// if it is invalid for that pattern.
 fn part_of(word: &str, number: i64, digits: usize) -> Result<Option<i64>> {
     Ok(Some(match (word, number) {
         ("yy", _) => number + if number < 70 { 2_000 } else { 1_900 },

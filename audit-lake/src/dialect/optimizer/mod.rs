@@ -1,4 +1,5 @@
-//! Rules around those of the engine's optimizer, where these would change an answer. `deploy/answers_grammar.py` makes the statements that show it.
+//! Workarounds for DataFusion's logical optimizer rules, where those would change a query's result.
+//! `deploy/answers_grammar.py` generates statements that expose these cases.
 
 pub(crate) mod physical;
 
@@ -19,7 +20,7 @@ use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRul
 type Rewritten = Result<Transformed<LogicalPlan>>;
 type AnyRule = Arc<dyn OptimizerRule + Send + Sync>;
 
-/// Its name, and what it makes of each step of a plan.
+/// An optimizer rule, given as its name and a function that rewrites each plan node.
 #[derive(Debug)]
 struct Rule<P>(&'static str, fn(P) -> Result<Transformed<P>>);
 
@@ -37,7 +38,7 @@ impl OptimizerRule for Rule<LogicalPlan> {
     }
 }
 
-/// Those of one round of the optimizer.
+/// Returns the rules for one optimizer pass.
 pub(crate) fn rules() -> Vec<AnyRule> {
     let own = |name, rewrite| -> AnyRule { Arc::new(Rule(name, rewrite)) };
     let spell = || own("spell_out_null_keys", spell_out_null_keys as fn(_) -> _);
@@ -62,8 +63,10 @@ pub(crate) fn rules() -> Vec<AnyRule> {
     rules
 }
 
-/// The engine goes on believing that the keys of a group tell its rows apart after joins, `unnest` and further groups have made that false. It would
-/// leave other keys out of a sort or a group for that, so it knows of none.
+/// Clears a node's functional dependencies.
+///
+/// DataFusion still treats grouping keys as unique after joins, `unnest` or further grouping have
+/// made that false. It would then drop other keys from a sort or a grouping.
 pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
     if plan.schema().functional_dependencies().is_empty() {
         return Ok(Transformed::no(plan));
@@ -79,7 +82,7 @@ pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
         LogicalPlan::Union(it) => &mut it.schema,
         LogicalPlan::Unnest(it) => &mut it.schema,
         LogicalPlan::Window(it) => &mut it.schema,
-        // The others have that of their input.
+        // Other nodes use the schema of their input.
         _ => return Ok(Transformed::no(plan)),
     };
     *schema = Arc::new(
@@ -88,7 +91,8 @@ pub(super) fn forget_keys(mut plan: LogicalPlan) -> Rewritten {
     Ok(Transformed::yes(plan))
 }
 
-/// The engine's rule that moves conditions down. On their way columns turn out to be constants, so comparisons are turned at each step.
+/// Wraps DataFusion's filter pushdown rule. Columns can become constants during pushdown, so
+/// comparisons are normalized at every node.
 #[derive(Debug)]
 struct PushDown(AnyRule);
 
@@ -106,8 +110,11 @@ impl OptimizerRule for PushDown {
     }
 }
 
-/// Of the comparisons of one column with constants the engine keeps the strictest, and finds that only where they are written alike: with a bare
-/// constant on the right that is not NULL. To it `x = 1 AND 1 = x` is false.
+/// Normalizes comparisons between a column and a constant, so that a bare, non-NULL constant is on
+/// the right.
+///
+/// DataFusion keeps only the strictest comparison on each column, and identifies it correctly only
+/// in that form. It would simplify `x = 1 AND 1 = x` to false.
 fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
     use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
     let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
@@ -141,13 +148,16 @@ fn turn_comparisons(plan: LogicalPlan) -> Rewritten {
     };
     let Transformed { data, transformed, .. } = filter.predicate.transform_down(each)?;
     filter.predicate = data;
-    // Conditions right below it are taken together with it.
+    // DataFusion merges this filter with those directly below it.
     Transformed::new_transformed(LogicalPlan::Filter(filter), transformed)
         .transform_data(|plan| plan.map_children(turn_comparisons))
 }
 
-/// The engine moves a condition that reads no column below anything but a limit: also below rows that others read too, and below a group that has a row
-/// for no rows. These get a limit that limits nothing, while it moves conditions.
+/// Adds a no-op limit as a barrier for the duration of filter pushdown.
+///
+/// DataFusion pushes a predicate that references no column below any node but a limit. That is
+/// wrong for rows that are shared with other readers, and for an aggregate that returns a row for
+/// empty input.
 fn fence(plan: LogicalPlan) -> Rewritten {
     let is_fenced = match &plan {
         LogicalPlan::Aggregate(it) => matches!(it.group_expr[..], [] | [Expr::GroupingSet(_)]),
@@ -172,8 +182,10 @@ fn unfence(plan: LogicalPlan) -> Rewritten {
     })
 }
 
-/// A join says for all its keys whether NULL meets NULL, and the engine moves keys between joins without a look at that. So keys for which it does
-/// are conditions while the engine's rules run, and become keys again at the end of each round.
+/// Turns null-safe join keys into `IS NOT DISTINCT FROM` filters.
+///
+/// A join has one null-equality setting for all its keys, and DataFusion ignores it when moving
+/// keys between joins. The filters become keys again at the end of each pass.
 pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> Rewritten {
     match plan {
         LogicalPlan::Join(mut join) if join.null_equality == NullEquality::NullEqualsNull => {
@@ -186,7 +198,8 @@ pub(super) fn spell_out_null_keys(plan: LogicalPlan) -> Rewritten {
     }
 }
 
-/// An aggregate that is ordered twice by one value fails in the engine, and `DISTINCT ON` is made of such aggregates.
+/// Removes duplicate `ORDER BY` keys from aggregates. DataFusion fails on duplicates, and `DISTINCT
+/// ON` is implemented with such aggregates.
 fn order_by_each_key_once(plan: LogicalPlan) -> Rewritten {
     if !matches!(plan, LogicalPlan::Aggregate(_)) {
         return Ok(Transformed::no(plan));

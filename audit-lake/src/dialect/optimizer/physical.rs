@@ -1,4 +1,5 @@
-//! The same for the plans that run.
+//! Workarounds for DataFusion's physical optimizer rules, where those would change a query's
+//! result.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -45,14 +46,15 @@ impl PhysicalOptimizerRule for Rule<Plan> {
     }
 }
 
-/// The engine's, with ours among them.
+/// Returns DataFusion's physical rules, interleaved with the workarounds.
 pub(crate) fn rules() -> Vec<AnyRule> {
     let mut rules: Vec<AnyRule> = vec![
         Arc::new(Rule("pad", pad)),
         Arc::new(Rule("hide_labels", hide_labels)),
         Arc::new(Rule("hide_running_orders", hide_running_orders)),
     ];
-    // That one answers from what the engine believes of rows, such as that there is exactly one value behind `x = 1`.
+    // This rule computes results from unreliable statistics, such as that exactly one value remains
+    // after `x = 1`.
     let reads_rows = |rule: &AnyRule| rule.name() != "aggregate_statistics";
     for rule in PhysicalOptimizer::new().rules.into_iter().filter(reads_rows) {
         if rule.name().starts_with("FilterPushdown") {
@@ -67,7 +69,8 @@ pub(crate) fn rules() -> Vec<AnyRule> {
     rules
 }
 
-/// The engine's rule that moves filters down, as far as that is right.
+/// Surrounds DataFusion's filter pushdown rule with barriers at the nodes where pushdown is
+/// incorrect.
 fn fenced(rule: AnyRule) -> [AnyRule; 4] {
     [
         Arc::new(Rule("fence", fence)),
@@ -77,7 +80,7 @@ fn fenced(rule: AnyRule) -> [AnyRule; 4] {
     ]
 }
 
-/// Stands for the sorts and joins above a plan that was made by itself.
+/// Supplies the filters of the sorts and joins above a plan that was optimized separately.
 #[derive(Debug, Clone)]
 struct Hints(Vec<Arc<dyn PhysicalExpr>>);
 
@@ -89,7 +92,8 @@ impl Way for Hints {
     }
 }
 
-/// A finished plan again, whose files hear of these filters over its columns.
+/// Pushes `hints`, which are filters over the plan's columns, down to the file scans of an already
+/// optimized plan.
 pub(crate) fn hinted(
     plan: Plan,
     hints: Vec<Arc<dyn PhysicalExpr>>,
@@ -102,7 +106,8 @@ pub(crate) fn hinted(
     Ok(plan.children().pop().cloned().unwrap_or(plan))
 }
 
-/// Rows of whose order and values the engine is told nothing, because it would conclude something false.
+/// Hides the ordering and constants of its input from DataFusion, which would draw false
+/// conclusions from them.
 #[derive(Debug, Clone)]
 pub(crate) struct Opaque;
 
@@ -111,8 +116,8 @@ impl Way for Opaque {
     const IS_OPAQUE: bool = true;
 }
 
-/// An outer join or a grouping set pads rows with NULL. The engine believes that a column which has one value before has that value afterwards too,
-/// and would not sort by it.
+/// Hides the properties of inputs that an outer join or a grouping set pads with NULL. DataFusion
+/// assumes that a constant input column stays constant, and would not sort by it.
 fn pad(plan: Plan) -> Result<Transformed<Plan>> {
     let kind = (plan.downcast_ref().map(HashJoinExec::join_type).copied())
         .or(plan.downcast_ref().map(NestedLoopJoinExec::join_type).copied())
@@ -130,8 +135,9 @@ fn pad(plan: Plan) -> Result<Transformed<Plan>> {
     plan.replace_children(sides, anew).map(Transformed::yes)
 }
 
-/// A column may have one value in each part of a union, and another in the next. The engine would sort the parts without it, and then let the first
-/// rows of one part drive out those of the others.
+/// Hides union columns that are constant within each input but differ between inputs. DataFusion
+/// would sort the inputs without such a column, and then let the first rows of one input displace
+/// those of the others.
 fn hide_labels(plan: Plan) -> Result<Transformed<Plan>> {
     let is_label =
         |it: &ConstExpr| !matches!(it.across_partitions, AcrossPartitions::Uniform(Some(_)));
@@ -145,8 +151,10 @@ fn hide_labels(plan: Plan) -> Result<Transformed<Plan>> {
     )
 }
 
-/// The engine runs an aggregate over a window backwards where that saves a sort, which turns lists round. And it takes a running `max`, `min` or
-/// `count` for sorted, whatever NULLs and partitions there are.
+/// Hides orderings around window aggregates.
+///
+/// DataFusion evaluates a window aggregate in reverse if that saves a sort, which reverses arrays.
+/// It also treats a running `max`, `min` or `count` as sorted, regardless of NULLs and partitions.
 fn hide_running_orders(plan: Plan) -> Result<Transformed<Plan>> {
     let calls = (plan.downcast_ref().map(BoundedWindowAggExec::window_expr))
         .or(plan.downcast_ref().map(WindowAggExec::window_expr));
@@ -186,8 +194,11 @@ fn thin(plan: Plan) -> Result<Transformed<Plan>> {
         .map(Transformed::yes)
 }
 
-/// Keeps filters from a step that has two columns of one name: the engine moves them down by names, and would filter by the wrong one. And from groups
-/// that have a row for no rows.
+/// A barrier to filter pushdown.
+///
+/// It protects nodes that have two columns with the same name, because DataFusion pushes filters by
+/// name and could pick the wrong column. It also protects aggregates that return a row for empty
+/// input.
 #[derive(Debug, Clone)]
 struct Fence;
 
@@ -213,15 +224,19 @@ fn fence(plan: Plan) -> Result<Transformed<Plan>> {
     })
 }
 
-/// A join that gathers one side for all partitions, and makes a filter of its keys, waits until all of them have begun. A join by partitions above it
-/// does not begin one that it has no rows for, and the others would wait for ever. Such a filter is kept from the files, and then is not made.
+/// Prevents a deadlock between nested joins.
+///
+/// A `CollectLeft` join that builds a dynamic filter from its keys waits until all its partitions
+/// have started. A partitioned join above it never starts a partition that it has no rows for, so
+/// the others would wait forever. The barrier keeps the filter from reaching the scans, and so the
+/// filter is not built.
 fn fence_waiting_joins(plan: Plan) -> Result<Transformed<Plan>> {
     let mode = |plan: &Plan| plan.downcast_ref().map(HashJoinExec::partition_mode).copied();
     if mode(&plan) != Some(PartitionMode::Partitioned) && !plan.is::<SortMergeJoinExec>() {
         return Ok(Transformed::no(plan));
     }
     plan.transform_down(|below| match below.children()[..] {
-        // That begins all partitions of its input.
+        // A repartition starts all partitions of its input.
         _ if below.is::<RepartitionExec>() => {
             Ok(Transformed::new(below, false, TreeNodeRecursion::Jump))
         }
@@ -240,7 +255,8 @@ fn unfence(plan: Plan) -> Result<Transformed<Plan>> {
     Ok(inside.map_or(Transformed::no(plan), Transformed::yes))
 }
 
-/// The engine leaves out a sort by a constant, forgets later that it is one, and would refuse its own plan. Such an input is sorted after all.
+/// Sorts any input that lacks its required ordering. DataFusion removes a sort by a constant, later
+/// forgets that the key is constant, and would then reject its own plan.
 fn sort_again(plan: Plan) -> Result<Transformed<Plan>> {
     let mut needed = plan.required_input_ordering().into_iter();
     plan.map_children(|input| match needed.next().flatten().map(|order| order.into_single()) {

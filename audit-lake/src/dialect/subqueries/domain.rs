@@ -1,5 +1,7 @@
-//! After Neumann and Kemper, "Unnesting Arbitrary Queries" (2015): a subquery is asked once for all different values that it reads from outside.
-//! They go through each of its steps as further columns, and its rows find theirs by them.
+//! Decorrelates subqueries, following Neumann and Kemper, "Unnesting Arbitrary Queries" (2015).
+//!
+//! A subquery is evaluated once for all distinct values of its outer references. These values pass
+//! through each plan node as extra columns, which then join the subquery's rows to the outer rows.
 
 use std::sync::Arc;
 
@@ -20,13 +22,14 @@ use super::{Joiner, columns, outer};
 use crate::dialect::fault::unsupported;
 use crate::dialect::optimizer;
 
-/// The values that a subquery reads from outside.
+/// The values of a subquery's outer references.
 struct Domain {
-    /// Each row of them once.
+    /// Produces each distinct combination of values once.
     plan: LogicalPlan,
-    /// What the subquery calls each, and its column here.
+    /// Pairs of an outer reference and its column in `plan`.
     columns: Vec<(Column, Column)>,
-    /// Inside `WITH RECURSIVE`: its name, and the rows of its last round, which have these columns already.
+    /// Inside `WITH RECURSIVE`: the query's name and the rows of the previous iteration, which
+    /// already have the domain's columns.
     round: Option<(String, LogicalPlan)>,
 }
 
@@ -48,7 +51,7 @@ impl Domain {
         Ok(outer(plan)?.iter().any(|column| self.own(column).is_some()) || plan.exists(is_round)?)
     }
 
-    /// With windows of their own for each of its rows.
+    /// Adds the domain's columns to the `PARTITION BY` of every window function in `expr`.
     fn apart(&self, expr: Expr) -> Result<Expr> {
         let apart = |mut part| {
             if let Expr::WindowFunction(call) = &mut part {
@@ -59,7 +62,7 @@ impl Domain {
         Ok(expr.transform_up(apart)?.data)
     }
 
-    /// With its columns for what is read from outside.
+    /// Replaces the outer references in `expr` with the domain's columns.
     fn inside(&self, expr: Expr) -> Result<Expr> {
         let read = |part| match &part {
             Expr::OuterReferenceColumn(_, column) => Ok(self.own(column).map_or_else(
@@ -73,7 +76,8 @@ impl Domain {
 }
 
 impl Joiner<'_> {
-    /// `left` with the rows that `plan` has for each of its own; `from` has the values that it reads.
+    /// Joins each row of `left` with its rows from the correlated `plan`. `from` supplies the
+    /// values of the outer references.
     pub(super) fn join(
         &mut self,
         left: LogicalPlan,
@@ -111,7 +115,8 @@ impl Joiner<'_> {
             .build()
     }
 
-    /// A plan for all rows of a domain at once: it has their columns beside its own.
+    /// Rewrites `plan` to run for all rows of the domain at once. The result has the domain's
+    /// columns in addition to its own.
     fn through(&mut self, plan: LogicalPlan, domain: &Domain) -> Result<LogicalPlan> {
         if !domain.is_read_by(&plan)? {
             return Builder::from(self.typing.plan_again(&domain.plan)?).cross_join(plan)?.build();
@@ -175,7 +180,7 @@ impl Joiner<'_> {
                 self.both(it, domain)?.project(own.into_iter().chain(domain.keys()))?.build()
             }
             _ => {
-                Err(unsupported("this subquery, which reads the row around it; write it as a join"))
+                Err(unsupported("this correlated subquery; write it as a join"))
             }
         }
     }
@@ -209,7 +214,8 @@ impl Joiner<'_> {
         Ok(both)
     }
 
-    /// `left`, which has the domain's columns, joined with what `made` makes of `right` for the same rows of it.
+    /// Joins `left` with `right`, as rewritten by `made`, on the domain's columns. `left` must
+    /// already have these columns.
     fn beside(
         &mut self,
         left: Builder,
@@ -232,7 +238,8 @@ impl Joiner<'_> {
         left.join_detailed(right, how, (ours, theirs), filter, NullEquality::NullEqualsNull)
     }
 
-    /// Without `GROUP BY` there is a row also where nothing is counted.
+    /// Decorrelates an aggregate. Without `GROUP BY`, it returns a row even for domain values that
+    /// have no input rows.
     fn groups(
         &mut self,
         it: &Aggregate,
@@ -303,7 +310,8 @@ impl Joiner<'_> {
         first.to_recursive_query(it.name.clone(), later.build()?, it.is_distinct)?.build()
     }
 
-    /// `LIMIT` counts for each row of the domain, in the order that is right below it.
+    /// Decorrelates `LIMIT`, which applies separately to each domain row and follows the sort
+    /// directly below it.
     fn first_rows(&mut self, it: &Limit, domain: &Domain) -> Result<LogicalPlan> {
         let count = |count: &Option<Box<Expr>>| {
             count.as_deref().map(|count| {
@@ -320,7 +328,7 @@ impl Joiner<'_> {
             (plain.get_skip_type()?, plain.get_fetch_type()?)
         else {
             return Err(unsupported(
-                "a LIMIT that is no number in a subquery that reads the row around it",
+                "a non-constant LIMIT in a correlated subquery",
             ));
         };
         let (sorted, keys) =

@@ -1,4 +1,5 @@
-//! Subqueries that read the row around them, and `LATERAL`. The engine makes joins of the simplest alone; the others are joined here.
+//! Rewrites correlated subqueries and `LATERAL` as joins. DataFusion handles only the simplest
+//! cases itself.
 
 mod domain;
 mod steps;
@@ -24,10 +25,11 @@ use super::typing::{Typing, fields};
 use super::{MARK, has};
 use crate::once::Once;
 
-/// How many subqueries a plan may have that is written out twice: nested ones double with each level.
+/// The maximum number of subqueries in a plan that may be duplicated. Nested subqueries double at
+/// each level.
 const DOUBLED_SUBQUERIES_MAX: usize = 6;
 
-/// That of an expression that is one.
+/// Returns the subquery if `expr` is a subquery expression.
 pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
     match expr {
         Expr::ScalarSubquery(subquery) => Some(subquery),
@@ -38,7 +40,7 @@ pub(super) fn of(expr: &Expr) -> Option<&Subquery> {
     }
 }
 
-/// The plan with joins in their place, and with what [`steps`] puts right.
+/// Replaces subqueries with joins and applies the corrections in [`steps`].
 pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> {
     let mut joiner = Joiner { typing, names: 0, uses: HashMap::new() };
     let mut later = vec![(plan.clone(), true)];
@@ -50,7 +52,7 @@ pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> 
                 {
                     joiner.uses.entry(it.alias.table().to_owned()).or_default().0 += 1;
                 }
-                // Each round reads it again.
+                // Count the recursive term twice, because every iteration reads it again.
                 LogicalPlan::RecursiveQuery(it) if is_all => {
                     later.push((LogicalPlan::clone(&it.recursive_term), false))
                 }
@@ -64,9 +66,9 @@ pub(super) fn joined(plan: LogicalPlan, typing: &Typing) -> Result<LogicalPlan> 
 
 struct Joiner<'t> {
     typing: &'t Typing,
-    /// How many columns were made.
+    /// The number of column names generated so far.
     names: usize,
-    /// How often each query of `WITH` is read, and its rows.
+    /// The reference count and the shared rows of each `WITH` query.
     uses: HashMap<String, (usize, Once)>,
 }
 
@@ -87,14 +89,15 @@ fn own_outer(node: &LogicalPlan, found: &mut Vec<Column>) -> Result<TreeNodeRecu
     })
 }
 
-/// What a plan reads from outside. The subqueries that are left in it read nothing but its own rows.
+/// Returns a plan's outer references. Any subqueries that remain in the plan refer only to its own
+/// rows.
 fn outer(plan: &LogicalPlan) -> Result<Vec<Column>> {
     let mut found = Vec::new();
     plan.apply(|node| own_outer(node, &mut found))?;
     Ok(found)
 }
 
-/// Whether only one condition reads from outside, right below the columns.
+/// Returns true if all outer references are in a single filter directly below the projection.
 fn is_simple(plan: &LogicalPlan) -> Result<bool> {
     let mut own = Vec::new();
     own_outer(plan, &mut own)?;
@@ -108,12 +111,13 @@ fn is_simple(plan: &LogicalPlan) -> Result<bool> {
     })
 }
 
-/// Whether it is one value of the rows right around it.
+/// Returns true if `value` is a scalar computed from columns of the immediately enclosing query
+/// only.
 fn is_key(value: &Expr) -> bool {
     value.any_column_refs() && !value.contains_outer() && fields(value).is_none()
 }
 
-/// Whether a plan reads nothing from outside, and is small enough to stand in two places.
+/// Returns true if a plan has no outer references and is small enough to duplicate.
 fn can_be_doubled(plan: &LogicalPlan) -> Result<bool> {
     let mut subqueries = 0;
     plan.apply_with_subqueries(|node| {
@@ -123,7 +127,7 @@ fn can_be_doubled(plan: &LogicalPlan) -> Result<bool> {
     Ok(subqueries <= DOUBLED_SUBQUERIES_MAX && outer(plan)?.is_empty())
 }
 
-/// Whether the engine answers it as PostgreSQL does.
+/// Returns true if DataFusion evaluates this subquery as PostgreSQL does.
 fn is_for_engine(
     expr: &Expr,
     subquery: &Subquery,
@@ -138,7 +142,7 @@ fn is_for_engine(
         Expr::ScalarSubquery(_) => read.is_empty(),
         Expr::Exists(_) => is_near,
         Expr::InSubquery(it) if !it.expr.any_column_refs() || it.expr.contains_outer() => false,
-        // Where it minds the NULLs of `NOT IN`, it keeps all rows around it in memory.
+        // DataFusion's null-aware `NOT IN` keeps all outer rows in memory.
         Expr::InSubquery(it) => is_near && !it.negated,
         _ => false,
     })
@@ -185,14 +189,14 @@ impl Joiner<'_> {
             )?));
         }
         if wider.schema().fields().len() == rows.schema().fields().len() {
-            // Nothing is read twice, then.
+            // No join was added, so the input is read only once.
             let rows = node.inputs().into_iter().cloned().collect();
             return if is_filter { node.with_new_exprs(exprs, rows) } else { Ok(node) };
         }
         Builder::from(node.with_new_exprs(exprs, vec![wider])?).project(columns(&node))?.build()
     }
 
-    /// The same with columns of `wider` for its subqueries, which gets them.
+    /// Replaces the subqueries in `expr` with columns, which it joins onto `wider`.
     fn expr(
         &mut self,
         expr: Expr,
@@ -212,7 +216,7 @@ impl Joiner<'_> {
             .data;
         let Some(subquery) = of(&expr) else { return Ok(expr) };
         if is_for_engine(&expr, subquery, rows.schema(), place)? {
-            // To the engine two rows with a NULL are the same.
+            // DataFusion considers two row values equal even if they contain a NULL.
             let row = if let Expr::InSubquery(it) = &expr {
                 fields(&it.expr).unwrap_or_default()
             } else {
@@ -233,7 +237,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// `value IN (plan)`, by a join on `=`. What is not found may be there all the same, where it is NULL or one of the rows is.
+    /// Evaluates `value IN (plan)` with an equijoin. Without a match, the result is NULL if the
+    /// subquery has rows and either `value` or one of the rows is NULL.
     fn looked_up(
         &mut self,
         value: Expr,
@@ -256,7 +261,7 @@ impl Joiner<'_> {
         when(found.is_not_null(), lit(true)).when(may_be, Expr::default()).otherwise(lit(false))
     }
 
-    /// One subquery, as one row of aggregates for each row of its domain.
+    /// Evaluates a subquery as one row of aggregates for each row of its domain.
     fn answered(
         &mut self,
         expr: &Expr,
@@ -302,7 +307,7 @@ impl Joiner<'_> {
                 [aggregate.alias(&first.name), counted.alias(&second.name)],
             )?
             .build()?;
-        // What is compared may hold the answer of another subquery.
+        // The compared value may contain the result of another subquery.
         let from = if outer(&plan)?.iter().any(|column| column.name.starts_with(MARK)) {
             *wider = steps::settled(wider.clone(), Once::default())?;
             wider.clone()
@@ -324,7 +329,7 @@ impl Joiner<'_> {
         }
     }
 
-    /// The comparison of a value from outside with a row.
+    /// Builds the comparison between an outer value and a row of the subquery.
     fn held(
         &self,
         value: &Expr,
@@ -353,7 +358,8 @@ impl Joiner<'_> {
             .unwrap_or_default())
     }
 
-    /// Each subquery of its condition is answered beside the rows that it reads.
+    /// Rewrites a join. Each subquery in its condition is evaluated on the side whose columns it
+    /// references.
     fn join_of(&mut self, join: Join) -> Result<LogicalPlan> {
         let unwrapped = |node| {
             Ok(if let LogicalPlan::Subquery(it) = node {
@@ -428,10 +434,10 @@ impl Joiner<'_> {
     }
 }
 
-/// Where a subquery stands.
+/// The position of a subquery in its statement.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Place {
-    /// In a condition that keeps rows, with nothing but `AND` and `OR` around it.
+    /// In a filter predicate, nested only in `AND` and `OR`.
     Condition,
     Value,
 }

@@ -1,4 +1,4 @@
-//! Steps of a plan that the engine would take otherwise than PostgreSQL.
+//! Corrects plan nodes that DataFusion would evaluate differently from PostgreSQL.
 
 use std::sync::Arc;
 
@@ -19,10 +19,11 @@ use crate::dialect::values::Kind;
 use crate::dialect::{MARK, has};
 use crate::once::Once;
 
-/// Aggregates whose answer is the same in whatever order their rows come, but for that of floats.
+/// Aggregates whose result does not depend on row order, except for floating-point input.
 const STEADY: [&str; 7] = ["count", "sum", "min", "max", "bool_and", "bool_or", "grouping"];
 
-/// A plan that is read twice: where it could have other rows the second time, it is run once.
+/// Prepares a plan that is read more than once. Materializes it if a second execution could return
+/// different rows.
 pub(super) fn settled(plan: LogicalPlan, once: Once) -> Result<LogicalPlan> {
     let (mut may_differ, mut rounds, mut reads_round) = (false, Vec::new(), false);
     plan.apply_with_subqueries(|node| {
@@ -32,7 +33,7 @@ pub(super) fn settled(plan: LogicalPlan, once: Once) -> Result<LogicalPlan> {
         };
         may_differ |= node.expressions().iter().any(|expr| has(expr, is_unsteady));
         match node {
-            // One of the lake's tables, or settled already.
+            // A lake table, or an already materialized plan.
             LogicalPlan::SubqueryAlias(it) if it.alias.schema().is_some() => {
                 return Ok(TreeNodeRecursion::Jump);
             }
@@ -52,7 +53,8 @@ pub(super) fn settled(plan: LogicalPlan, once: Once) -> Result<LogicalPlan> {
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
-    // What reads a row around it, or the last round of a recursion, is meant to have other rows each time.
+    // A correlated plan, or one that reads a recursion's previous iteration, is meant to return
+    // different rows each time.
     Ok(if may_differ && !reads_round && outer(&plan)?.is_empty() { once.of(plan) } else { plan })
 }
 
@@ -67,7 +69,8 @@ impl Joiner<'_> {
                 if !sort.expr.iter().any(|key| key.expr.is_volatile()) {
                     return self.with_what_is_read(sort);
                 }
-                // `random()` becomes a column: a sort needs one, and would draw anew at each of its steps.
+                // Compute `random()` as a column. Otherwise each phase of the sort would evaluate
+                // it again.
                 let (all, plan) = (columns(&sort.input), LogicalPlan::Sort(sort));
                 Builder::from(self.ordered(&plan)?.map_or(plan, |(plan, _)| plan))
                     .project(all)?
@@ -89,7 +92,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// The engine keeps the columns that keys read for a sort, but not those that their subqueries read.
+    /// Adds the columns that subqueries in sort keys refer to. DataFusion keeps only the columns
+    /// that the keys refer to directly.
     fn with_what_is_read(&mut self, sort: Sort) -> Result<LogicalPlan> {
         let (LogicalPlan::Projection(shown), mut read) = (sort.input.as_ref(), Vec::new()) else {
             return Ok(LogicalPlan::Sort(sort));
@@ -123,7 +127,9 @@ impl Joiner<'_> {
         Builder::from(sorted).project(columns(&sort.input))?.build()
     }
 
-    /// The engine has no subqueries beside `DISTINCT ON`, and would draw a random key anew for the select list. Both become columns of what it reads.
+    /// Moves subqueries and volatile keys of `DISTINCT ON` into columns of its input. DataFusion
+    /// does not support subqueries there, and would evaluate a volatile key again for the select
+    /// list.
     fn with_answers_below(&mut self, it: DistinctOn) -> Result<LogicalPlan> {
         let mut answers: Vec<(Expr, Column)> = Vec::new();
         let drawn: Vec<Expr> = it.on_expr.iter().filter(|key| key.is_volatile()).cloned().collect();
@@ -150,7 +156,7 @@ impl Joiner<'_> {
         node.data.map_children(wider)?.data.recompute_schema()
     }
 
-    /// Columns for these keys, and the keys by them.
+    /// Returns aliased expressions that compute `keys`, and sort keys that refer to those columns.
     fn as_columns(&mut self, keys: &[SortExpr]) -> (Vec<Expr>, Vec<SortExpr>) {
         let named = |key: &SortExpr| {
             let name = self.name();
@@ -159,7 +165,8 @@ impl Joiner<'_> {
         keys.iter().map(named).unzip()
     }
 
-    /// A plan whose rows have an order, with further columns for its keys, and these; `None`: they have none.
+    /// Returns `plan` with extra columns for its sort keys, together with the keys. Returns `None`
+    /// if its rows are unordered.
     pub(super) fn ordered(
         &mut self,
         plan: &LogicalPlan,
@@ -182,7 +189,7 @@ impl Joiner<'_> {
                 )?;
                 return Ok(Some((LogicalPlan::Distinct(Distinct::On(wider)), keys)));
             }
-            // All who read these rows have the same columns, so they are counted afterwards.
+            // All readers of a materialized plan see the same columns, so number the rows above it.
             LogicalPlan::Extension(it) if self.ordered(it.node.inputs()[0])?.is_some() => {
                 let name = self.name();
                 let counted =
@@ -218,7 +225,8 @@ impl Joiner<'_> {
         Ok(Some((plan, keys)))
     }
 
-    /// `row_number() OVER ()` goes by the order of its rows in PostgreSQL. The engine would not sort them where nobody sees that order.
+    /// Makes `row_number() OVER ()` and similar calls follow the input order, as in PostgreSQL.
+    /// DataFusion would remove a sort whose order it considers unused.
     fn counted_in_order(&mut self, it: Window) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| {
             let Expr::WindowFunction(call) = expr else { return false };
@@ -235,7 +243,8 @@ impl Joiner<'_> {
             .build()
     }
 
-    /// `SELECT array_agg(x) FROM (… ORDER BY …) t` has that order in PostgreSQL.
+    /// Makes `SELECT array_agg(x) FROM (… ORDER BY …) t` follow the subquery's order, as in
+    /// PostgreSQL.
     fn gathered_in_order(&mut self, it: Aggregate) -> Result<LogicalPlan> {
         let is_open = |expr: &Expr| matches!(expr, Expr::AggregateFunction(call) if call.func.name().ends_with("_agg") && call.params.order_by.is_empty());
         let ordered =
@@ -246,7 +255,7 @@ impl Joiner<'_> {
     }
 }
 
-/// Those of these calls that are open get this order, and keep their names.
+/// Sets `keys` as the `ORDER BY` of each call that `is_open` accepts, preserving its output name.
 fn in_order(calls: Vec<Expr>, keys: &[SortExpr], is_open: impl Fn(&Expr) -> bool) -> Vec<Expr> {
     let names = NamePreserver::new_for_projection();
     let ordered = |mut expr: Expr| {
@@ -261,7 +270,7 @@ fn in_order(calls: Vec<Expr>, keys: &[SortExpr], is_open: impl Fn(&Expr) -> bool
     calls.into_iter().map(ordered).collect()
 }
 
-/// The engine would round each round to the types of the first.
+/// Refuses a recursive query if DataFusion would round later iterations to the types of the first.
 fn keeps_decimals(it: &RecursiveQuery) -> Result<()> {
     let LogicalPlan::Projection(later) = it.recursive_term.as_ref() else { return Ok(()) };
     for expr in &later.expr {
@@ -276,7 +285,7 @@ fn keeps_decimals(it: &RecursiveQuery) -> Result<()> {
                     || matches!(to, Kind::Numeric(_)) && from.scale() > to.scale())
             {
                 return Err(unsupported(
-                    "a recursion whose later rounds have more decimals than its first; cast both to numeric(30, 6), or to float8",
+                    "a recursive term with more decimal places than the non-recursive term; cast both to numeric(30, 6), or to float8",
                 ));
             }
         }

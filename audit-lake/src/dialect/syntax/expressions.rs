@@ -1,4 +1,5 @@
-//! Each expression becomes a call by name, stays as the engine has it where that is what PostgreSQL means, or is refused.
+//! Rewrites expressions. Each one becomes a named call, is left unchanged if DataFusion agrees with
+//! PostgreSQL, or is refused.
 
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{
@@ -13,7 +14,7 @@ use crate::dialect::fault::{WRONG_STATEMENT, fault, quoted, unsupported};
 use crate::dialect::values::Kind;
 use crate::dialect::{MARK, typing};
 
-/// Functions that give rows, each by the one that gives them as a list.
+/// Set-returning functions, each paired with the function that returns the same values as an array.
 const ROWS: [(&str, &str); 12] = [
     ("generate_series", "generate_series"),
     ("generate_subscripts", "generate_subscripts"),
@@ -33,7 +34,7 @@ pub(super) fn gives_rows(name: &str) -> bool {
     ROWS.iter().any(|(known, _)| *known == name)
 }
 
-/// In small letters, without the catalog's schema: `numeric(5,2)[]`.
+/// Returns a type name in lower case and without `pg_catalog.`, such as `numeric(5,2)[]`.
 fn type_said(kind: &DataType) -> String {
     kind.to_string()
         .to_lowercase()
@@ -42,7 +43,7 @@ fn type_said(kind: &DataType) -> String {
         .replace('"', "")
 }
 
-/// As a column of it is called.
+/// Returns the default column name for a cast to this type.
 pub(super) fn name_of_type(kind: &DataType) -> String {
     let (name, _) = typing::type_and_modifiers(&type_said(kind));
     match name.trim_end_matches("[]") {
@@ -62,7 +63,7 @@ fn cast(expr: Expr, kind: &str) -> Expr {
     call("::", [expr, text(kind)])
 }
 
-/// Its parts have been rewritten.
+/// Rewrites an expression whose subexpressions have already been rewritten.
 pub(super) fn after(expr: Expr) -> Result<Expr> {
     Ok(match expr {
         Expr::Exists { .. }
@@ -88,7 +89,7 @@ pub(super) fn after(expr: Expr) -> Result<Expr> {
         }
         Expr::Collate { collation, .. } => {
             return Err(unsupported(format!(
-                "the collation {collation}; texts are ordered by their bytes"
+                "the collation {collation}; strings are sorted by byte order"
             )));
         }
         Expr::Cast {
@@ -160,7 +161,7 @@ fn with_operator(expr: Expr) -> Result<Expr> {
     })
 }
 
-/// Functions that SQL has a syntax of its own for.
+/// Rewrites functions that have special SQL syntax.
 fn with_keywords(expr: Expr) -> Result<Expr> {
     let plain = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
     let all = |first: Vec<Box<Expr>>, last: Option<Box<Expr>>| {
@@ -216,7 +217,7 @@ fn operator(operator: &BinaryOperator) -> String {
 
 fn quantified(left: Expr, operator: &str, right: Expr, is_any: bool) -> Expr {
     match right {
-        // The engine would refuse one with several rows.
+        // DataFusion would refuse a scalar subquery that returns several rows.
         Expr::Subquery(subquery) => call(
             if is_any { "any row" } else { "all rows" },
             [text(operator), left, Expr::Exists { subquery, negated: false }],
@@ -234,7 +235,7 @@ fn like(
     is_any: bool,
 ) -> Expr {
     let operator = format!("{}{operator}", if is_negated { "!" } else { "" });
-    // The parser has taken `ALL (…)` for a function.
+    // The parser treats `ALL (…)` as a function call.
     match arguments_of(&pattern, "all").and_then(|mut all| all.pop()) {
         Some(list) => quantified(left, &operator, list, false),
         None if is_any => quantified(left, &operator, pattern, true),
@@ -250,7 +251,7 @@ fn like(
     }
 }
 
-/// Of a [`call`] of this name.
+/// Returns the arguments of `expr` if it is a [`call`] with this name.
 fn arguments_of(expr: &Expr, name: &str) -> Option<Vec<Expr>> {
     let Expr::BinaryOp { left, op: BinaryOperator::Custom(its), .. } = expr else { return None };
     match left.as_ref() {
@@ -282,12 +283,12 @@ fn interval(said: Interval) -> Result<Expr> {
             ))
         }
         _ => Err(unsupported(
-            "intervals with fields behind their text; write the units inside it, as in interval '1 hour 30 minutes'",
+            "field qualifiers after an interval literal; write the units inside the literal, as in interval '1 hour 30 minutes'",
         )),
     }
 }
 
-/// The engine reads the bounds of a frame itself, as they were said.
+/// Restores interval literals in frame bounds, because DataFusion parses those bounds itself.
 fn keep_frame(window: &mut WindowSpec) {
     let bounds = window
         .window_frame
@@ -327,11 +328,12 @@ fn accessed(root: Expr, access: AccessExpr) -> Result<Expr> {
                 upper_bound.unwrap_or_else(|| number(i32::MAX)),
             ],
         ),
-        _ => return Err(unsupported("this way to a part of a value")),
+        _ => return Err(unsupported("this form of subscript or field access")),
     })
 }
 
-/// Gives a function that makes JSON the whole rows among its arguments as JSON; returns whether there are any.
+/// Replaces whole-row arguments of a JSON-building function with their JSON form. Returns true if
+/// there were any.
 fn rows_as_json(said: &mut Function) -> bool {
     let FunctionArguments::List(list) = &mut said.args else { return false };
     let mut has_any = false;
@@ -375,7 +377,7 @@ fn called(mut said: Function) -> Result<Expr> {
         _ => {
             return Err(fault(
                 WRONG_STATEMENT,
-                format!("{name} is no aggregate function that the lake has"),
+                format!("{name} is not an aggregate function that the lake supports"),
             ));
         }
     };
@@ -386,7 +388,8 @@ fn called(mut said: Function) -> Result<Expr> {
             cast(call("unnest", [call(list, arguments)]), "text[]")
         }
         (_, Some(list)) => call("unnest", [call(list, arguments)]),
-        // Such names are those of our own steps, and these give a list where PostgreSQL gives records.
+        // Refuse internal names, and `*_each`, which returns an array here but records in
+        // PostgreSQL.
         _ if name.contains(' ')
             || name.contains("_each")
             || !name.starts_with(|first: char| first.is_alphabetic() || first == '_') =>
@@ -400,7 +403,8 @@ fn called(mut said: Function) -> Result<Expr> {
     })
 }
 
-/// The engine plans it as one that takes all clauses; [`typing`] then puts the right one in its place.
+/// Rewrites an aggregate or window call as `array_agg`, for which DataFusion accepts every clause.
+/// [`typing`] later substitutes the real function.
 fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
     if said.null_treatment.is_some() {
         return Err(unsupported("IGNORE NULLS"));
@@ -418,7 +422,7 @@ fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
             return Err(fault(
                 WRONG_STATEMENT,
                 format!(
-                    "WITHIN GROUP is for mode, percentile_cont and percentile_disc, and they need it; this is {name}"
+                    "invalid call of {name}: WITHIN GROUP is required for mode, percentile_cont and percentile_disc, and not allowed for other functions"
                 ),
             ));
         }
@@ -426,7 +430,7 @@ fn aggregate(mut said: Function, name: &str) -> Result<Expr> {
             is_ordered_set
                 .then(|| FunctionArgumentClause::OrderBy(std::mem::take(&mut said.within_group))),
         );
-        // A number there is a constant, and no place.
+        // A number here is a constant, not a column position.
         for clause in &mut list.clauses {
             if let FunctionArgumentClause::OrderBy(keys) = clause {
                 keys.iter_mut().for_each(|key| key.expr = call("itself", [take(&mut key.expr)]));

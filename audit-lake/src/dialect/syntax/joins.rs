@@ -1,5 +1,7 @@
-//! The tables of a `FROM`, and how they are joined. `USING` and `NATURAL` become `ON`: the column that they make of two is an expression over both,
-//! as in PostgreSQL, and the tables keep their own.
+//! Rewrites the tables and joins of a `FROM` clause.
+//!
+//! `USING` and `NATURAL` become `ON`. As in PostgreSQL, a merged column is an expression over both
+//! sides, and each table keeps its own column.
 
 use std::rc::Rc;
 
@@ -29,18 +31,19 @@ fn kind_of(operator: &mut JoinOperator) -> Result<(JoinType, &mut JoinConstraint
     if *how == JoinConstraint::None {
         return Err(fault(
             SYNTAX_ERROR,
-            "syntax error: JOIN needs ON or USING; CROSS JOIN gives all pairs",
+            "syntax error: JOIN needs ON or USING; use CROSS JOIN for all pairs of rows",
         ));
     }
     Ok((kind, how))
 }
 
-/// The names of the columns that a join merges; `None`: it has no `USING`, and is not `NATURAL`.
+/// Returns the names of the columns that a join merges, or `None` if it is neither `USING` nor
+/// `NATURAL`.
 fn merged_by(how: &JoinConstraint, left: &Scope, right: &Scope) -> Result<Option<Vec<String>>> {
     let plain = |said: &ObjectName| {
         let own = said.0.first().and_then(|it| it.as_ident()).filter(|_| said.0.len() == 1);
         own.map(scope::name)
-            .ok_or_else(|| fault(SYNTAX_ERROR, "syntax error: USING takes names without a table"))
+            .ok_or_else(|| fault(SYNTAX_ERROR, "syntax error: column names in USING must not be qualified"))
     };
     match how {
         JoinConstraint::Using(names) => names.iter().map(plain).collect::<Result<_>>().map(Some),
@@ -53,7 +56,8 @@ fn merged_by(how: &JoinConstraint, left: &Scope, right: &Scope) -> Result<Option
 }
 
 impl Rewriter {
-    /// What they bring. `before`: what stands to their left, which `LATERAL` may read.
+    /// Rewrites a table with its joins and returns the resulting scope. `before` is the scope to
+    /// their left, which `LATERAL` may reference.
     pub(super) fn joined(&mut self, all: &mut TableWithJoins, before: &Scope) -> Result<Scope> {
         let mut left = self.table(&mut all.relation, before)?;
         for join in &mut all.joins {
@@ -78,7 +82,7 @@ impl Rewriter {
         Ok(left)
     }
 
-    /// The columns that a join makes of those with these names, and its condition.
+    /// Returns the merged columns for `names` and the equivalent join condition.
     fn merge(
         &mut self,
         kind: JoinType,
@@ -138,7 +142,7 @@ impl Rewriter {
                 }
                 (columns, alias)
             }
-            // Of functions, only the engine's own series is left.
+            // The only table function that remains is DataFusion's `generate_series`.
             TableFactor::Table { args: Some(_), alias, .. } => (vec!["value".to_owned()], alias),
             TableFactor::Table { name, alias, .. } => (self.stored(name, &mut origin)?, alias),
             other => return Err(unsupported(format!("{other} in FROM"))),
@@ -147,7 +151,7 @@ impl Rewriter {
         Scope::of(alias.get_or_insert_with(unnamed), columns, origin, self.depth)
     }
 
-    /// A join with an alias is a subquery with all its columns.
+    /// Rewrites an aliased join as a subquery that selects all its columns.
     fn as_one(
         &mut self,
         mut all: Box<TableWithJoins>,
@@ -180,7 +184,8 @@ impl Rewriter {
         ))
     }
 
-    /// The columns of a table or of a query of `WITH`. Its name becomes one that can mean nothing else.
+    /// Returns the columns of a table or `WITH` query, and replaces `name` with an unambiguous
+    /// name.
     fn stored(&self, name: &mut ObjectName, origin: &mut Origin) -> Result<Vec<String>> {
         let mut parts = name.0.iter().rev().filter_map(|part| part.as_ident().map(folded));
         let (own, schema) = (parts.next().unwrap_or_default(), parts.next());
@@ -193,7 +198,7 @@ impl Rewriter {
         let schema = schema.as_deref().unwrap_or("public");
         *name = ObjectName::from(vec![exact(schema), exact(&own)]);
         catalog::columns(schema, &own)?.ok_or_else(|| {
-            let text = format!("relation {} does not exist; \\d lists the lake's", quoted(&said));
+            let text = format!("relation {} does not exist; \\d lists the lake's tables", quoted(&said));
             fault(UNDEFINED_TABLE, text)
         })
     }

@@ -1,4 +1,5 @@
-//! A query's tree as [`super::typing`] needs it. Nothing here knows a type.
+//! Rewrites a query's syntax tree into the form that [`super::typing`] needs. This pass has no type
+//! information.
 
 mod expressions;
 mod joins;
@@ -29,7 +30,7 @@ use sizes::Sizes;
 use super::fault::{fault, unsupported};
 use super::{tokens, typing};
 
-/// What is said of a statement that writes.
+/// Returns the error for a statement that writes.
 pub(crate) fn read_only() -> DataFusionError {
     fault(
         REFUSED,
@@ -41,20 +42,22 @@ pub(super) fn rewrite(query: &mut Query) -> Result<()> {
     Rewriter::default().query(query, None).map(drop)
 }
 
-/// Goes through the clauses of a query in the order in which its names become known, and through its expressions as a visitor.
+/// Rewrites a query. It processes clauses in the order in which names come into scope, and
+/// expressions as a visitor.
 #[derive(Default)]
 struct Rewriter {
     scopes: Scopes,
     with: with::Queries,
-    /// How many queries are around what is looked at.
+    /// The current query nesting depth.
     depth: usize,
     sizes: Sizes,
-    /// A subquery that is done, while the visitor goes through an empty one in its place.
+    /// An already rewritten subquery, held here while the visitor traverses an empty placeholder.
     done: Option<Query>,
 }
 
 impl Rewriter {
-    /// Returns what the engine calls its columns. `recursion`: its place among the queries of `WITH`, where it may read itself.
+    /// Rewrites a query and returns its columns' names in the plan. `recursion` is the query's
+    /// index among the `WITH` queries, if it may refer to itself.
     fn query(&mut self, query: &mut Query, recursion: Option<usize>) -> Result<Vec<String>> {
         relations::query(query)?;
         let named = self.with.around.len();
@@ -62,7 +65,7 @@ impl Rewriter {
         query.with.iter_mut().try_for_each(|with| self.name_queries(with))?;
         let columns = match query.body.as_mut() {
             SetExpr::Select(select) => self.select(select, &mut query.order_by)?,
-            _ if query.order_by.is_some() => return Err(unsupported("ORDER BY in a recursion")),
+            _ if query.order_by.is_some() => return Err(unsupported("ORDER BY in a recursive query")),
             other => self.rows(other, recursion)?,
         };
         self.part(&mut query.limit_clause)?;
@@ -75,9 +78,9 @@ impl Rewriter {
         Ok(columns)
     }
 
-    /// The same for its body.
+    /// Rewrites a query body and returns its columns' names in the plan.
     fn rows(&mut self, mut body: &mut SetExpr, recursion: Option<usize>) -> Result<Vec<String>> {
-        // A long row of set operations leans to the left.
+        // A chain of set operations is a left-deep tree.
         let mut later = Vec::new();
         let columns = loop {
             match body {
@@ -106,12 +109,12 @@ impl Rewriter {
         Ok(columns)
     }
 
-    /// Rewrites all expressions in it.
+    /// Rewrites all expressions in `part`.
     fn part(&mut self, part: &mut impl VisitMut) -> Result<()> {
         part.visit(self).break_value().map_or(Ok(()), Err)
     }
 
-    /// Does some work for which this scope is the nearest.
+    /// Runs `work` with `scope` as the innermost scope.
     fn within<T>(&mut self, scope: Scope, work: impl FnOnce(&mut Self) -> T) -> T {
         self.scopes.0.push(scope);
         let done = work(self);
@@ -119,7 +122,7 @@ impl Rewriter {
         done
     }
 
-    /// An expression whose parts have been rewritten.
+    /// Rewrites an expression whose subexpressions have already been rewritten.
     fn expression(&mut self, expr: Expr) -> Result<Expr> {
         match expr {
             Expr::Identifier(name) => self.sizes.copy(&self.scopes.value(&[name])?),
@@ -187,7 +190,7 @@ fn number(number: impl ToString) -> Expr {
     Expr::value(Value::Number(number.to_string(), false))
 }
 
-/// As it is meant: in small letters, unless it has quotes.
+/// Returns an identifier folded to lower case, unless it is quoted.
 fn folded(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }
@@ -196,7 +199,7 @@ fn exact(name: impl Into<String>) -> Ident {
     Ident::with_quote('"', name)
 }
 
-/// Of a function or a type, which may be said with the catalog's schema.
+/// Returns the name of a built-in function or type, which may be qualified with a system schema.
 fn builtin(name: &ObjectName) -> Result<String> {
     let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident().map(folded)).collect();
     match &parts[..] {
@@ -233,13 +236,14 @@ fn function(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Function {
     }
 }
 
-/// A call that [`typing`] answers. It is written as an operator: for those alone the engine asks with the types of the arguments.
+/// Builds a call for [`typing`] to resolve. It is encoded as an operator, because only DataFusion's
+/// operator hook provides the argument types.
 fn call(name: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
     let left = Box::new(Expr::Function(function(typing::ARGUMENTS, arguments)));
     Expr::BinaryOp { left, op: BinaryOperator::Custom(name.to_owned()), right: Box::new(null()) }
 }
 
-/// A query of ours, with these in the place of `$1`, `$2`, …
+/// Parses an internal query and substitutes `parts` for `$1`, `$2`, …
 fn template(sql: &str, parts: &[Expr]) -> Result<Query> {
     let mut query = tokens::query(sql)?;
     let _: ControlFlow<()> = visit_expressions_mut(&mut query, |expr| {

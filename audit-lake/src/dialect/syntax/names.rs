@@ -1,4 +1,5 @@
-//! What PostgreSQL calls the columns of an answer. The engine would call them by their expressions.
+//! Derives result column names as PostgreSQL does. DataFusion would name columns after their
+//! expressions.
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, Expr, SelectItem, SetExpr, TrimWhereField, Value,
@@ -6,7 +7,8 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::{builtin, expressions, folded};
 
-/// The name of an expression, and whether a cast or `CASE` around it keeps that.
+/// Returns the column name for an expression, and whether an enclosing cast or `CASE` keeps that
+/// name.
 fn name_of(expr: &Expr) -> (String, bool) {
     let kept = |name: &str| (name.to_owned(), true);
     let or = |inner: Option<&Expr>, own: String| {
@@ -64,7 +66,7 @@ fn first_name(body: &SetExpr) -> String {
     }
 }
 
-/// The name of an item, and its expression; `None`: it is `*`.
+/// Returns the name and expression of a select list item, or `None` for `*`.
 pub(super) fn said(item: &SelectItem) -> Option<(String, &Expr)> {
     match item {
         SelectItem::UnnamedExpr(expr) => Some((name_of(expr).0, expr)),
@@ -73,7 +75,7 @@ pub(super) fn said(item: &SelectItem) -> Option<(String, &Expr)> {
     }
 }
 
-/// Which item a number means, from 0.
+/// Returns the 0-based select list position that a numeric key refers to.
 pub(super) fn place(key: &Expr) -> Option<usize> {
     let Expr::Value(said) = key else { return None };
     let Value::Number(number, _) = &said.value else { return None };

@@ -1,4 +1,4 @@
-//! Where the parser has read an expression otherwise than PostgreSQL.
+//! Corrects expressions that `sqlparser` parses differently from PostgreSQL.
 
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
@@ -12,10 +12,10 @@ use super::expressions::name_of_type;
 use super::{builtin, folded, function, joins_conditions, number, relations, take, text};
 use crate::dialect::fault::{WRONG_TYPE, fault};
 
-/// The arguments of `make_interval`, which is mostly called by their names.
+/// The parameter names of `make_interval`, which is usually called with named arguments.
 const OF_INTERVAL: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
 
-/// Before its parts are looked at.
+/// Corrects one expression, before its subexpressions are visited.
 pub(super) fn correct(expr: &mut Expr) -> Result<()> {
     rebind(expr);
     match expr {
@@ -28,13 +28,14 @@ pub(super) fn correct(expr: &mut Expr) -> Result<()> {
                 **left = Expr::UnaryOp { op: UnaryOperator::Minus, expr: Box::new(take(left)) };
             }
         }
-        // Its sign belongs to a number: the least has no opposite.
+        // Make the sign part of the literal, because the smallest integer has no positive
+        // counterpart.
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: inner }
             if digits(inner).is_some_and(|digits| !digits.starts_with('-')) =>
         {
             *expr = number(format!("-{inner}"));
         }
-        // A `numeric` has no room for all that these have.
+        // A float literal may be out of range for `numeric`.
         Expr::Cast { expr: inner, data_type, .. }
             if digits(inner).is_some() && name_of_type(data_type).starts_with("float") =>
         {
@@ -58,13 +59,13 @@ pub(super) fn correct(expr: &mut Expr) -> Result<()> {
             *expr = Expr::Function(function(&folded(name), []));
         }
         Expr::CompoundFieldAccess { root, access_chain } => tell_fields(root, access_chain),
-        // It is one array, not the rows of a subquery.
+        // The operand is a single array, not the rows of a subquery.
         Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
             if relations::is_array_of_query(right) =>
         {
             **right = Expr::Function(function("coalesce", [take(right)]));
         }
-        // PostgreSQL would append to the truth.
+        // PostgreSQL would concatenate onto the boolean result of the match.
         Expr::BinaryOp { op, right, .. }
             if op.to_string().contains('~')
                 && matches!(**right, Expr::BinaryOp { op: BinaryOperator::StringConcat, .. }) =>
@@ -79,7 +80,7 @@ pub(super) fn correct(expr: &mut Expr) -> Result<()> {
     Ok(())
 }
 
-/// `t.*` as an argument is the row of `t`.
+/// Turns the argument `t.*` into an expression for the whole row of `t`.
 fn as_expression(argument: &mut FunctionArg) -> Result<()> {
     let FunctionArg::Unnamed(said) = argument else {
         return relations::argument(argument).map(drop);
@@ -91,7 +92,8 @@ fn as_expression(argument: &mut FunctionArg) -> Result<()> {
     Ok(())
 }
 
-/// In `t.x[1].y` the first names are those of a column, and the later ones are fields: no column is looked for by them.
+/// Separates column names from field names. In `t.x[1].y`, the leading names identify a column.
+/// Later names are fields and must not be resolved as columns.
 fn tell_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
     if let Expr::Identifier(first) = root {
         let mut path = vec![first.clone()];
@@ -108,7 +110,7 @@ fn tell_fields(root: &mut Expr, chain: &mut Vec<AccessExpr>) {
     }
 }
 
-/// How tightly one of `OR`, `AND`, `NOT` and `IS DISTINCT FROM` binds, and what stands on its right.
+/// Returns the precedence and right operand of `OR`, `AND`, `NOT` or `IS DISTINCT FROM`.
 fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
     match expr {
         Expr::BinaryOp { op: BinaryOperator::Or, right, .. } => Some((0, right)),
@@ -119,7 +121,7 @@ fn loose(expr: &mut Expr) -> Option<(u8, &mut Expr)> {
     }
 }
 
-/// In `a IS DISTINCT FROM b AND c` the parser has compared `a` with all that follows.
+/// Fixes precedence. In `a IS DISTINCT FROM b AND c`, the parser compares `a` with `b AND c`.
 fn rebind(expr: &mut Expr) {
     let Some((own, right)) = loose(expr) else { return };
     rebind(right);

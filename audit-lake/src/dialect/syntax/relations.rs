@@ -1,4 +1,4 @@
-//! What stands in `FROM`, and around a query.
+//! Normalizes `FROM` items and the outer clauses of a query.
 
 use std::ops::ControlFlow;
 
@@ -31,7 +31,7 @@ pub(in crate::dialect) fn of_body(body: SetExpr) -> Query {
     }
 }
 
-/// Stands where a body was taken out.
+/// Returns a placeholder for a query body that was moved out.
 pub(super) fn no_rows() -> SetExpr {
     SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows: Vec::new() })
 }
@@ -48,7 +48,7 @@ pub(super) fn alias(name: &str, columns: &[&str]) -> TableAlias {
     TableAlias { explicit: true, name: exact(name), columns, at: None }
 }
 
-/// A query of ours, which reads this in the place of its first table.
+/// Parses an internal query and replaces its first table with `table`.
 pub(super) fn over(sql: &str, table: TableFactor) -> Result<Query> {
     let mut query = tokens::query(sql)?;
     if let SetExpr::Select(select) = query.body.as_mut()
@@ -59,12 +59,14 @@ pub(super) fn over(sql: &str, table: TableFactor) -> Result<Query> {
     Ok(query)
 }
 
-/// Has a query stay as it is, by a clause that PostgreSQL does not have and the engine does not read.
+/// Marks a query so that it is not wrapped. The marker is an empty `SETTINGS` clause, which
+/// PostgreSQL lacks and DataFusion ignores.
 fn keep(query: &mut Query) {
     query.settings = Some(Vec::new());
 }
 
-/// Parentheses around all of a body mean nothing: the clauses inside and outside of them are those of one query.
+/// Removes parentheses around a whole query body, and merges the clauses inside them with those
+/// outside.
 fn unwrap(query: &mut Query) -> Result<()> {
     fn add<T>(outer: &mut Option<T>, inner: Option<T>, what: &str) -> Result<()> {
         match inner.and_then(|inner| outer.replace(inner)) {
@@ -90,7 +92,8 @@ fn unwrap(query: &mut Query) -> Result<()> {
     Ok(())
 }
 
-/// Rows of `VALUES` and of set operations get their types where they stand in `FROM`, so they are put there.
+/// Normalizes a query's outer clauses. `VALUES` and set operations are moved into `FROM`, where
+/// their column types are resolved.
 pub(super) fn query(query: &mut Query) -> Result<()> {
     unwrap(query)?;
     if !query.locks.is_empty() {
@@ -132,7 +135,7 @@ pub(super) fn query(query: &mut Query) -> Result<()> {
     Ok(())
 }
 
-/// Whether one of them may read what stands before it.
+/// Returns true if any of the joined tables is `LATERAL`.
 pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
     let mut tables = all.joins.iter().map(|join| &join.relation).chain([&all.relation]);
     tables.any(|table| match table {
@@ -142,7 +145,7 @@ pub(super) fn has_lateral(all: &TableWithJoins) -> bool {
     })
 }
 
-/// Functions and views of the catalog become subqueries.
+/// Rewrites table functions and catalog views as subqueries.
 pub(super) fn table(table: &mut TableFactor) -> Result<()> {
     let call = |name: &ObjectName, args: &[FunctionArg]| {
         Result::<_>::Ok((builtin(name)?, args.iter().map(argument).collect::<Result<Vec<_>>>()?))
@@ -204,20 +207,20 @@ pub(super) fn argument(argument: &FunctionArg) -> Result<Expr> {
     }
 }
 
-/// The catalog's tables are found without their schema, and its views are written out.
+/// Qualifies catalog table names with their schema, and expands catalog views.
 fn named(table: &mut TableFactor) -> Result<()> {
     let TableFactor::Table { name, alias: said, .. } = table else { return Ok(()) };
     let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident().map(folded)).collect();
     if name.0.iter().any(|part| part.as_ident().is_none_or(|part| part.quote_style == Some('\''))) {
         return Err(fault(
             SYNTAX_ERROR,
-            "syntax error: the name of a table has double quotes, or none",
+            "syntax error: a table name must be unquoted or in double quotes",
         ));
     }
     said.get_or_insert_with(|| alias(parts.last().map_or("", String::as_str), &[]));
     let (schema, own) = match &parts[..] {
         [own] if own.starts_with("pg_") && catalog::has(own) => ("pg_catalog", own),
-        // A client may call the database as it likes.
+        // Ignore the database name, which a client may choose freely.
         [.., schema, own] => (schema.as_str(), own),
         _ => return Ok(()),
     };
@@ -228,7 +231,8 @@ fn named(table: &mut TableFactor) -> Result<()> {
     Ok(())
 }
 
-/// The query that gives the rows of a function, and the names of its columns; none: it is called as the table is.
+/// Returns the query that produces a function's rows, and its column names. An empty name means
+/// that the column is named after the table.
 fn rows_of(name: &str, arguments: Vec<Expr>, is_numbered: bool) -> Result<(Query, Vec<String>)> {
     let whole = |argument: &Expr| match argument {
         Expr::Value(said) => matches!(said.value, Value::Number(..))
@@ -236,7 +240,8 @@ fn rows_of(name: &str, arguments: Vec<Expr>, is_numbered: bool) -> Result<(Query
             .flatten(),
         _ => None,
     };
-    // These need no list, however many they are.
+    // A series with constant bounds is generated without building an array, so it may have any
+    // length.
     if let Some(bounds) = arguments
         .iter()
         .map(whole)
@@ -304,12 +309,12 @@ pub(super) fn is_array_of_query(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(function) if matches!(function.args, FunctionArguments::Subquery(_)))
 }
 
-/// What the rows of `ARRAY(SELECT …)` are called.
+/// Returns the alias for the rows of `ARRAY(SELECT …)`.
 pub(super) fn of_array() -> TableAlias {
     alias(&format!("array{MARK}"), &["item"])
 }
 
-/// `ARRAY(SELECT …)` as an aggregate, which keeps the order of its rows.
+/// Rewrites `ARRAY(SELECT …)` as an aggregate that preserves row order.
 pub(super) fn gathered(query: Query) -> Result<Query> {
     over("SELECT coalesce(array_agg(item), '{}') FROM t", derived(query, Some(of_array())))
 }

@@ -1,5 +1,7 @@
-//! What each name in a statement means, by PostgreSQL's rules. The engine has rules of its own, so it is left no choice: it gets each column with its
-//! table, and each table under a name that no table around it has.
+//! Name resolution, by PostgreSQL's rules.
+//!
+//! DataFusion's rules differ, so it receives only unambiguous names. Every column is qualified with
+//! its table, and every table gets a name that no enclosing table has.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,14 +16,14 @@ use crate::dialect::fault::{AMBIGUOUS_COLUMN, INVALID_REFERENCE, fault, quoted};
 use crate::dialect::typing::WHOLE_ROW;
 use crate::dialect::{MARK, shown};
 
-/// An unknown name is taken for a slip where it differs from a column's by so many letters at most.
+/// The maximum edit distance at which an unknown column name is treated as a typo.
 const SLIP_LETTERS_MAX: usize = 2;
 
-/// A column of a table, or the one that `USING` makes of two.
+/// A column of a table, or a column merged by `USING`.
 pub(super) struct Column {
-    /// As statements call it.
+    /// The name that the statement uses.
     pub(super) name: String,
-    /// How the engine reads it.
+    /// The expression that DataFusion evaluates.
     pub(super) value: Expr,
 }
 
@@ -30,38 +32,39 @@ pub(super) struct Table {
     name: String,
     pub(super) columns: Vec<Rc<Column>>,
     origin: Origin,
-    /// Whether an outer join may find no row in it.
+    /// True if the table is on the nullable side of an outer join.
     is_optional: Cell<bool>,
 }
 
-/// What else the name of a table may do.
+/// The kind of a `FROM` item, which determines how its name may be used.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Origin {
-    /// It is the table's own, and may be said with a schema.
+    /// A stored table without an alias. Its name may be schema-qualified.
     Stored,
-    /// That of a function with one column also means that column.
+    /// A function. If it has one column, the table name also refers to that column.
     Function,
     Other,
 }
 
-/// What a `FROM` brings, or a part of one.
+/// The tables and columns that a `FROM` clause, or a part of one, makes visible.
 #[derive(Clone, Default)]
 pub(super) struct Scope {
     tables: Vec<Rc<Table>>,
-    /// Those that `*` has, and that a name without a table may mean.
+    /// The columns that `*` expands to and that an unqualified name can refer to.
     pub(super) columns: Vec<Rc<Column>>,
 }
 
-/// Those around a part of a statement; the nearest is the last.
+/// The scopes that enclose a part of a statement, innermost last.
 #[derive(Default)]
 pub(super) struct Scopes(pub(super) Vec<Scope>);
 
-/// As names are compared: PostgreSQL cuts long ones.
+/// Normalizes an identifier for comparison: folds its case and truncates it, as PostgreSQL does.
 pub(super) fn name(said: &Ident) -> String {
     shown(&folded(said)).to_owned()
 }
 
-/// What the engine calls these columns under an alias, which gets a name for each or for none.
+/// Returns the plan's names for `columns` under `alias`. Afterwards the alias names either every
+/// column or none.
 pub(super) fn renamed(alias: &mut TableAlias, columns: Vec<String>) -> Result<Vec<String>> {
     let (has, said) = (columns.len(), alias.columns.len());
     if said == 0 {
@@ -81,7 +84,8 @@ pub(super) fn renamed(alias: &mut TableAlias, columns: Vec<String>) -> Result<Ve
     Ok(all)
 }
 
-/// A name for the column at this place that none beside it has, and none of these, which it is made of.
+/// Returns a name for the column at index `at` that differs from its siblings' names and from the
+/// input columns in `taken`.
 pub(super) fn unused(name: &str, at: usize, taken: &[String]) -> String {
     let mut name = format!("{name}{MARK}{at}");
     while taken.contains(&name) {
@@ -90,12 +94,12 @@ pub(super) fn unused(name: &str, at: usize, taken: &[String]) -> String {
     name
 }
 
-/// What the engine calls the column, where an expression is one.
+/// Returns the plan's name for the column, if `value` is a column reference.
 pub(super) fn field(value: &Expr) -> Option<&String> {
     if let Expr::CompoundIdentifier(parts) = value { Some(&parts.last()?.value) } else { None }
 }
 
-/// The one of these that has a name.
+/// Finds the column with this name. Fails if there are several.
 pub(super) fn only<'c>(columns: &'c [Rc<Column>], name: &str) -> Result<Option<&'c Rc<Column>>> {
     let mut named = columns.iter().filter(|column| column.name == name);
     match (named.next(), named.next()) {
@@ -111,14 +115,14 @@ fn no_column<'c>(name: &str, among: impl Iterator<Item = &'c Rc<Column>>) -> Dat
     let hint = nearest
         .filter(|(letters, _)| *letters <= SLIP_LETTERS_MAX.min(name.len() / 2))
         .map_or_else(
-            || "\\d TABLE lists those of a table".to_owned(),
+            || "\\d TABLE lists a table's columns".to_owned(),
             |(_, meant)| format!("perhaps you meant {}", quoted(meant)),
         );
     fault(UNDEFINED_COLUMN, format!("column {} does not exist; {hint}", quoted(name)))
 }
 
 impl Table {
-    /// What its name means where it stands alone.
+    /// Returns the expression that the bare table name refers to.
     pub(super) fn row(&self) -> Expr {
         if let (Origin::Function, [one]) = (self.origin, &self.columns[..]) {
             return one.value.clone();
@@ -134,7 +138,8 @@ impl Table {
 }
 
 impl Scope {
-    /// Of one table with these columns, inside so many queries. Its alias becomes that for the engine.
+    /// Creates the scope of one table at query nesting level `depth`, and replaces its alias with
+    /// the name used in the plan.
     pub(super) fn of(
         alias: &mut TableAlias,
         columns: Vec<String>,
@@ -152,18 +157,18 @@ impl Scope {
         Ok(Self { tables: vec![Rc::new(table)], columns })
     }
 
-    /// How many it has.
+    /// Returns the number of tables.
     pub(super) fn tables(&self) -> usize {
         self.tables.len()
     }
 
-    /// Both side by side.
+    /// Concatenates two scopes.
     pub(super) fn beside(&self, right: &Self) -> Self {
         let tables = [&self.tables[..], &right.tables].concat();
         Self { tables, columns: [&self.columns[..], &right.columns].concat() }
     }
 
-    /// The same in one `FROM`, which has no name twice.
+    /// Concatenates two scopes of the same `FROM` clause. Fails on a duplicate table name.
     pub(super) fn and(&self, right: &Self) -> Result<Self> {
         let is_known = |table: &&Rc<Table>| self.tables.iter().any(|own| own.name == table.name);
         if let Some(twice) = right.tables.iter().find(is_known) {
@@ -173,19 +178,20 @@ impl Scope {
         Ok(self.beside(right))
     }
 
-    /// An outer join may find no row in it.
+    /// Marks all tables as being on the nullable side of an outer join.
     pub(super) fn make_optional(&self) {
         self.tables.iter().for_each(|table| table.is_optional.set(true));
     }
 
-    /// The columns of its tables, also those that `USING` has merged.
+    /// Returns the columns of all tables, including those that `USING` has merged.
     pub(super) fn values(&self) -> impl Iterator<Item = &Expr> {
         self.tables.iter().flat_map(|table| &table.columns).map(|column| &column.value)
     }
 }
 
 impl Scopes {
-    /// `t` or `schema.t`. A client may call the database as it likes.
+    /// Resolves `t` or `schema.t`. A database name is ignored, because a client may choose it
+    /// freely.
     pub(super) fn table(&self, path: &[Ident]) -> Result<&Table> {
         let own = path.last().map(folded).unwrap_or_default();
         let mut all = self.0.iter().rev().flat_map(|scope| &scope.tables);
@@ -196,7 +202,7 @@ impl Scopes {
         })
     }
 
-    /// `x`, `t.x`, or `t` for its whole row.
+    /// Resolves `x`, `t.x`, or the whole-row reference `t`.
     pub(super) fn value(&self, path: &[Ident]) -> Result<Expr> {
         let own = path.last().map(name).unwrap_or_default();
         if let [table @ .., _] = path

@@ -1,4 +1,5 @@
-//! One `SELECT`: its list with `*` written out, and which of its items `GROUP BY`, `DISTINCT ON` and `ORDER BY` mean.
+//! Rewrites one `SELECT`: expands `*`, and resolves references to the select list in `GROUP BY`,
+//! `DISTINCT ON` and `ORDER BY`.
 
 use std::collections::HashSet;
 
@@ -18,7 +19,8 @@ use crate::dialect::shown;
 /// A select list.
 pub(super) struct Items {
     columns: Vec<Column>,
-    /// What the engine calls each. It takes no name twice, and would mix up an item with a column of that name.
+    /// The plan's name for each item. DataFusion rejects duplicate names, and would confuse an item
+    /// with an input column of the same name.
     pub(super) fields: Vec<String>,
 }
 
@@ -35,13 +37,14 @@ impl Items {
         Self { columns, fields }
     }
 
-    /// `None`: it is a column that keeps its name.
+    /// Returns the alias for item `at`, or `None` if it is an input column that keeps its name.
     fn alias(&self, at: usize, from: &Scope) -> Option<Ident> {
         let is_taken = from.values().any(|value| scope::field(value) == Some(&self.fields[at]));
         (!is_taken).then(|| exact(&self.fields[at]))
     }
 
-    /// For the engine. `is_answer`: a client gets them.
+    /// Builds the select list for DataFusion. `is_answer` is true if the columns are sent to the
+    /// client.
     pub(super) fn list(&self, from: &Scope, is_answer: bool) -> Vec<SelectItem> {
         let item = |(at, column): (usize, &Column)| {
             let value = column.value.clone();
@@ -54,7 +57,7 @@ impl Items {
         self.columns.iter().enumerate().map(item).collect()
     }
 
-    /// The one that a key of this clause means by its place or by its name.
+    /// Returns the index of the item that a key of `clause` refers to, by position or by name.
     fn meant(&self, key: &Expr, clause: &str) -> Result<Option<usize>> {
         if let Some(at) = names::place(key) {
             let text = || format!("{clause} position {} is not in select list", at + 1);
@@ -83,7 +86,7 @@ fn unwrap(key: &mut Expr) {
 }
 
 impl Rewriter {
-    /// Returns what the engine calls its columns.
+    /// Rewrites a `SELECT` and returns its columns' names in the plan.
     pub(super) fn select(
         &mut self,
         select: &mut Select,
@@ -107,7 +110,7 @@ impl Rewriter {
         Ok(items.fields)
     }
 
-    /// All but `FROM`; the list is taken out of it.
+    /// Rewrites all clauses except `FROM`. Removes the select list from `select` and returns it.
     fn clauses(
         &mut self,
         select: &mut Select,
@@ -126,11 +129,11 @@ impl Rewriter {
         let (is_grouped, keys) =
             (!keys.is_empty(), self.group_by(std::mem::take(keys), &items, from)?);
         if keys.is_empty() && (is_grouped || select.having.is_some()) {
-            // All rows are one group, which the engine makes for an aggregate alone.
+            // All rows form one group, which DataFusion creates only if there is an aggregate.
             let counted = Expr::IsNotNull(Box::new(Expr::Function(function("count", []))));
             select.having = select.having.take().into_iter().chain([counted]).reduce(and);
         }
-        // In what is left, no name means an item.
+        // The remaining clauses cannot refer to select list items.
         self.part(select)?;
         let ordered_by = self.order_by(order, &items, from)?;
         if let Some(Distinct::On(keys)) = &mut distinct {
@@ -142,7 +145,7 @@ impl Rewriter {
             }
             let mut known = HashSet::new();
             keys.retain(|key| known.insert(key.clone()));
-            // The engine wants them in that order.
+            // DataFusion requires the keys in the same order as in `ORDER BY`.
             keys.sort_by_cached_key(|key| {
                 ordered_by.iter().position(|it| it == key).unwrap_or(usize::MAX)
             });
@@ -151,7 +154,7 @@ impl Rewriter {
         Ok(items)
     }
 
-    /// Returns the values of its keys.
+    /// Rewrites `ORDER BY` and returns its key expressions.
     fn order_by(
         &mut self,
         order: &mut Option<OrderBy>,
@@ -171,14 +174,14 @@ impl Rewriter {
         keys.iter_mut().map(|key| &mut key.expr).map(value).collect()
     }
 
-    /// The columns that an item of a select list stands for.
+    /// Expands a select list item into its columns.
     fn item(&mut self, item: SelectItem, from: &Scope) -> Result<Vec<Column>> {
         let name = names::said(&item).map(|(name, _)| shown(&name).to_owned()).unwrap_or_default();
         let all = match item {
             SelectItem::UnnamedExpr(mut value)
             | SelectItem::ExprWithAlias { expr: mut value, .. } => {
                 self.part(&mut value)?;
-                // The engine would take a number that stands alone for a `bigint`.
+                // DataFusion would type a bare integer literal as `bigint`.
                 let value =
                     if let Expr::Value(_) = value { call("itself", [value]) } else { value };
                 return Ok(vec![Column { name, value }]);
@@ -196,7 +199,8 @@ impl Rewriter {
         self.sizes.columns(all)
     }
 
-    /// The item that a key means or repeats. A name alone is that of an item; inside an expression it is that of a column that is read.
+    /// Returns the index of the item that a key refers to or repeats. A bare name prefers an output
+    /// column; a name inside an expression is an input column.
     fn key(&mut self, key: &mut Expr, items: &Items, clause: &str) -> Result<Option<usize>> {
         unwrap(key);
         if let Some(at) = items.meant(key, clause)? {
@@ -206,7 +210,8 @@ impl Rewriter {
         Ok(items.columns.iter().position(|item| item.value == *key))
     }
 
-    /// The same in `GROUP BY`, where a column that is read comes before an item of its name.
+    /// Resolves a `GROUP BY` key, where an input column takes precedence over an output column with
+    /// the same name.
     fn group_key(&mut self, key: &mut Expr, items: &Items, from: &Scope) -> Result<Option<usize>> {
         unwrap(key);
         let is_read = matches!(key, Expr::Identifier(said) if scope::only(&from.columns, &scope::name(said))?.is_some());
@@ -221,7 +226,7 @@ impl Rewriter {
         let flat = |key| if let Expr::Tuple(keys) = key { keys } else { vec![key] };
         let mut keys: Vec<Expr> = keys.into_iter().flat_map(flat).collect();
         for key in &mut keys {
-            // The engine reads numbers as places only outside of these.
+            // DataFusion treats numbers as positions only outside grouping sets.
             if let Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) = key {
                 for key in sets.iter_mut().flatten() {
                     if let Some(at) = self.group_key(key, items, from)? {

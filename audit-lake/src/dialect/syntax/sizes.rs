@@ -1,4 +1,5 @@
-//! How large a tree may be, with all that is written out in it. The engine plans without a pause, and by the square or the cube of these.
+//! Size limits for a fully expanded syntax tree. DataFusion plans without yielding, in time that is
+//! quadratic or cubic in these sizes.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -13,20 +14,20 @@ use super::joins_conditions;
 use super::scope::Column;
 use crate::dialect::fault::fault;
 
-/// How deep expressions may be in each other, beside `AND` and `OR`.
+/// The maximum nesting depth of expressions, not counting `AND` and `OR`.
 const DEPTH_MAX: usize = 128;
-/// How many there may be.
+/// The maximum number of expression nodes.
 const PARTS_MAX: usize = 400_000;
-/// Of a select list or of `GROUP BY`, as in PostgreSQL.
+/// The maximum number of items in a select list or `GROUP BY`, as in PostgreSQL.
 pub(super) const ITEMS_MAX: usize = 1_664;
-/// As in PostgreSQL.
+/// The maximum number of grouping sets, as in PostgreSQL.
 const GROUPING_SETS_MAX: usize = 4_096;
-/// In all of them together.
+/// The maximum number of keys across all grouping sets.
 const KEYS_OF_SETS_MAX: usize = 256;
-/// In one `FROM`.
+/// The maximum number of tables in one `FROM` clause.
 const TABLES_MAX: usize = 64;
 
-/// Those of what was looked at so far.
+/// The current expression depth and the number of nodes seen so far.
 #[derive(Default)]
 pub(super) struct Sizes {
     depth: usize,
@@ -36,7 +37,7 @@ pub(super) struct Sizes {
 pub(super) fn within(count: usize, most: usize, what: &str) -> Result<()> {
     match count <= most {
         true => Ok(()),
-        false => Err(fault(TOO_LARGE, format!("a statement may have {most} {what}"))),
+        false => Err(fault(TOO_LARGE, format!("a statement may have at most {most} {what}"))),
     }
 }
 
@@ -50,7 +51,7 @@ fn levels(expr: &Expr) -> usize {
 impl Sizes {
     fn count(&mut self, parts: usize) -> Result<()> {
         self.parts += parts;
-        within(self.parts, PARTS_MAX, "parts once all is written out; ask in smaller parts")
+        within(self.parts, PARTS_MAX, "expression nodes after expansion; split it into smaller statements")
     }
 
     pub(super) fn enter(&mut self, expr: &Expr) -> Result<()> {
@@ -64,18 +65,18 @@ impl Sizes {
         self.depth -= levels(expr);
     }
 
-    /// Those of a `*`.
+    /// Copies the columns of a `*`, counting them against the limit.
     pub(super) fn columns(&mut self, all: &[Rc<Column>]) -> Result<Vec<Column>> {
         all.iter()
             .map(|it| Ok(Column { name: it.name.clone(), value: self.copy(&it.value)? }))
             .collect()
     }
 
-    /// The same once more, while there is room for it.
+    /// Clones `part`, counting its nodes against the limit.
     pub(super) fn copy<T: Visit + Clone>(&mut self, part: &T) -> Result<T> {
         let mut parts = 0;
         let _: ControlFlow<()> = visit_expressions(part, |expr| {
-            // A long text is there for each copy.
+            // A long literal counts by its length, because each copy duplicates it.
             parts += if let Expr::Value(said) = expr { 1 + said.to_string().len() / 64 } else { 1 };
             ControlFlow::Continue(())
         });
@@ -95,7 +96,7 @@ pub(super) fn select(select: &Select) -> Result<()> {
     within(select.projection.len(), ITEMS_MAX, "columns in a select list")?;
     within(select.from.iter().map(tables).sum(), TABLES_MAX, "tables in one FROM")?;
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return Ok(()) };
-    // How many keys it has, and how many sets of them.
+    // Returns (number of keys, number of grouping sets).
     let size = |key: &Expr| match key {
         Expr::Cube(all) => (all.iter().flatten().count(), 1 << all.len().min(31)),
         Expr::Rollup(all) => (all.iter().flatten().count(), all.len() + 1),
@@ -108,5 +109,5 @@ pub(super) fn select(select: &Select) -> Result<()> {
         .map(size)
         .fold((0, 1_usize), |all, one| (all.0 + one.0, all.1.saturating_mul(one.1)));
     within(sets, GROUPING_SETS_MAX, "grouping sets")?;
-    within(keys, if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX }, "keys in such a GROUP BY")
+    within(keys, if sets > 1 { KEYS_OF_SETS_MAX } else { ITEMS_MAX }, "keys in this kind of GROUP BY")
 }

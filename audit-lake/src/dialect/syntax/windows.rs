@@ -1,4 +1,5 @@
-//! Windows that `WINDOW` has named are written out. The engine would take nothing over from one that another builds on.
+//! Inlines the named windows of a `WINDOW` clause. DataFusion would not inherit clauses from a
+//! window that another one builds on.
 
 use std::ops::ControlFlow;
 
@@ -13,28 +14,28 @@ use super::sizes::{Sizes, within};
 use super::{flow, folded};
 use crate::dialect::fault::{UNDEFINED_OBJECT, fault, quoted};
 
-/// In one `WINDOW`.
+/// The maximum number of windows in one `WINDOW` clause.
 const NAMED_MAX: usize = 64;
 
-/// In this part of the query that names them, and not in its subqueries.
+/// Inlines the `named` windows in `part`, but not in its subqueries.
 pub(super) fn write_out(
     named: &[NamedWindowDefinition],
     part: &mut impl VisitMut,
     sizes: &mut Sizes,
 ) -> Result<()> {
-    within(named.len(), NAMED_MAX, "windows in one WINDOW")?;
+    within(named.len(), NAMED_MAX, "windows in one WINDOW clause")?;
     part.visit(&mut Writer { named, sizes, subqueries: 0 }).break_value().map_or(Ok(()), Err)
 }
 
 struct Writer<'w> {
     named: &'w [NamedWindowDefinition],
     sizes: &'w mut Sizes,
-    /// How many are around what is looked at.
+    /// The current subquery nesting depth.
     subqueries: usize,
 }
 
 impl Writer<'_> {
-    /// One of the first so many.
+    /// Resolves a window name among the first `known` definitions.
     fn find(&mut self, name: &Ident, known: usize) -> Result<WindowSpec> {
         let found = self.named[..known].iter().position(|window| folded(&window.0) == folded(name));
         let at = found.ok_or_else(|| {

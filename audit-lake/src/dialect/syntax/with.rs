@@ -1,4 +1,4 @@
-//! The queries that `WITH` names. In the plan each has a name that no other has.
+//! Common table expressions (`WITH` queries). Each gets a unique name in the plan.
 
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::{TableAlias, With};
@@ -9,26 +9,26 @@ use super::{Rewriter, exact, folded, scope};
 use crate::dialect::fault::{fault, quoted, unsupported};
 use crate::dialect::{MARK, catalog};
 
-/// In one statement.
+/// The maximum number of `WITH` queries in one statement.
 const NAMED_MAX: usize = 256;
 
-/// One of them.
+/// A `WITH` query.
 pub(super) struct Named {
     name: String,
-    /// As the engine knows it.
+    /// The alias used in the plan.
     pub(super) alias: TableAlias,
-    /// `None`: its query was not read yet.
+    /// The column names, or `None` if the query has not been rewritten yet.
     columns: Option<Vec<String>>,
-    /// Whether its name means it before that already.
+    /// True if the name is in scope even before the query has been rewritten.
     is_recursive: bool,
 }
 
-/// Those of one statement.
+/// The `WITH` queries of one statement.
 #[derive(Default)]
 pub(super) struct Queries {
-    /// Those around what is looked at; the nearest is the last.
+    /// The queries that are in scope, innermost last.
     pub(super) around: Vec<Named>,
-    /// How many there were.
+    /// The number of queries seen so far.
     count: usize,
 }
 
@@ -37,12 +37,13 @@ impl Named {
         self.columns.clone().ok_or_else(|| {
             let name = quoted(&self.name);
             unsupported(format!(
-                "{name} before its own query or the first part of that; reorder them"
+                "a reference to {name} before its definition or its non-recursive term; reorder the queries"
             ))
         })
     }
 
-    /// Its query has these columns. The first part of a recursion says them for the second.
+    /// Sets the query's columns, unless they are already set. In a recursive query, the
+    /// non-recursive term defines them.
     pub(super) fn has(&mut self, columns: &[String]) -> Result<()> {
         if self.columns.is_none() {
             self.columns = Some(scope::renamed(&mut self.alias, columns.to_vec())?);
@@ -60,14 +61,14 @@ impl Queries {
         let first = self.around.len();
         for table in &with.cte_tables {
             self.count += 1;
-            within(self.count, NAMED_MAX, "queries of WITH")?;
+            within(self.count, NAMED_MAX, "WITH queries")?;
             let name = folded(&table.alias.name);
             if self.around[first..].iter().any(|earlier| earlier.name == name) {
                 let text = format!("WITH query name {} specified more than once", quoted(&name));
                 return Err(fault(SqlState("42712"), text));
             }
             if name.starts_with("pg_") && catalog::has(&name) {
-                return Err(unsupported(format!("{name} in WITH, which is a name of the catalog")));
+                return Err(unsupported(format!("{name} as the name of a WITH query, because it is a system catalog name")));
             }
             let own = exact(format!("{name}{MARK}with{}", self.count));
             let alias = TableAlias { name: own, ..table.alias.clone() };
@@ -78,7 +79,7 @@ impl Queries {
 }
 
 impl Rewriter {
-    /// They are known from here on.
+    /// Rewrites the queries of a `WITH` clause and brings them into scope.
     pub(super) fn name_queries(&mut self, with: &mut With) -> Result<()> {
         let first = self.with.around.len();
         self.with.add(with)?;

@@ -1,4 +1,5 @@
-//! Aggregates and window functions. The engine's do the gathering; their types are PostgreSQL's, in which a sum of `bigint`s is a `numeric`.
+//! Aggregate and window functions. DataFusion's functions do the accumulation, but the types are
+//! PostgreSQL's: for example, the sum of `bigint` values is `numeric`.
 
 use datafusion::error::Result;
 use datafusion::execution::FunctionRegistry;
@@ -13,7 +14,7 @@ use crate::dialect::fault::{INVALID_VALUE, OUT_OF_RANGE, WRONG_STATEMENT, fault,
 use crate::dialect::functions::GROWING;
 use crate::dialect::values::Kind;
 
-/// Those of two numbers, which are the engine's as they are.
+/// Aggregates of two numbers, for which DataFusion's implementation is used directly.
 const OF_PAIRS: [&str; 12] = [
     "corr",
     "covar_pop",
@@ -30,7 +31,8 @@ const OF_PAIRS: [&str; 12] = [
 ];
 const SPREADS: [&str; 6] =
     ["stddev", "stddev_pop", "stddev_samp", "var_pop", "var_samp", "variance"];
-/// The others. PostgreSQL has `first_value` and `last_value` for windows alone.
+/// The remaining aggregates. PostgreSQL has `first_value` and `last_value` only as window
+/// functions.
 const OTHERS: [&str; 23] = [
     "array_agg",
     "avg",
@@ -72,7 +74,8 @@ pub(in crate::dialect) fn is_aggregate(name: &str) -> bool {
     OF_PAIRS.iter().chain(&SPREADS).chain(&OTHERS).chain(&OF_WINDOWS).any(|known| *known == name)
 }
 
-/// The rows that a call is about.
+/// The input rows of an aggregate or window call, as its `DISTINCT`, `FILTER`, `ORDER BY` and
+/// `OVER` clauses define them.
 #[derive(Clone)]
 struct Rows<'t> {
     place: Place<'t>,
@@ -103,9 +106,9 @@ impl Place<'_> {
             && read().any(Expr::contains_outer)
             && !read().any(Expr::any_column_refs)
         {
-            // PostgreSQL gives it to that query.
+            // PostgreSQL would evaluate this aggregate in the outer query.
             return Err(unsupported(format!(
-                "{name} in a subquery over nothing but columns of the query around it; write it there"
+                "{name} over only outer-query columns in a subquery; move it to the outer query"
             )));
         }
         let has_range = window.as_ref().map(|window| &window.window_frame).is_some_and(|frame| {
@@ -118,7 +121,7 @@ impl Place<'_> {
         for key in window.iter_mut().flat_map(|window| &mut window.order_by) {
             key.expr = self.rank(std::mem::take(&mut key.expr))?;
             if has_range {
-                // A day of the frame is one of the session's zone.
+                // A day in a frame offset is a day in the session's time zone.
                 key.expr = self.in_zone(std::mem::take(&mut key.expr))?;
             }
         }
@@ -130,7 +133,7 @@ impl Place<'_> {
             {
                 self.convert(argument, &Kind::Text)
             } else if let Some(filter) = filter.as_ref().filter(|_| may_fail(&argument)) {
-                // The engine would compute it also for the rows that are left out.
+                // DataFusion would also evaluate the argument for rows that the filter excludes.
                 self.case(vec![self.typing.again(filter)?, argument, Expr::default()], false)
             } else {
                 Ok(argument)
@@ -150,7 +153,7 @@ impl Place<'_> {
 }
 
 impl Rows<'_> {
-    /// The engine's function of this name over them.
+    /// Builds a call to DataFusion's function `name` over these rows.
     fn engine(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let typing = self.place.typing;
         let (engine, filter) = (
@@ -194,7 +197,7 @@ impl Rows<'_> {
             Some(count) if !count.is_null() => {
                 Err(fault(INVALID_VALUE, format!("argument of {name} must be greater than zero")))
             }
-            _ => Err(unsupported(format!("{name} with a count that is no constant"))),
+            _ => Err(unsupported(format!("{name} with a non-constant count"))),
         };
         match (name, &mut arguments[..]) {
             ("row_number" | "rank" | "dense_rank", []) => {
@@ -210,7 +213,7 @@ impl Rows<'_> {
                 self.engine(name, &[value.clone(), count(rows)?])
             }
             ("lag" | "lead", [value, rows, otherwise]) => {
-                // The engine takes only a constant for where there is no such row.
+                // DataFusion accepts only a constant as the default value.
                 let is_there = self.engine(name, &[lit(true), count(rows)?])?;
                 place.case(
                     vec![
@@ -225,7 +228,7 @@ impl Rows<'_> {
         }
     }
 
-    /// Those of them where this is not NULL, in its order.
+    /// Returns the rows where `value` is not NULL, ordered by `value`.
     fn sorted_by(&self, value: &Expr, ascending: bool) -> Self {
         let filter = self.filter.iter().cloned().fold(value.clone().is_not_null(), Expr::and);
         Self {
@@ -235,7 +238,8 @@ impl Rows<'_> {
         }
     }
 
-    /// PostgreSQL finds different values by sorting them, and so has them in that order.
+    /// Builds a call to a collecting aggregate. With `DISTINCT` the values are sorted, because
+    /// PostgreSQL removes duplicates by sorting.
     fn gathered(&self, name: &str, arguments: &[Expr]) -> Result<Expr> {
         let order = arguments
             .first()
@@ -281,7 +285,7 @@ impl Rows<'_> {
             {
                 self.engine(name, &arguments)
             }
-            // The engine's own cannot leave rows behind.
+            // DataFusion's versions cannot retract rows that leave the frame.
             ("bool_and" | "every" | "bool_or", _, [Kind::Bool]) if self.window.is_some() => {
                 self.engine(if name == "bool_or" { "max" } else { "min" }, &arguments)
             }
@@ -313,7 +317,7 @@ impl Rows<'_> {
         }
     }
 
-    /// Those that keep each value.
+    /// Builds the aggregates that collect every value, such as `array_agg`.
     fn of_all(&self, name: &str, arguments: &[Expr], kinds: &[Kind]) -> Result<Expr> {
         let place = self.place;
         match (name, arguments, kinds) {
@@ -324,7 +328,7 @@ impl Rows<'_> {
             {
                 let between = place.convert(between.clone(), &Kind::Text)?;
                 let between = place.constant(&between)?.ok_or_else(|| {
-                    unsupported("string_agg with a delimiter that is no constant")
+                    unsupported("string_agg with a non-constant delimiter")
                 })?;
                 let value = if kinds[0] == Kind::Unknown {
                     place.convert(value.clone(), &Kind::Text)?
@@ -347,7 +351,7 @@ impl Rows<'_> {
     fn sum(&self, value: &Expr, kind: &Kind) -> Result<Expr> {
         let place = self.place;
         match kind {
-            // The engine's would begin again below zero where it has too many digits.
+            // DataFusion's sum would wrap around on overflow.
             Kind::Numeric(_) => {
                 let sums = [value.clone(), place.convert(value.clone(), &Kind::Float8)?];
                 place.function(
@@ -381,7 +385,7 @@ impl Rows<'_> {
         }
     }
 
-    /// A percentile for each of a list.
+    /// Builds an array with one percentile for each element of an array of fractions.
     fn of_fractions(&self, name: &str, fraction: Expr) -> Result<Expr> {
         let place = self.place;
         let fractions = place.convert(fraction, &Kind::Float8.list())?;
@@ -391,7 +395,7 @@ impl Rows<'_> {
                 array.args[1..].to_vec()
             }
             _ => {
-                return Err(unsupported(format!("{name} of fractions that are no constants")));
+                return Err(unsupported(format!("{name} with non-constant fractions")));
             }
         };
         place.call(
@@ -403,7 +407,7 @@ impl Rows<'_> {
         )
     }
 
-    /// `WITHIN GROUP`.
+    /// Builds an ordered-set aggregate (`WITHIN GROUP`).
     fn of_ordered(&self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         let (place, [key]) = (self.place, &self.order[..]) else {
             return Err(self.place.undefined(name, &arguments));
@@ -434,7 +438,7 @@ impl Rows<'_> {
         }
         let fraction = place.constant(&place.convert(fraction, &Kind::Float8)?)?;
         let fraction = fraction
-            .ok_or_else(|| unsupported(format!("{name} of a fraction that is no constant")))?;
+            .ok_or_else(|| unsupported(format!("{name} with a non-constant fraction")))?;
         if !(0.0..=1.0).contains(&fraction.float()) {
             return Err(fault(
                 OUT_OF_RANGE,
@@ -451,7 +455,7 @@ impl Rows<'_> {
             at(place
                 .engine("greatest", vec![place.engine("ceil", vec![count * part])?, lit(1.0)])?)?
         } else if kind.is_number() || kind == Kind::Interval {
-            // The engine's own finds the way between two values to six digits alone.
+            // DataFusion's own function interpolates to only six digits.
             let between = part * (count - lit(1.0));
             let (below, above) = (
                 place.engine("floor", vec![between.clone()])?,

@@ -1,4 +1,4 @@
-//! Which type an expression has, and how it gets another.
+//! Type inference and coercion for expressions.
 
 use datafusion::common::ScalarValue;
 use datafusion::error::Result;
@@ -14,7 +14,7 @@ use crate::dialect::functions::{self, Described};
 use crate::dialect::values::decimal::DIGITS_MAX;
 use crate::dialect::values::{Kind, Reader, Value, Writer, casts};
 
-/// `numeric(5,2)[]` as `numeric[]`, with 5 and 2.
+/// Splits a type such as `numeric(5,2)[]` into its name, `numeric[]`, and its modifiers, 5 and 2.
 pub(in crate::dialect) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
     let (before, rest) = said.split_once('(').unwrap_or((said, ")"));
     let (modifiers, after) = rest.split_once(')').unwrap_or((rest, ""));
@@ -29,7 +29,7 @@ pub(in crate::dialect) fn type_and_modifiers(said: &str) -> (String, Vec<i32>) {
     )
 }
 
-/// The type that all of these become; text where none is known.
+/// Returns the common type of `all`, or `text` if all of them are unknown.
 pub(super) fn common(all: impl IntoIterator<Item = Kind>) -> Result<Kind> {
     let wider = |one: Kind, other: Kind| match (one.widens_to(&other), other.widens_to(&one)) {
         (true, true) if one.scale() >= other.scale() && one != Kind::Unknown => Ok(one),
@@ -44,14 +44,16 @@ pub(super) fn common(all: impl IntoIterator<Item = Kind>) -> Result<Kind> {
     Ok(if kind == Kind::Unknown { Kind::Text } else { kind })
 }
 
-/// The type that they have around an operator. PostgreSQL has no operator for a `real` and another number but that for `double precision`.
+/// Returns the common type of an operator's operands. PostgreSQL combines `real` with other numeric
+/// types only as `double precision`.
 pub(super) fn of_operands(all: &[Kind]) -> Result<Kind> {
     let kind = common(all.iter().cloned())?;
     let is_mixed = all.iter().any(|it| ![Kind::Float4, Kind::Unknown].contains(it));
     Ok(if kind == Kind::Float4 && is_mixed { Kind::Float8 } else { kind })
 }
 
-/// The call of one of the tables' functions: what its first argument says, and the others.
+/// If `expr` calls a function from the [`functions`] tables, returns its descriptor argument and
+/// its other arguments.
 pub(super) fn own_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     let Expr::ScalarFunction(ScalarFunction { func, args }) = expr else { return None };
     let (said, arguments) = args
@@ -60,12 +62,14 @@ pub(super) fn own_call(expr: &Expr) -> Option<(&ScalarValue, &[Expr])> {
     Some((said.as_literal()?, arguments))
 }
 
-/// With the types of its arguments.
+/// Returns the descriptor of a call, which starts with the function's name and argument types.
+/// Empty for other expressions.
 pub(super) fn name_of_call(expr: &Expr) -> &str {
     own_call(expr).and_then(|(said, _)| said.try_as_str().flatten()).unwrap_or_default()
 }
 
-/// A constant. One that the engine's literal would not tell from a text in quotes, or from an `integer`, is inside a cast.
+/// Builds a typed constant. `text` and `bigint` are wrapped in a cast, to distinguish them from an
+/// untyped literal and from an `integer`.
 pub(super) fn literal(value: &Value<'_>, kind: &Kind) -> Result<Expr> {
     let decimals =
         value.items().iter().chain([value]).map(|number| number.numeric().scale).max().unwrap_or(0);
@@ -82,7 +86,7 @@ pub(super) fn literal(value: &Value<'_>, kind: &Kind) -> Result<Expr> {
 
 impl Place<'_> {
     pub(in crate::dialect) fn kind(self, expr: &Expr) -> Result<Kind> {
-        // The engine would go through all of an expression each time.
+        // DataFusion would traverse the whole expression on every call.
         Ok(match expr {
             Expr::Literal(ScalarValue::Utf8(_), _) | Expr::Placeholder(_) => Kind::Unknown,
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => Kind::Bool,
@@ -93,7 +97,7 @@ impl Place<'_> {
         })
     }
 
-    /// `None`: it is none.
+    /// Returns the value of `expr`, or `None` if it is not a constant.
     pub(super) fn constant(self, expr: &Expr) -> Result<Option<Value<'static>>> {
         let value = match expr {
             Expr::Cast(cast) => {
@@ -107,7 +111,7 @@ impl Place<'_> {
             .transpose()
     }
 
-    /// Of a constant that is one.
+    /// Returns the value of `expr` if it is a string constant.
     pub(super) fn text(self, expr: &Expr) -> Result<Option<String>> {
         Ok(if let Some(Value::Text(text)) = self.constant(expr)? {
             Some(text.into_owned())
@@ -116,7 +120,8 @@ impl Place<'_> {
         })
     }
 
-    /// `x::regclass` is a number, but where it is shown or becomes a text.
+    /// Converts `x::regclass` and similar values to their names. They are OIDs except when
+    /// displayed or cast to text.
     pub(super) fn named(self, expr: Expr) -> Result<Expr> {
         match own_call(&expr).filter(|_| name_of_call(&expr).starts_with("number as(")) {
             Some((_, [kind, ..])) => self.function("name as", vec![kind.clone(), expr]),
@@ -124,7 +129,8 @@ impl Place<'_> {
         }
     }
 
-    /// The same as another type, where there is a cast. A `numeric` keeps its decimals.
+    /// Converts `expr` to the type `to`. Fails if there is no such cast. A `numeric` keeps its
+    /// scale.
     pub(in crate::dialect) fn convert(self, expr: Expr, to: &Kind) -> Result<Expr> {
         let expr = if *to == Kind::Text { self.named(expr)? } else { expr };
         let from = self.kind(&expr)?;
@@ -164,7 +170,8 @@ impl Place<'_> {
         Ok(self.own(function, to, vec![expr]))
     }
 
-    /// All as one type, down to the decimals. Wider integers are the engine's own cast, which it can take off a column again.
+    /// Converts all expressions to one type and scale. Integers are widened with DataFusion's own
+    /// cast, which its optimizer can remove from a column again.
     pub(super) fn unify(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.kinds(&all)?;
         let to = common(kinds.iter().cloned())?;
@@ -187,7 +194,8 @@ impl Place<'_> {
             .collect())
     }
 
-    /// The operands of an operator, as [`of_operands`] has them where one is a `real`. Constants in quotes get the type of the first before that.
+    /// Converts an operator's operands to the type that [`of_operands`] chooses, if one of them is
+    /// `real`. Untyped literals first take the type of the first operand.
     pub(super) fn operands(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kinds = self.kinds(&all)?;
         if !kinds.contains(&Kind::Float4) || of_operands(&kinds).ok() != Some(Kind::Float8) {
@@ -200,7 +208,7 @@ impl Place<'_> {
         all.into_iter().zip(&kinds).map(wide).collect()
     }
 
-    /// As a condition.
+    /// Converts `expr` to `boolean`, for use as a condition.
     pub(super) fn truth(self, expr: Expr) -> Result<Expr> {
         match self.kind(&expr)? {
             Kind::Bool | Kind::Unknown => self.convert(expr, &Kind::Bool),
@@ -211,7 +219,7 @@ impl Place<'_> {
         }
     }
 
-    /// To a type as it was said.
+    /// Builds an explicit cast to the type name `said`, including its modifiers.
     pub(super) fn cast(self, expr: Expr, said: &str) -> Result<Expr> {
         let (name, modifiers) = type_and_modifiers(said);
         let name = match (name.as_str(), &modifiers[..]) {
@@ -233,7 +241,8 @@ impl Place<'_> {
                 if self.kind(&expr)?.is_integer() { self.convert(expr, &Kind::Oid)? } else { expr };
             return self.function("number as", vec![lit(name), expr]);
         }
-        // `ARRAY[]::int[]`, and what is no longer shown by its name.
+        // Handle `ARRAY[]::int[]`, and casts to `oid`, after which a value is no longer displayed
+        // by name.
         let expr = match own_call(&expr) {
             Some((_, items))
                 if name_of_call(&expr).starts_with("array(") && to.item().is_some() =>

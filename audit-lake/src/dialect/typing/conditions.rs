@@ -1,4 +1,5 @@
-//! Comparisons and patterns. They stay the engine's own wherever they can: by them it leaves files out, and finds the keys of joins.
+//! Comparisons and pattern matching. They use DataFusion's own operators wherever possible, because
+//! it relies on those to prune files and to find join keys.
 
 use std::collections::HashSet;
 
@@ -18,7 +19,8 @@ use crate::dialect::functions::patterns;
 use crate::dialect::values::{Kind, Value};
 use crate::dialect::{MARK, has, subqueries};
 
-/// How many conditions before one that can fail are looked at for whether it is asked at all.
+/// The maximum number of preceding conditions that are considered as guards for a condition that
+/// can fail.
 const GUARDS_MAX: usize = 8;
 
 fn comparison(name: &str) -> Option<Operator> {
@@ -34,7 +36,7 @@ fn comparison(name: &str) -> Option<Operator> {
     })
 }
 
-/// Those of `(a, b)`.
+/// Returns the fields of a row constructor such as `(a, b)`.
 pub(in crate::dialect) fn fields(expr: &Expr) -> Option<&[Expr]> {
     match expr {
         Expr::ScalarFunction(call) if call.name() == "struct" => Some(&call.args),
@@ -42,7 +44,7 @@ pub(in crate::dialect) fn fields(expr: &Expr) -> Option<&[Expr]> {
     }
 }
 
-/// With `OR`, or with `AND`, in a tree that is no deeper than it has to be.
+/// Combines conditions into a balanced tree, with `OR` if `is_any` is set and with `AND` otherwise.
 pub(super) fn joined(mut all: Vec<Expr>, is_any: bool) -> Expr {
     if all.len() < 2 {
         return all.pop().unwrap_or_else(|| lit(!is_any));
@@ -51,7 +53,8 @@ pub(super) fn joined(mut all: Vec<Expr>, is_any: bool) -> Expr {
     binary_expr(joined(all, is_any), if is_any { Operator::Or } else { Operator::And }, later)
 }
 
-/// Whether it divides by a column, or reads one as another type.
+/// Returns true if `expr` can fail depending on a column's value, as a division, a cast, `ln` or
+/// `sqrt` can.
 pub(super) fn may_fail(expr: &Expr) -> bool {
     has(expr, |part| {
         let is_read =
@@ -65,7 +68,7 @@ pub(super) fn may_fail(expr: &Expr) -> bool {
     })
 }
 
-/// What it looks for in a list, where the engine may make one `IN` of it.
+/// Returns the tested value if `expr` is an `IN` list, or if DataFusion may turn it into one.
 fn listed(expr: &Expr) -> Option<&Expr> {
     fn compared(expr: &Expr) -> Option<&Expr> {
         match expr {
@@ -82,7 +85,8 @@ fn listed(expr: &Expr) -> Option<&Expr> {
     }
 }
 
-/// The same truth, which the engine does not look into. It would merge two lists for one value, and forget NULL.
+/// Hides a boolean from DataFusion's simplifier, which would merge two `IN` lists on the same value
+/// and mishandle NULL.
 fn apart(truth: Expr) -> Expr {
     cast(cast(truth, DataType::Int8), DataType::Boolean)
 }
@@ -109,7 +113,7 @@ impl Place<'_> {
         }
     }
 
-    /// All as one type that the engine orders as PostgreSQL does.
+    /// Converts all expressions to one type that DataFusion orders as PostgreSQL does.
     pub(super) fn comparable(self, all: Vec<Expr>) -> Result<Vec<Expr>> {
         let kind = coercion::common(self.kinds(&all)?).ok().filter(|kind| *kind != Kind::Json);
         if kind.is_none() {
@@ -118,7 +122,7 @@ impl Place<'_> {
         self.unify(self.operands(all)?)?.into_iter().map(|value| self.compared(value)).collect()
     }
 
-    /// What a value is compared by.
+    /// Returns the expression by which a value is compared.
     fn compared(self, value: Expr) -> Result<Expr> {
         if self.kind(&value)? == Kind::Jsonb {
             self.function("bare of", vec![value])
@@ -127,7 +131,7 @@ impl Place<'_> {
         }
     }
 
-    /// What a value is ordered by: an interval by its length.
+    /// Returns the sort key of a value. An interval sorts by its length.
     pub(in crate::dialect) fn key(self, value: Expr) -> Result<Expr> {
         if self.kind(&value)? == Kind::Interval {
             self.function("span of", vec![value])
@@ -136,7 +140,8 @@ impl Place<'_> {
         }
     }
 
-    /// The same where nothing but the order counts.
+    /// Like [`Self::key`], but also handles `jsonb`. Use it only where nothing but the order
+    /// matters.
     pub(in crate::dialect) fn rank(self, value: Expr) -> Result<Expr> {
         if self.kind(&value)? == Kind::Jsonb {
             self.function("rank of", vec![value])
@@ -167,7 +172,7 @@ impl Place<'_> {
         Ok(binary_expr(both.remove(0), operator, both.remove(0)))
     }
 
-    /// Field by field; the first that differs decides.
+    /// Compares two rows field by field. The first field that differs decides.
     fn compare_rows(self, name: &str, left: &[Expr], right: &[Expr]) -> Result<Expr> {
         if left.len() != right.len() {
             return Err(fault(SYNTAX_ERROR, "unequal number of entries in row expressions"));
@@ -182,14 +187,15 @@ impl Place<'_> {
             ));
         }
         if !(1..=GUARDS_MAX).contains(&left.len()) {
-            return Err(unsupported(format!("{name} between such long rows")));
+            return Err(unsupported(format!("{name} between rows of this length")));
         }
         (0..left.len() - 1).rev().try_fold(one(name, left.len() - 1)?, |later, at| {
             Ok(one(&name[..1], at)?.or(one("=", at)?.and(later)))
         })
     }
 
-    /// Several items that read no column get one type with the value first, which matters where that is `real`.
+    /// Builds `IN (…)`. Two or more items without column references are first converted to a common
+    /// type with the value, which matters if that type is `real`.
     fn in_list(self, value: Expr, items: Vec<Expr>) -> Result<Expr> {
         let (read, mut fixed): (Vec<_>, Vec<_>) =
             items.into_iter().partition(Expr::any_column_refs);
@@ -201,7 +207,7 @@ impl Place<'_> {
         self.among("=", value, fixed.into_iter().chain(read).collect(), true)
     }
 
-    /// Whether it holds for any of these, or for all.
+    /// Builds a condition that `operator` holds for any of `items`, or for all of them.
     fn among(self, operator: &str, value: Expr, items: Vec<Expr>, is_any: bool) -> Result<Expr> {
         if operator == if is_any { "=" } else { "<>" }
             && fields(&value).is_none()
@@ -331,7 +337,8 @@ impl Place<'_> {
         let written = constant
             .map(|pattern| patterns::checked(&pattern, if any_case { "i" } else { "" }))
             .transpose()?;
-        // The engine makes LIKE of simple ones, in which a backslash would be an escape.
+        // DataFusion turns simple regular expressions into LIKE, where a backslash would be an
+        // escape.
         let holds =
             match written.filter(|written| !written.contains(r"\\") && !written.contains(r"\x")) {
                 Some(written) => binary_expr(text, Operator::RegexMatch, lit(written)),
@@ -340,14 +347,16 @@ impl Place<'_> {
         Ok(if is_negated { not(holds) } else { holds })
     }
 
-    /// `AND` or `OR`. In `n <> 0 AND 10 / n > 1` PostgreSQL does not divide where the first is false; the engine would.
+    /// Builds `AND` or `OR` with short-circuit behavior. In `n <> 0 AND 10 / n > 1`, PostgreSQL
+    /// skips the division if the first condition is false, but DataFusion would not.
     pub(super) fn both(self, left: Expr, is_and: bool, right: Expr) -> Result<Expr> {
         let (op, left, mut right) = (
             if is_and { Operator::And } else { Operator::Or },
             self.truth(left)?,
             self.truth(right)?,
         );
-        // Wherever they stand in the two: constants between them are gone when the engine looks.
+        // Search both sides at any depth, because DataFusion folds away the constants between the
+        // lists first.
         let is_in_both = |part: &Expr| {
             listed(part).is_some_and(|value| has(&left, |other| listed(other) == Some(value)))
         };
@@ -370,7 +379,7 @@ impl Place<'_> {
                     }
                     last => last,
                 };
-                // One about other tables would keep a join from finding its keys.
+                // A guard on other tables would keep DataFusion from finding the join keys.
                 let is_near = last
                     .column_refs()
                     .iter()

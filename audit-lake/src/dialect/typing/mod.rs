@@ -1,4 +1,4 @@
-//! Gives each call of a statement its meaning while the engine plans it, by the types of its arguments.
+//! Resolves each call in a statement by its argument types, while DataFusion plans the statement.
 
 mod aggregates;
 mod coercion;
@@ -34,41 +34,42 @@ use super::values::interval::Unit;
 use super::values::{Kind, Zone};
 use super::{Change, Parameter, Planned, Scene, Stop};
 
-/// The function that holds the arguments of a call until it is answered.
+/// The placeholder function that holds a call's arguments until the call is resolved.
 pub(super) const ARGUMENTS: &str = "arguments";
-/// The call that holds the row of a table as JSON, for a function that takes it out.
+/// The placeholder call that holds a table's whole row as JSON, until a JSON function unwraps it.
 pub(super) const WHOLE_ROW: &str = "whole row";
-/// How many parts of expressions and plans may be written a second time for one statement: what is copied may be copied again.
+/// The maximum number of expression and plan nodes that one statement may duplicate. Copies can be
+/// copied again, so they multiply.
 const COPIES_MAX: usize = 200_000;
-/// Columns of the catalog whose lists begin at 0, and are written with blanks.
+/// Catalog columns whose arrays start at index 0 and are printed with spaces between the elements.
 const VECTORS: [&str; 5] = ["indkey", "indclass", "indoption", "indcollation", "proargtypes"];
 
 pub(super) fn arguments() -> Arc<ScalarUDF> {
     static IT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-        let never = Arc::new(|_: &[_]| internal_err!("a call was not answered"));
+        let never = Arc::new(|_: &[_]| internal_err!("a call was not resolved during planning"));
         Arc::new(create_udf(ARGUMENTS, Vec::new(), DataType::Null, Volatility::Volatile, never))
     });
     Arc::clone(&IT)
 }
 
-/// Of one statement.
+/// The type resolution state of one statement.
 #[derive(Debug)]
 pub(super) struct Typing {
-    /// Has the engine's functions.
+    /// Provides DataFusion's functions.
     engine: SessionState,
     scene: Scene,
     parameters: Mutex<Vec<Parameter>>,
     changes: Mutex<Vec<Change>>,
-    /// Those that were read.
+    /// The settings that the statement has read.
     settings: Mutex<BTreeMap<String, String>>,
     copies: AtomicUsize,
 }
 
-/// Where an expression stands.
+/// The context in which an expression is resolved.
 #[derive(Clone, Copy)]
 pub(super) struct Place<'t> {
     typing: &'t Typing,
-    /// The columns that it may read.
+    /// The columns that the expression may reference.
     schema: &'t DFSchema,
 }
 
@@ -88,7 +89,7 @@ impl Typing {
         Place { typing: self, schema }
     }
 
-    /// The plan with what was found on the way.
+    /// Combines the plan with the parameter types and settings that were collected during planning.
     pub(super) fn planned(&self, plan: LogicalPlan) -> Planned {
         let parameters =
             self.parameters.lock().iter().map(|parameter| parameter.kind.clone()).collect();
@@ -104,13 +105,13 @@ impl Typing {
         if self.copies.fetch_add(1, Ordering::Relaxed) > COPIES_MAX {
             return Err(fault(
                 TOO_LARGE,
-                "the statement is too involved to be planned; ask in smaller parts",
+                "the statement is too complex to plan; split it into smaller statements",
             ));
         }
         Ok(TreeNodeRecursion::Continue)
     }
 
-    /// The same once more, while the statement has room for that.
+    /// Clones an expression, counting its nodes against [`COPIES_MAX`].
     fn again(&self, expr: &Expr) -> Result<Expr> {
         expr.apply(|part| {
             if let Some(subquery) = super::subqueries::of(part) {
@@ -121,7 +122,7 @@ impl Typing {
         Ok(expr.clone())
     }
 
-    /// The same for a plan.
+    /// Clones a plan, counting its nodes against [`COPIES_MAX`].
     pub(super) fn plan_again(&self, plan: &LogicalPlan) -> Result<LogicalPlan> {
         plan.apply_with_subqueries(|node| {
             self.count().and_then(|_| node.apply_expressions(|expr| expr.apply(|_| self.count())))
@@ -152,7 +153,7 @@ impl ExprPlanner for Typing {
     }
 }
 
-/// Whether it is a function that is answered here, and not from the tables.
+/// Returns true if this module resolves the function itself, without the function tables.
 pub(super) fn has(name: &str) -> bool {
     let others = [
         "now",
@@ -168,7 +169,7 @@ pub(super) fn has(name: &str) -> bool {
     is_aggregate(name) || others.contains(&name)
 }
 
-/// The text of a constant that [`super::syntax`] has put there.
+/// Returns the value of a string constant that [`super::syntax`] has inserted.
 fn said(expr: &Expr) -> &str {
     expr.as_literal().and_then(|value| value.try_as_str().flatten()).unwrap_or_default()
 }
@@ -178,7 +179,7 @@ fn is_vector(expr: &Expr) -> bool {
 }
 
 impl Place<'_> {
-    /// A number is an `integer` where it fits.
+    /// Types an integer literal as `integer` if it fits.
     fn argument(self, expr: Expr) -> Expr {
         match &expr {
             Expr::Literal(ScalarValue::Int64(Some(number)), _) => {
@@ -188,7 +189,8 @@ impl Place<'_> {
         }
     }
 
-    /// A function, an operator, or one of the steps that [`super::syntax`] has names for.
+    /// Resolves a function, an operator, or one of the internal calls that [`super::syntax`]
+    /// generates.
     pub(super) fn call(self, name: &str, mut arguments: Vec<Expr>) -> Result<Expr> {
         if let Some(answer) = self.of_session(name, &arguments)? {
             return Ok(answer);
@@ -280,7 +282,8 @@ impl Place<'_> {
         }
     }
 
-    /// The column that `USING` makes of two has the type of both. Where it may be either, it is one that needs no cast.
+    /// Builds a column that `USING` merges, in the common type of both sides. If either side will
+    /// do, it picks one that needs no cast.
     fn merged(self, choice: &str, mut pair: Vec<Expr>) -> Result<Expr> {
         let kinds = self.kinds(&pair)?;
         let kind = coercion::common(kinds.iter().cloned())?;
@@ -304,14 +307,14 @@ impl Place<'_> {
                 format!("operator does not exist: {left} {name} {right}; a cast may be missing")
             }
             _ => format!(
-                "function {name}({}) does not exist; a cast may be missing, or the lake does not have it (\\df {name} says)",
+                "function {name}({}) does not exist; a cast may be missing, or the lake does not have it (check with \\df {name})",
                 kinds.join(", ")
             ),
         };
         fault(UNDEFINED_FUNCTION, text)
     }
 
-    /// One of the tables'.
+    /// Resolves a call to a function in the [`functions`] tables.
     fn function(self, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
         let kinds = self.kinds(&arguments)?;
         let function =
@@ -348,7 +351,8 @@ impl Place<'_> {
         }
     }
 
-    /// The engine, and `to_char`, go by the zone that a time's type has.
+    /// Casts a `timestamptz` to the session's time zone. DataFusion and `to_char` take the zone
+    /// from the value's Arrow type.
     fn in_zone(self, time: Expr) -> Result<Expr> {
         Ok(match self.kind(&time)?.arrow() {
             DataType::Timestamp(unit, Some(_)) => {
@@ -368,7 +372,7 @@ impl Place<'_> {
             .call([lit(described.write())].into_iter().chain(arguments).collect())
     }
 
-    /// The type of what a function gives for these arguments.
+    /// Returns a function's result type for these arguments.
     fn result(self, function: &Function, arguments: &[Expr], item: Kind) -> Result<Kind> {
         let kinds = self.kinds(arguments)?;
         let (first, widest) = (
@@ -419,7 +423,8 @@ impl Place<'_> {
         })
     }
 
-    /// The arguments are what is compared, if anything is; each condition with its result; and what it is otherwise.
+    /// Builds `CASE`. The arguments are the operand, if there is one, then pairs of condition and
+    /// result, and finally the `ELSE` value.
     fn case(self, mut arguments: Vec<Expr>, has_operand: bool) -> Result<Expr> {
         let operand = has_operand.then(|| arguments.remove(0));
         let (whens, results): (Vec<_>, Vec<_>) =
@@ -429,7 +434,8 @@ impl Place<'_> {
             Some(operand) => self.comparable([operand].into_iter().chain(whens).collect())?,
             None => whens.into_iter().map(|when| self.truth(when)).collect::<Result<_>>()?,
         };
-        // The engine makes AND and OR of one that gives truths, and would ask all of its parts.
+        // DataFusion rewrites a boolean CASE with AND and OR, and would then evaluate all its
+        // branches.
         let is_hidden = self.kinds(&results)?.contains(&Kind::Bool)
             && results.iter().chain(&whens).any(conditions::may_fail);
         if is_hidden {
@@ -447,7 +453,8 @@ impl Place<'_> {
         if name != "coalesce" && self.kinds(&arguments)?.contains(&Kind::Interval) {
             return self.function(&format!("{name} of"), arguments);
         }
-        // The engine writes each but the last twice, and so the first of forty `FULL JOIN … USING` a million million times.
+        // Flatten nested calls. DataFusion duplicates every argument but the last, so 40 nested
+        // `FULL JOIN … USING` would copy the first one 10^12 times.
         let flat = |argument| match argument {
             Expr::ScalarFunction(inner) if inner.name() == name => inner.args,
             other => vec![other],

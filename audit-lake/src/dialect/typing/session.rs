@@ -1,4 +1,5 @@
-//! What a statement asks of its session: the time, who it is for, its settings and its parameters. Each is a constant of the plan.
+//! Functions that read session state: the time, the user, settings and parameters. Each becomes a
+//! constant in the plan.
 
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::Placeholder;
@@ -12,11 +13,11 @@ use crate::dialect::values::{Kind, Value};
 use crate::dialect::{Change, Parameter};
 use crate::sql::DATABASE;
 
-/// So many has the protocol room for.
+/// The maximum number of parameters that the wire protocol allows.
 const PARAMETERS_MAX: usize = u16::MAX as usize;
 
 impl Place<'_> {
-    /// `None`: it is about something else.
+    /// Resolves a session function. Returns `None` if `name` is not one.
     pub(super) fn of_session(self, name: &str, arguments: &[Expr]) -> Result<Option<Expr>> {
         let (scene, who) = (&self.typing.scene, &self.typing.scene.who);
         let text = |text: Option<&str>| literal(&text.into(), &Kind::Text);
@@ -63,7 +64,8 @@ impl Place<'_> {
         answer.map(Some)
     }
 
-    /// The client has said it, outside of the statement: it is recorded with the question.
+    /// Notes a client-supplied value that the statement reads, so that it is recorded with the
+    /// query.
     fn note(self, name: &str, value: &str) {
         self.typing.settings.lock().insert(name.to_owned(), value.to_owned());
     }
@@ -92,14 +94,15 @@ impl Place<'_> {
         }
     }
 
-    /// It is done once, before the first row: so it has to be of a query that has just one.
+    /// Plans `set_config`. The change is applied once, before the first row, so the query must have
+    /// exactly one row.
     fn set(self, name: &Expr, value: &Expr, is_local: &Expr) -> Result<Expr> {
         let constant = |expr: &Expr, kind| {
             let value = self
                 .constant(&self.convert(expr.clone(), &kind)?)?
                 .filter(|_| self.schema.fields().is_empty());
             value.ok_or_else(|| {
-                unsupported("set_config of anything but constants, or beside a table; write SET")
+                unsupported("set_config with non-constant arguments, or in a query that reads a table; write SET")
             })
         };
         let (name, value, is_local) = (
@@ -126,7 +129,7 @@ impl Place<'_> {
                 Ok(Expr::Placeholder(Placeholder::new_with_field(name.to_owned(), None)))
             }
             Parameter { kind, value } => {
-                // A long value that stands in many places is there for each.
+                // A long value counts by its size, because each use duplicates it.
                 (0..value.items().len() + value.bytes().len() / 64)
                     .try_for_each(|_| self.typing.count().map(drop))?;
                 literal(value, kind)
@@ -134,7 +137,7 @@ impl Place<'_> {
         }
     }
 
-    /// The place of a parameter has said its type.
+    /// Sets a parameter's type from its context, unless the type is already known.
     pub(super) fn expect(self, name: &str, kind: &Kind) -> Result<()> {
         if let Some(parameter) = self
             .typing
@@ -149,7 +152,7 @@ impl Place<'_> {
     }
 }
 
-/// From 0.
+/// Returns the 0-based index of a parameter such as `$1`.
 fn place_of(name: &str) -> Result<usize> {
     let number = name
         .strip_prefix('$')

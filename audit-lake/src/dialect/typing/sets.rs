@@ -1,5 +1,5 @@
-//! Where the columns of several become one: `VALUES`, `UNION`, `INTERSECT` and `EXCEPT`. The engine would settle their types only after
-//! all that reads them is planned.
+//! Resolves the column types of `VALUES`, `UNION`, `INTERSECT` and `EXCEPT`. DataFusion would
+//! resolve them only after planning everything that reads these columns.
 
 use std::sync::Arc;
 
@@ -37,11 +37,12 @@ impl RelationPlanner for Typing {
             {
                 self.rows(*subquery.body, context)?
             }
-            // Each table of a `FROM` has an alias. Without it, it comes here once more and is the engine's.
+            // Every table in `FROM` has an alias. With the alias removed, the table comes back here
+            // once and is left to DataFusion.
             table if alias.is_some() => context.plan(table)?,
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
-        // The engine goes by keys already while it plans groups and windows.
+        // DataFusion already uses functional dependencies while it plans aggregates and windows.
         let plan = match plan.schema().functional_dependencies().is_empty() {
             true => plan,
             false => plan.transform_up(optimizer::forget_keys)?.data,
@@ -50,7 +51,8 @@ impl RelationPlanner for Typing {
     }
 }
 
-/// A column of a query; its constant where that has no type yet.
+/// Returns column `at` of a plan. If the column is a literal, which may still be untyped, returns
+/// the literal itself.
 fn column(plan: &LogicalPlan, at: usize) -> Expr {
     match plan {
         LogicalPlan::Projection(all) if all.expr[at].clone().unalias().as_literal().is_some() => {
@@ -66,7 +68,7 @@ impl Typing {
         mut body: SetExpr,
         context: &mut dyn RelationPlannerContext,
     ) -> Result<LogicalPlan> {
-        // A long row of them leans to the left.
+        // A chain of set operations is a left-deep tree.
         let mut later = Vec::new();
         while let SetExpr::SetOperation { left, op, set_quantifier, right } = body {
             later.push(((op, set_quantifier), *right));
@@ -116,7 +118,7 @@ impl Typing {
         if !rows.iter().flatten().any(|value| has(value, is_open)) {
             return LogicalPlanBuilder::values(rows)?.build();
         }
-        // The engine has only constants there: each row becomes a query.
+        // DataFusion allows only constants in `VALUES`, so each row becomes a query.
         let names: Vec<String> =
             (1..=columns.len()).map(|place| format!("column{place}")).collect();
         let number = format!("row{MARK}");
@@ -136,7 +138,7 @@ impl Typing {
             .build()
     }
 
-    /// With the same types, and the names of the first.
+    /// Projects all plans to common column types and to the column names of the first plan.
     fn alike(&self, all: Vec<LogicalPlan>) -> Result<Vec<LogicalPlan>> {
         let names: Vec<String> = all
             .iter()
@@ -205,7 +207,7 @@ fn combined(
         .iter()
         .map(|(_, field)| Expr::Column(Column::new_unqualified(field.name())))
         .collect();
-    // With ALL each row meets one of the others: the first its first, the second its second.
+    // With ALL, duplicates are numbered so that each row matches at most one row on the other side.
     let side = |plan: LogicalPlan, name: &str| {
         let rows = LogicalPlanBuilder::from(plan);
         let number =

@@ -1,4 +1,4 @@
-//! Values in the protocol's binary format.
+//! The binary format of values in the PostgreSQL wire protocol.
 
 use bytes::{Buf, BufMut, BytesMut};
 use datafusion::error::Result;
@@ -7,16 +7,16 @@ use super::time::DAY;
 use super::{Decimal, Interval, Kind, Value, Zone, text};
 use crate::dialect::fault::{INVALID_BINARY, fault, unsupported};
 
-/// PostgreSQL counts from 2000: in days since 1970.
+/// PostgreSQL's epoch, 2000-01-01, in days since the Unix epoch.
 const EPOCH_DAYS: i64 = 10_957;
-/// The sign of a `numeric` below zero.
+/// The sign field of a negative `numeric`.
 const NEGATIVE: u16 = 0x4000;
-/// What `jsonb` begins with.
+/// The version byte that starts a `jsonb` value.
 const JSONB_VERSION: u8 = 1;
-/// The length of NULL.
+/// The length field that denotes NULL.
 const NULL: i32 = -1;
 
-/// Adds a value with its length before it, as rows and lists have it. `body` writes it.
+/// Appends a length-prefixed value, as used in rows and arrays. `body` writes the value itself.
 pub(crate) fn framed(
     value: &Value<'_>,
     out: &mut BytesMut,
@@ -60,7 +60,7 @@ pub(crate) fn write(value: &Value<'_>, kind: &Kind, out: &mut BytesMut) -> Resul
             out.put_i32(items.iter().any(Value::is_null).into());
             out.put_u32(of.wire().oid());
             if !items.is_empty() {
-                // How many there are, and the number of the first.
+                // The element count and the lower bound.
                 out.put_i32(items.len() as i32);
                 out.put_i32(1);
             }
@@ -73,7 +73,7 @@ pub(crate) fn write(value: &Value<'_>, kind: &Kind, out: &mut BytesMut) -> Resul
     Ok(())
 }
 
-/// In groups of four digits, from the point outwards.
+/// Writes a `numeric` in groups of four digits, aligned at the decimal point.
 fn write_numeric(number: Decimal, out: &mut BytesMut) {
     let (scale, filled) =
         (usize::from(number.scale), usize::from(number.scale).next_multiple_of(4));
@@ -108,7 +108,7 @@ pub(crate) fn read<'b>(mut bytes: &'b [u8], kind: &Kind) -> Result<Value<'b>> {
     })
 }
 
-/// The text that a client sent.
+/// Decodes a string from the client. Rejects invalid UTF-8 and NUL bytes.
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
     let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     text.ok_or_else(|| {

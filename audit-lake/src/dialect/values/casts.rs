@@ -1,4 +1,4 @@
-//! Casts, as PostgreSQL has them.
+//! PostgreSQL's casts between types.
 
 use datafusion::error::Result;
 
@@ -6,7 +6,7 @@ use super::time::DAY;
 use super::{Decimal, Interval, Kind, Value, Zone, text};
 use crate::dialect::fault::{OUT_OF_RANGE, fault};
 
-/// Whether there is one.
+/// Returns true if there is a cast from `from` to `to`.
 pub(crate) fn exists(from: &Kind, to: &Kind) -> bool {
     use Kind as K;
     match (from, to) {
@@ -22,7 +22,8 @@ pub(crate) fn exists(from: &Kind, to: &Kind) -> bool {
     }
 }
 
-/// Whether the result has room in its type is seen where it is put into a column. `now`: what "now" means, where that is known.
+/// Casts a value. Its range is checked later, when it is written to a column. `now` is the value of
+/// the literal `'now'`, if known.
 pub(crate) fn cast<'v>(
     value: &'v Value<'v>,
     from: &Kind,

@@ -1,4 +1,4 @@
-//! Values out of the engine's columns, and into them.
+//! Reads values from Arrow arrays and writes values to them.
 
 use std::sync::Arc;
 
@@ -16,16 +16,16 @@ use datafusion::error::Result;
 use super::{Decimal, Interval, Kind, Value, Zone, text, time};
 use crate::dialect::fault::{OUT_OF_MEMORY, OUT_OF_RANGE, fault};
 
-/// The longest list that is read item by item.
+/// The maximum number of elements in an array value that is read.
 const ITEMS_MAX: usize = 1_000_000;
 const NANOS_PER_MICRO: i64 = 1_000;
 
-/// What does not fit is an error.
+/// Casts an Arrow array. A value that does not fit is an error.
 fn cast(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
     Ok(cast_with_options(array, to, &CastOptions { safe: false, ..CastOptions::default() })?)
 }
 
-/// A column.
+/// Reads values from an Arrow array.
 pub(crate) struct Reader {
     nulls: Option<NullBuffer>,
     values: Values,
@@ -44,7 +44,8 @@ enum Values {
 }
 
 impl Reader {
-    /// `zone`: that of the times in records, which are read as text.
+    /// Creates a reader. Records are read as text, and `zone` is the time zone for the timestamps
+    /// in them.
     pub(crate) fn of(array: &ArrayRef, zone: Zone) -> Result<Self> {
         let kind = Kind::of(array.data_type());
         let own = || cast(array, &kind.arrow());
@@ -101,7 +102,7 @@ impl Reader {
                 let rows = offsets[row] as usize..offsets[row + 1] as usize;
                 if rows.len() > ITEMS_MAX {
                     let text = format!(
-                        "a list has {} items, {ITEMS_MAX} are the most; ask for rows instead",
+                        "an array has {} elements, but the maximum is {ITEMS_MAX}; return them as rows instead",
                         rows.len()
                     );
                     return Err(fault(OUT_OF_MEMORY, text));
@@ -116,7 +117,7 @@ impl Reader {
     }
 }
 
-/// A column that is being made.
+/// Builds an Arrow array from values.
 pub(crate) struct Writer {
     kind: Kind,
     values: Written,
@@ -131,7 +132,7 @@ enum Written {
     Text(StringBuilder),
     Bytes(BinaryBuilder),
     Interval(IntervalMonthDayNanoBuilder),
-    /// How many items each has.
+    /// The length of each array value, and the writer for the elements.
     List(Vec<Option<usize>>, Box<Writer>),
 }
 
@@ -157,7 +158,8 @@ impl Writer {
         Self { kind: kind.clone(), values }
     }
 
-    /// Adds a value, if its type has room for it; returns about how many bytes it takes.
+    /// Appends a value and returns its approximate size in bytes. Fails if it is out of range for
+    /// the column's type.
     pub(crate) fn push(&mut self, value: &Value<'_>) -> Result<usize> {
         let (kind, given) = (&self.kind, Some(value).filter(|value| !value.is_null()));
         match &mut self.values {

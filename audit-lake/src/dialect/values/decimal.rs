@@ -1,4 +1,4 @@
-//! `numeric`: exact numbers of up to 38 digits. What needs more is an error.
+//! `numeric`: exact numbers of up to 38 digits. A value that needs more digits is an error.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,22 +10,23 @@ use crate::dialect::fault::{
     DIVISION_BY_ZERO, INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported,
 };
 
-/// Before and behind the point together.
+/// The maximum number of digits, before and after the decimal point together.
 pub(crate) const DIGITS_MAX: u8 = 38;
-/// The decimals of what has no last one, such as a quotient or an average. Any `bigint` has room before them.
+/// The scale of results that may not terminate, such as quotients and averages. Any `bigint` still
+/// fits before the decimal point.
 pub(crate) const QUOTIENT_SCALE: u8 = 18;
 
-/// `digits` divided by ten, `scale` times.
+/// The number `digits` / 10^`scale`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Decimal {
     pub(crate) digits: i128,
     pub(crate) scale: u8,
 }
 
-/// What becomes of digits for which there is no room.
+/// A rounding mode.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Rounding {
-    /// Halves away from zero.
+    /// Rounds to the nearest value, and halves away from zero.
     Nearest,
     ToZero,
     Up,
@@ -36,7 +37,7 @@ fn overflow() -> DataFusionError {
     fault(
         OUT_OF_RANGE,
         format!(
-            "numeric value out of range: the lake's numbers have {DIGITS_MAX} digits; cast to double precision"
+            "numeric value out of range: the lake's numbers have at most {DIGITS_MAX} digits; cast to double precision"
         ),
     )
 }
@@ -64,7 +65,7 @@ fn divided(number: i256, by: i256, rounding: Rounding) -> Result<i256> {
 }
 
 impl Decimal {
-    /// `digits` with `scale` decimals, which may be less than none, rounded to `to`.
+    /// Rounds `digits` from the scale `scale`, which may be negative, to the scale `to`.
     fn of(digits: i256, scale: i64, to: u8, rounding: Rounding) -> Result<Self> {
         let shift = i64::from(to) - scale;
         let power = u32::try_from(shift.unsigned_abs()).unwrap_or(u32::MAX);
@@ -84,7 +85,7 @@ impl Decimal {
         i256::from_i128(self.digits).wrapping_mul(i256::from_i128(more))
     }
 
-    /// With so many decimals.
+    /// Converts to the scale `to`, rounding to the nearest value.
     pub(crate) fn scaled(self, to: u8) -> Result<Self> {
         if to == self.scale {
             return Ok(self);
@@ -92,7 +93,7 @@ impl Decimal {
         Self::of(i256::from_i128(self.digits), self.scale.into(), to, Rounding::Nearest)
     }
 
-    /// To so many decimals; to tens and hundreds where that is less than none.
+    /// Rounds to `decimals` places. A negative count rounds to tens, hundreds and so on.
     pub(crate) fn rounded(self, decimals: i64, rounding: Rounding) -> Result<Self> {
         let decimals = decimals.clamp(-i64::from(DIGITS_MAX), self.scale.into());
         let kept =
@@ -105,7 +106,7 @@ impl Decimal {
         )
     }
 
-    /// Without zeros at the end of its decimals.
+    /// Removes trailing fractional zeros.
     pub(crate) fn trimmed(mut self) -> Self {
         while self.scale > 0 && self.digits % 10 == 0 {
             self = Self { digits: self.digits / 10, scale: self.scale - 1 };
@@ -150,22 +151,22 @@ impl Decimal {
         self.wide(scale).cmp(&other.wide(scale))
     }
 
-    /// The nearest.
+    /// Returns the nearest `f64`.
     pub(crate) fn float(self) -> f64 {
-        // Both are exact, and so their quotient is the nearest.
+        // Both operands are exact, so the quotient is correctly rounded.
         if self.digits.unsigned_abs() < 1 << f64::MANTISSA_DIGITS && self.scale <= 22 {
             return self.digits as f64 / 10_f64.powi(self.scale.into());
         }
         self.to_string().parse().unwrap_or(f64::NAN)
     }
 
-    /// By so many of its first digits, as PostgreSQL takes them.
+    /// Converts a float, keeping `digits` significant digits as PostgreSQL does.
     pub(crate) fn of_float(number: f64, digits: u32) -> Result<Self> {
         let decimals = digits as usize - 1;
         Ok(Self::read_to(&format!("{number:.decimals$e}"), Some(QUOTIENT_SCALE))?.trimmed())
     }
 
-    /// With the decimals that it is written with.
+    /// Parses a number, keeping the scale that it is written with.
     pub(crate) fn read(text: &str) -> Result<Self> {
         Self::read_to(text, None)
     }

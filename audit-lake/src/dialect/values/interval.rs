@@ -1,4 +1,5 @@
-//! Intervals: months, days and a time, which are not reckoned into each other unless they have to be.
+//! Intervals. Months, days and microseconds are kept separately, and converted into each other only
+//! when necessary.
 
 use std::fmt;
 
@@ -9,7 +10,7 @@ use super::Zone;
 use super::time::{self, DAY, HOUR, MINUTE, SECOND};
 use crate::dialect::fault::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted};
 
-/// Where months have to be days.
+/// The length of a month when it must be converted to days.
 pub(crate) const DAYS_PER_MONTH: i32 = 30;
 
 /// An `interval`.
@@ -20,7 +21,7 @@ pub(crate) struct Interval {
     pub(crate) micros: i64,
 }
 
-/// What intervals are said in, and times are taken apart by.
+/// A unit of an interval, or a field of a date or time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unit {
     Microsecond,
@@ -39,7 +40,7 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    /// By a name in small letters.
+    /// Looks up a unit by its lower-case name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Some(match name {
             "microsecond" | "microseconds" | "us" | "usec" | "usecs" => Self::Microsecond,
@@ -59,7 +60,7 @@ impl Unit {
         })
     }
 
-    /// One of it.
+    /// Returns one unit as an interval.
     pub(crate) fn length(self) -> Interval {
         let (months, days, micros) = match self {
             Self::Microsecond => (0, 0, 1),
@@ -79,7 +80,7 @@ impl Unit {
         Interval { months, days, micros }
     }
 
-    /// So many of it. Parts of years are whole months.
+    /// Returns `count` units as an interval. Fractions of a year are rounded to whole months.
     pub(crate) fn times(self, count: f64) -> Result<Interval> {
         let length = self.length();
         match self >= Self::Year {
@@ -99,12 +100,12 @@ impl Interval {
         Ok(Self { months: small(months)?, days: small(days)?, micros })
     }
 
-    /// So many microseconds, with whole days as days.
+    /// Converts microseconds to an interval, moving whole days to the days field.
     pub(crate) fn between(micros: i64) -> Result<Self> {
         Self::new(0, micros / DAY, micros % DAY)
     }
 
-    /// How long it is beside others, in microseconds.
+    /// Returns the length used for comparisons, in microseconds.
     pub(crate) fn span(self) -> i128 {
         (i128::from(self.months) * i128::from(DAYS_PER_MONTH) + i128::from(self.days))
             * i128::from(DAY)
@@ -124,7 +125,8 @@ impl Interval {
         )
     }
 
-    /// With each part multiplied or divided. What is left of a month becomes days, and of a day a time.
+    /// Applies a multiplication or division to each field. Fractional months carry into days, and
+    /// fractional days into the time.
     pub(crate) fn scaled(self, by: impl Fn(f64) -> f64) -> Result<Self> {
         let near = |number: f64| (number * 1e6).round_ties_even() / 1e6;
         let (months, days) = (by(self.months.into()), by(self.days.into()));
@@ -144,7 +146,8 @@ impl Interval {
         )
     }
 
-    /// So much after a moment: months and days by the clocks of `zone`, the rest as it passes.
+    /// Adds the interval to a timestamp. Months and days follow the calendar in `zone`; the rest is
+    /// elapsed time.
     pub(crate) fn after(self, mut moment: i64, zone: Zone) -> Result<i64> {
         if self.months != 0 {
             let (local, months) =
@@ -165,7 +168,7 @@ impl Interval {
         time::checked(moment.saturating_add(self.micros))
     }
 
-    /// As PostgreSQL writes them, with or without blanks, and as ISO 8601 does.
+    /// Parses an interval in PostgreSQL's format, with or without spaces, or in ISO 8601 format.
     pub(crate) fn read(text: &str) -> Result<Self> {
         let lower = text.trim_ascii().to_ascii_lowercase();
         let parts = match lower.strip_prefix('p') {
@@ -187,7 +190,7 @@ impl Interval {
     }
 }
 
-/// The number that a text begins with, and the rest.
+/// Splits a string into its leading number and the rest.
 fn counted(text: &str) -> (&str, &str) {
     let digits = text.trim_start_matches(['+', '-', ' ']);
     let rest =
@@ -253,7 +256,7 @@ fn of_iso(text: &str) -> Option<Vec<(f64, Unit)>> {
 
 impl fmt::Display for Interval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Behind a part that goes back, one that goes forward says so.
+        // A positive field that follows a negative one gets an explicit `+`.
         let (mut parts, mut plus) = (Vec::new(), "");
         for (count, unit) in
             [(self.months / 12, "year"), (self.months % 12, "mon"), (self.days, "day")]

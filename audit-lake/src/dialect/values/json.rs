@@ -1,4 +1,5 @@
-//! JSON. `json` is its text as it was said; `jsonb` is one way to write it, so that equal documents have equal texts.
+//! JSON values. `json` keeps its input text. `jsonb` is normalized, so that equal documents have
+//! equal text.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,14 +13,14 @@ use writ_model::sqlstate::TOO_LARGE;
 use super::{Decimal, Kind, Value, Zone, text};
 use crate::dialect::fault::{fault, unsupported};
 
-/// How deep objects and arrays may be in each other where all of a document is looked at.
+/// The maximum nesting depth when a whole document is processed.
 const DEPTH_MAX: usize = 64;
-/// How many members or elements one may have.
+/// The maximum number of members in an object or elements in an array.
 const PARTS_MAX: usize = 1_000_000;
 
-/// The outermost level of a document; what is in it stays text.
+/// The outermost level of a JSON document. Nested values remain unparsed text.
 pub(crate) enum Json<'j> {
-    /// In their order, also those of one name.
+    /// The members in document order, including duplicate keys.
     Object(Vec<(String, &'j str)>),
     Array(Vec<&'j str>),
     Scalar(&'j str),
@@ -58,7 +59,7 @@ fn invalid(text: &str) -> DataFusionError {
 }
 
 impl<'j> Json<'j> {
-    /// Of a text that was [`checked`].
+    /// Parses the outermost level of a string that [`checked`] has accepted.
     pub(crate) fn of(text: &'j str) -> Result<Self> {
         let text = text.trim_ascii();
         if !text.starts_with(['{', '[']) {
@@ -67,13 +68,13 @@ impl<'j> Json<'j> {
         serde_json::Deserializer::from_str(text).deserialize_any(Parts).map_err(|_| invalid(text))
     }
 
-    /// By its name, the last that has it.
+    /// Returns the last member with this key.
     pub(crate) fn member(&self, name: &str) -> Option<&'j str> {
         let Self::Object(members) = self else { return None };
         members.iter().rfind(|(its, _)| its == name).map(|(_, value)| *value)
     }
 
-    /// By its place from 0, or from -1 at the end.
+    /// Returns an element by 0-based index. Negative indexes count from the end.
     pub(crate) fn element(&self, place: i64) -> Option<&'j str> {
         let Self::Array(elements) = self else { return None };
         let place = if place < 0 { place + elements.len() as i64 } else { place };
@@ -85,7 +86,7 @@ pub(crate) fn checked(text: &str) -> Result<&str> {
     serde_json::from_str::<&RawValue>(text).map(|_| text).map_err(|_| invalid(text))
 }
 
-/// As `->>` gives it: a text without its quotes, and NULL for null.
+/// Converts a JSON value as `->>` does: a string loses its quotes, and `null` becomes `None`.
 pub(crate) fn unquoted(json: &str) -> Result<Option<Cow<'_, str>>> {
     match json.trim_ascii() {
         "null" => Ok(None),
@@ -100,14 +101,14 @@ pub(crate) fn string(text: &str) -> String {
     serde_json::to_string(text).unwrap_or_default()
 }
 
-/// As `jsonb` has it: members by the length of their names, each once.
+/// Normalizes a document as `jsonb` does: keys are deduplicated and sorted, shortest first.
 pub(crate) fn normal(text: &str) -> Result<String> {
     normal_within(checked(text)?, DEPTH_MAX)
 }
 
 fn normal_within(text: &str, depth: usize) -> Result<String> {
     let too_deep =
-        || fault(TOO_LARGE, format!("jsonb may have {DEPTH_MAX} levels; read it as json"));
+        || fault(TOO_LARGE, format!("jsonb may have at most {DEPTH_MAX} levels; read it as json"));
     let inner = |text| normal_within(text, depth.checked_sub(1).ok_or_else(too_deep)?);
     Ok(match Json::of(text)? {
         Json::Object(members) => {
@@ -127,7 +128,7 @@ fn normal_within(text: &str, depth: usize) -> Result<String> {
     })
 }
 
-/// Any value as JSON.
+/// Converts any value to JSON.
 pub(crate) fn of(value: &Value<'_>, kind: &Kind, zone: Zone) -> Result<String> {
     let written = || text::write(value, kind, zone);
     Ok(match (value, kind) {

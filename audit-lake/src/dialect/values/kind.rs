@@ -1,4 +1,4 @@
-//! PostgreSQL's types, as far as the lake has them, and the engine's for each.
+//! The PostgreSQL types that the lake supports, and their Arrow equivalents.
 
 use std::fmt;
 
@@ -8,21 +8,22 @@ use serde::{Deserialize, Serialize};
 
 use super::decimal::{DIGITS_MAX, QUOTIENT_SCALE};
 
-/// The zone that all times have in the engine. That of a session is used where they are read, written or taken apart.
+/// The time zone of every `timestamptz` inside DataFusion. The session's zone applies when values
+/// are parsed, formatted or split into fields.
 const UTC: &str = "UTC";
 
-/// A type.
+/// A PostgreSQL type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
-    /// Of NULL, of a constant in quotes and of a parameter, until its place says what it is.
+    /// The type of NULL, a quoted literal or a parameter, until its context determines the type.
     Unknown,
     Bool,
     Int2,
     Int4,
-    /// The number of a thing of the catalog.
+    /// The identifier of a catalog object.
     Oid,
     Int8,
-    /// With so many decimals. PostgreSQL has them for each value, the engine for a column.
+    /// `numeric` with this scale. PostgreSQL keeps a scale per value, DataFusion per column.
     Numeric(u8),
     Float4,
     Float8,
@@ -36,11 +37,11 @@ pub(crate) enum Kind {
     Timestamptz,
     Interval,
     Record,
-    /// With one dimension.
+    /// A one-dimensional array.
     List(Box<Kind>),
 }
 
-/// Each with its name in the catalog, that in SQL, its type in the protocol and that of its lists.
+/// Each type with its catalog name, its SQL name, its wire type and the wire type of its arrays.
 const NAMED: [(Kind, &str, &str, Type, Type); 19] = [
     (Kind::Text, "text", "text", Type::TEXT, Type::TEXT_ARRAY),
     (Kind::Unknown, "unknown", "unknown", Type::TEXT, Type::TEXT_ARRAY),
@@ -74,7 +75,7 @@ const NAMED: [(Kind, &str, &str, Type, Type); 19] = [
     (Kind::Interval, "interval", "interval", Type::INTERVAL, Type::INTERVAL_ARRAY),
     (Kind::Record, "record", "record", Type::RECORD, Type::TEXT_ARRAY),
 ];
-/// Other names, and types that are read as one of these.
+/// Aliases, and types that are treated as one of the supported types.
 const OTHERS: [(&str, Kind); 17] = [
     ("int", Kind::Int4),
     ("regclass", Kind::Oid),
@@ -96,14 +97,14 @@ const OTHERS: [(&str, Kind); 17] = [
 ];
 
 impl Kind {
-    /// With as many decimals as quotients have.
+    /// `numeric` with the scale of a quotient.
     pub(crate) const NUMERIC: Self = Self::Numeric(QUOTIENT_SCALE);
 
     pub(crate) fn list(self) -> Self {
         Self::List(Box::new(self))
     }
 
-    /// By any of its names, or by its [`Self::code`].
+    /// Looks up a type by any of its names, or by its [`Self::code`].
     pub(crate) fn named(name: &str) -> Option<Self> {
         if let Some(item) = name.strip_suffix("[]") {
             return Self::named(item).filter(|item| item.item().is_none()).map(Self::list);
@@ -116,7 +117,7 @@ impl Kind {
         own.map(|(kind, ..)| kind).or_else(other)
     }
 
-    /// A short name that says all of it.
+    /// Returns a short name that identifies the type exactly, including its scale.
     pub(crate) fn code(&self) -> String {
         match self {
             Self::Numeric(scale) => format!("numeric.{scale}"),
@@ -125,7 +126,7 @@ impl Kind {
         }
     }
 
-    /// As the catalog calls it, or its items.
+    /// Returns the catalog name of the type or, for an array, of its element type.
     pub(crate) fn name(&self) -> &'static str {
         self.row().1
     }
@@ -136,7 +137,7 @@ impl Kind {
         NAMED.into_iter().find(|(kind, ..)| kind.is_like(own)).unwrap_or(first)
     }
 
-    /// Whether it is the same to PostgreSQL.
+    /// Returns true if both are the same type in PostgreSQL, that is, ignoring scale.
     pub(crate) fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Numeric(_), Self::Numeric(_)) => true,
@@ -145,7 +146,7 @@ impl Kind {
         }
     }
 
-    /// Of a list.
+    /// Returns the element type of an array.
     pub(crate) fn item(&self) -> Option<&Self> {
         match self {
             Self::List(item) => Some(item),
@@ -161,7 +162,7 @@ impl Kind {
         self.is_integer() || matches!(self, Self::Numeric(_) | Self::Float4 | Self::Float8)
     }
 
-    /// How many decimals its values have.
+    /// Returns the number of decimal places.
     pub(crate) fn scale(&self) -> u8 {
         match self {
             Self::Numeric(scale) => *scale,
@@ -170,7 +171,7 @@ impl Kind {
         }
     }
 
-    /// Whether its values become those of `to` without a cast.
+    /// Returns true if this type converts implicitly to `to`.
     pub(crate) fn widens_to(&self, to: &Self) -> bool {
         let ladders = [
             &[
@@ -191,19 +192,19 @@ impl Kind {
         };
         match (self, to) {
             (Self::List(from), Self::List(to)) => from.widens_to(to),
-            // The lake's tables have their JSON as text.
+            // The lake's tables store JSON as text.
             (Self::Unknown, _) | (Self::Text, Self::Json | Self::Jsonb) => true,
             _ => self.is_like(to) || ladders.iter().any(climbs),
         }
     }
 
-    /// In the protocol.
+    /// Returns the wire protocol type.
     pub(crate) fn wire(&self) -> Type {
         let (.., own, list) = self.row();
         if self.item().is_some() { list } else { own }
     }
 
-    /// What a client means by a type of the protocol; `None`: the lake has no such type.
+    /// Converts a wire protocol type. Returns `None` if the lake does not support it.
     pub(crate) fn of_wire(wire: &Type) -> Option<Self> {
         match wire.name().strip_prefix('_') {
             Some(item) => Self::named(item).map(Self::list),
@@ -211,7 +212,8 @@ impl Kind {
         }
     }
 
-    /// In the engine. JSON has types that nothing else here has, so that it is known wherever it gets to.
+    /// Returns the Arrow type. `json` and `jsonb` use Arrow types that nothing else here uses, so
+    /// they are recognizable anywhere in a plan.
     pub(crate) fn arrow(&self) -> DataType {
         match self {
             Self::Unknown => DataType::Null,
@@ -236,7 +238,7 @@ impl Kind {
         }
     }
 
-    /// What one of the engine's types is shown as.
+    /// Returns the type that an Arrow type is presented as.
     pub(crate) fn of(arrow: &DataType) -> Self {
         use DataType as D;
         match arrow {

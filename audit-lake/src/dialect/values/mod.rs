@@ -1,4 +1,5 @@
-//! Values as PostgreSQL has them: their types, their texts and bytes in the protocol, and the way to and from the engine's columns.
+//! PostgreSQL values: their types, their text and binary wire formats, and their conversion to and
+//! from Arrow arrays.
 
 pub(crate) mod binary;
 pub(crate) mod casts;
@@ -20,24 +21,26 @@ pub(crate) use interval::Interval;
 pub(crate) use kind::Kind;
 pub(crate) use zone::Zone;
 
-/// One value. What it means says its [`Kind`].
+/// A single value. Its [`Kind`] determines how to interpret it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) enum Value<'a> {
     #[default]
     Null,
     Bool(bool),
-    /// Also a date, in days since 1970; a time of day, in microseconds; and a timestamp, in microseconds since 1970.
+    /// An integer. Also holds a date (days since 1970), a time of day (microseconds) or a timestamp
+    /// (microseconds since 1970).
     Int(i64),
     Numeric(Decimal),
     Float(f64),
-    /// Also JSON, and a record as it is written.
+    /// A string. Also holds JSON, or a record in its text format.
     Text(Cow<'a, str>),
     Bytes(Cow<'a, [u8]>),
     Interval(Interval),
     List(Vec<Value<'a>>),
 }
 
-/// Each of these gives nothing, or zero, of a value of another type: who asks was given its type when the statement was planned.
+/// The accessors return zero or an empty value if the type is wrong. Callers already know the type
+/// from planning.
 impl<'a> Value<'a> {
     pub(crate) fn is_null(&self) -> bool {
         matches!(self, Self::Null)
@@ -93,20 +96,20 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// With one of its own type; `None`: either is NULL.
+    /// Compares with a value of the same type. Returns `None` if either is NULL.
     pub(crate) fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
         Some(match (self, other) {
             (Self::Null, _) | (_, Value::Null) => return None,
             (Self::Bool(_) | Self::Int(_), _) => self.int().cmp(&other.int()),
             (Self::Numeric(one), _) => one.compare(other.numeric()),
-            // Adding zero makes the two zeros one.
+            // Adding zero turns -0.0 into 0.0.
             (Self::Float(one), _) => (one + 0.0).total_cmp(&(other.float() + 0.0)),
             (Self::Interval(one), _) => one.span().cmp(&other.interval().span()),
             (Self::Text(_) | Self::Bytes(_) | Self::List(_), _) => self.bytes().cmp(other.bytes()),
         })
     }
 
-    /// The same, borrowing from nothing.
+    /// Converts to a value that owns its data.
     pub(crate) fn owned(self) -> Value<'static> {
         match self {
             Self::Null => Value::Null,

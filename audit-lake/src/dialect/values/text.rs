@@ -1,4 +1,4 @@
-//! Values as PostgreSQL writes and reads them.
+//! PostgreSQL's text format for values.
 
 use std::borrow::Cow;
 use std::fmt::{Display, LowerExp};
@@ -11,7 +11,7 @@ use super::time::{self, DAY};
 use super::{Decimal, Interval, Kind, Value, Zone, json};
 use crate::dialect::fault::{INVALID_TEXT, OUT_OF_RANGE, fault, quoted, unsupported};
 
-/// NULL is written as nothing.
+/// Formats a value. NULL becomes an empty string.
 pub(crate) fn write<'v>(value: &'v Value<'_>, kind: &Kind, zone: Zone) -> Result<Cow<'v, str>> {
     Ok(Cow::Owned(match (value, kind) {
         (Value::Null | Value::Text(_), _) => return Ok(value.text().into()),
@@ -43,7 +43,7 @@ pub(crate) fn write<'v>(value: &'v Value<'_>, kind: &Kind, zone: Zone) -> Result
     }))
 }
 
-/// Without the zeros that only fill up the decimals of a quotient.
+/// Removes the trailing zeros that only pad a quotient to its fixed scale.
 pub(super) fn shown(number: Decimal) -> Decimal {
     if number.scale == QUOTIENT_SCALE { number.trimmed() } else { number }
 }
@@ -62,7 +62,7 @@ fn is_blank(letter: char) -> bool {
     letter.is_ascii_whitespace() || letter == '\u{b}'
 }
 
-/// In quotes, where it would not be read as one part of what stands in `brackets`.
+/// Quotes an array element or record field if it would otherwise not be parsed as a single item.
 fn marked(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
     let is_special =
         |letter| is_blank(letter) || "\"\\,".contains(letter) || brackets.contains(letter);
@@ -73,7 +73,8 @@ fn marked(text: &str, brackets: &str, escaped: fn(&str) -> String) -> String {
     }
 }
 
-/// The fewest digits that say it, with an exponent where it is small or has more than `digits` before the point.
+/// Formats a float with the fewest digits that round-trip. Uses an exponent if it is small or has
+/// more than `digits` digits before the point.
 fn float(number: impl Display + LowerExp, digits: u32) -> String {
     let short = format!("{number:e}");
     let Some((mantissa, exponent)) = short.split_once('e') else {
@@ -91,7 +92,7 @@ pub(super) fn invalid(text: &str, kind: &Kind) -> DataFusionError {
     fault(INVALID_TEXT, format!("invalid input syntax for type {kind}: {}", quoted(text)))
 }
 
-/// `now`: what "now" and "today" mean, where they are known.
+/// Parses a value. `now` is the current time for `'now'` and `'today'`, if known.
 pub(crate) fn read<'t>(
     text: &'t str,
     kind: &Kind,
@@ -141,7 +142,7 @@ pub(crate) fn read<'t>(
             time::read(text, kind, zone, now)?.into()
         }
         Kind::Interval => Interval::read(text)?.into(),
-        Kind::Record => return Err(unsupported("records that are written as text")),
+        Kind::Record => return Err(unsupported("record values in text format as input")),
         Kind::List(of) => {
             let item = |item: Option<String>| {
                 item.map_or(Ok(Value::Null), |item| Ok(read(&item, of, zone, now)?.owned()))
@@ -158,7 +159,7 @@ pub(crate) fn truth(text: &str) -> Option<bool> {
     (yes != no).then_some(yes)
 }
 
-/// Bytes as they stand, but for `\\` and `\ooo`.
+/// Decodes the `bytea` escape format, where `\\` and `\ooo` are the only escapes.
 pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some((before, after)) = text.split_once('\\') {
@@ -174,7 +175,7 @@ pub(crate) fn unescaped(mut text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Those of `{a,"b, c",NULL}`.
+/// Splits an array literal such as `{a,"b, c",NULL}` into its elements.
 fn items(text: &str) -> Result<Vec<Option<String>>> {
     let malformed = || fault(INVALID_TEXT, format!("malformed array literal: {}", quoted(text)));
     let inside =
@@ -185,7 +186,8 @@ fn items(text: &str) -> Result<Vec<Option<String>>> {
     }
     while !rest.is_empty() {
         let is_quoted = rest.starts_with('"');
-        // Blanks count up to `kept`: those at the end of an item do only in quotes.
+        // `kept` is the length without trailing whitespace, which is significant only inside
+        // quotes.
         let (mut letters, mut item, mut kept, mut is_marked) =
             (rest[usize::from(is_quoted)..].chars(), String::new(), 0, is_quoted);
         loop {

@@ -1,4 +1,5 @@
-//! Dates and times as text. They are of the years 1 to 9999; PostgreSQL's others, and its infinities, are refused.
+//! Parses and formats dates and times. Only the years 1 to 9999 are supported; other years and
+//! infinities are refused.
 
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime};
 use datafusion::error::{DataFusionError, Result};
@@ -6,12 +7,12 @@ use datafusion::error::{DataFusionError, Result};
 use super::{Kind, Zone, zone};
 use crate::dialect::fault::{INVALID_TIME, TIME_OUT_OF_RANGE, fault, quoted, unsupported};
 
-/// In microseconds, as are the next.
+/// One second in microseconds. The following constants use the same unit.
 pub(crate) const SECOND: i64 = 1_000_000;
 pub(crate) const MINUTE: i64 = 60 * SECOND;
 pub(crate) const HOUR: i64 = 60 * MINUTE;
 pub(crate) const DAY: i64 = 24 * HOUR;
-/// The years that there are, in microseconds since 1970.
+/// The supported range, in microseconds since the Unix epoch.
 const YEARS: std::ops::Range<i64> = -719_162 * DAY..2_932_897 * DAY;
 
 pub(crate) const MONTHS: [&str; 12] = [
@@ -32,24 +33,24 @@ const WEEKDAYS: [&str; 7] =
     ["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"];
 
 pub(crate) fn out_of_range() -> DataFusionError {
-    fault(TIME_OUT_OF_RANGE, "date/time value out of range; the lake has the years 1 to 9999")
+    fault(TIME_OUT_OF_RANGE, "date/time value out of range; the lake supports the years 1 to 9999")
 }
 
 pub(crate) fn checked(micros: i64) -> Result<i64> {
     if YEARS.contains(&micros) { Ok(micros) } else { Err(out_of_range()) }
 }
 
-/// By the calendar.
+/// Converts microseconds since the Unix epoch to a calendar date and time.
 pub(crate) fn civil(micros: i64) -> Result<NaiveDateTime> {
     Ok(DateTime::from_timestamp_micros(checked(micros)?).ok_or_else(out_of_range)?.naive_utc())
 }
 
-/// When a day begins.
+/// Returns the start of a date, in microseconds since the Unix epoch.
 pub(crate) fn midnight(date: NaiveDate) -> i64 {
     i64::from(date.to_epoch_days()) * DAY
 }
 
-/// When the day of these numbers begins.
+/// Validates a year, month and day, and returns the start of that date.
 pub(crate) fn day(year: i64, month: i64, day: i64) -> Result<i64> {
     let date = || {
         NaiveDate::from_ymd_opt(year.try_into().ok()?, month.try_into().ok()?, day.try_into().ok()?)
@@ -63,7 +64,7 @@ pub(crate) fn day(year: i64, month: i64, day: i64) -> Result<i64> {
     checked(midnight(date().ok_or_else(wrong)?))
 }
 
-/// Since midnight. The day's end and a leap second may be said.
+/// Returns a time of day in microseconds since midnight. Accepts 24:00:00 and leap seconds.
 pub(crate) fn clock(hour: i64, minute: i64, seconds: f64) -> Result<i64> {
     let is_one =
         (0..=24).contains(&hour) && (0..60).contains(&minute) && (0.0..=60.0).contains(&seconds);
@@ -84,7 +85,7 @@ pub(crate) fn write_date(micros: i64) -> Result<String> {
     Ok(format!("{:04}-{:02}-{:02}", date.year(), date.month(), date.day()))
 }
 
-/// Hours may be more than a day has.
+/// Formats a time or duration. The hours may exceed 24.
 pub(crate) fn write_clock(micros: u64) -> String {
     let (seconds, fraction) = (micros / SECOND as u64, micros % SECOND as u64);
     let text = format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60);
@@ -95,7 +96,7 @@ pub(crate) fn write_clock(micros: u64) -> String {
     }
 }
 
-/// As the clocks of `zone` show it, with how far they are ahead.
+/// Formats a timestamp. If `zone` is given, shows its local time and UTC offset.
 pub(crate) fn write(micros: i64, zone: Option<Zone>) -> Result<String> {
     let ahead = zone.map(|zone| zone.ahead(micros));
     let local = micros.saturating_add(ahead.unwrap_or(0));
@@ -108,18 +109,19 @@ pub(crate) fn write(micros: i64, zone: Option<Zone>) -> Result<String> {
     Ok(text)
 }
 
-/// What a text says of a time.
+/// The fields parsed from a date/time string.
 #[derive(Default)]
 struct Said {
-    /// Those of the date, as they stand, each with how many digits it has.
+    /// The numeric date fields in input order, each with its digit count.
     numbers: Vec<(i64, usize)>,
-    /// Where it is said by its name.
+    /// The month, if it was given by name.
     month: Option<i64>,
     clock: Option<i64>,
     zone: Option<Zone>,
 }
 
-/// Reads a value of `kind`, in microseconds: midnight for a date. `now`: what "now" and "today" mean, where they are known.
+/// Parses a value of type `kind` into microseconds. A date gives its midnight. `now` is the current
+/// time for `'now'` and `'today'`, if known.
 pub(crate) fn read(text: &str, kind: &Kind, zone: Zone, now: Option<i64>) -> Result<i64> {
     let invalid =
         || fault(INVALID_TIME, format!("invalid input syntax for type {kind}: {}", quoted(text)));
@@ -167,7 +169,7 @@ fn number(digits: &str) -> Option<(i64, usize)> {
     Some((digits.parse().ok().filter(|_| is_one)?, digits.len()))
 }
 
-/// Which of these a word names, by all its letters or by three, from 1.
+/// Returns the 1-based index of the name that `word` matches in full or by its first three letters.
 pub(crate) fn place_among(names: &[&str], word: &str) -> Option<i64> {
     names
         .iter()
@@ -177,7 +179,7 @@ pub(crate) fn place_among(names: &[&str], word: &str) -> Option<i64> {
 }
 
 impl Said {
-    /// `None`: it is no part of a time.
+    /// Parses one word. Returns `None` if it is not part of a date or time.
     fn take(&mut self, word: &str) -> Option<Result<()>> {
         let begins_with_digit = word.starts_with(|letter: char| letter.is_ascii_digit());
         if let Some((date, clock)) = word.split_once('t').filter(|(date, clock)| {
@@ -233,7 +235,7 @@ impl Said {
         Some(())
     }
 
-    /// With the zone that stands behind it.
+    /// Parses a time of day and any time zone attached to it.
     fn take_clock(&mut self, word: &str) -> Option<Result<()>> {
         let end = word.find(|letter: char| !letter.is_ascii_digit() && !":.".contains(letter));
         let (time, rest) = word.split_at(end.unwrap_or(word.len()));
@@ -255,7 +257,7 @@ impl Said {
         if rest.is_empty() { Some(Ok(())) } else { self.take(rest) }
     }
 
-    /// The month comes before the day, unless the year comes first.
+    /// Assembles the date. Numeric dates are month-day-year, unless the year comes first.
     fn date(&self) -> Option<Result<i64>> {
         let ((year, digits), month, of_month) = match (self.month, &self.numbers[..]) {
             (None, &[year, month, day]) if year.1 > 2 => (year, month.0, day.0),

@@ -1,4 +1,4 @@
-//! Time zones, by the names and the rules of PostgreSQL.
+//! Time zones, with PostgreSQL's names and rules.
 
 use chrono::{DateTime, MappedLocalTime, Offset, TimeZone};
 use chrono_tz::{TZ_VARIANTS, Tz};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::time::{DAY, HOUR, MINUTE, SECOND};
 use crate::dialect::fault::{INVALID_VALUE, fault, quoted};
 
-/// Where a time is said, these stand for so many hours ahead of UTC, all the year.
+/// Time zone abbreviations accepted in input, each with its fixed UTC offset in hours.
 const ABBREVIATIONS: [(&str, i64); 23] = [
     ("z", 0),
     ("zulu", 0),
@@ -34,14 +34,14 @@ const ABBREVIATIONS: [(&str, i64); 23] = [
     ("pdt", -7),
     ("hst", -10),
 ];
-/// No place is further from UTC, in microseconds.
+/// The exclusive upper bound on a UTC offset, in microseconds.
 const OFFSET_MAX: i64 = 16 * HOUR;
 
-/// What the clocks of a place show.
+/// A time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Zone {
     Named(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Tz),
-    /// So many microseconds ahead of UTC.
+    /// A fixed offset, in microseconds ahead of UTC.
     Fixed(i64),
 }
 
@@ -56,7 +56,8 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Tz, D::Error> {
 impl Zone {
     pub(crate) const UTC: Self = Self::Fixed(0);
 
-    /// As the setting has it: `Europe/Berlin`, or as POSIX writes it, where `UTC+2` is two hours behind.
+    /// Parses a value of the `TimeZone` setting: a name such as `Europe/Berlin`, or a POSIX
+    /// specification, where `UTC+2` is two hours behind UTC.
     pub(crate) fn named(name: &str) -> Option<Self> {
         if name.eq_ignore_ascii_case("utc") {
             return Some(Self::UTC);
@@ -75,7 +76,7 @@ impl Zone {
             .map(|behind| Self::Fixed(-behind))
     }
 
-    /// As `AT TIME ZONE` has it.
+    /// Parses a zone as `AT TIME ZONE` does, including abbreviations.
     pub(crate) fn read(name: &str) -> Result<Self> {
         let short = ABBREVIATIONS.iter().find(|(short, _)| short.eq_ignore_ascii_case(name));
         let zone = short.map(|(_, hours)| Self::Fixed(hours * HOUR)).or_else(|| Self::named(name));
@@ -84,7 +85,7 @@ impl Zone {
         })
     }
 
-    /// What the engine calls it.
+    /// Returns the name that DataFusion uses for this zone.
     pub(crate) fn name(self) -> String {
         match self {
             Self::Named(zone) => zone.name().to_owned(),
@@ -96,12 +97,12 @@ impl Zone {
         }
     }
 
-    /// By its [`Self::name`].
+    /// Parses the result of [`Self::name`].
     pub(crate) fn of_name(name: &str) -> Option<Self> {
         offset(name).map(Self::Fixed).or_else(|| Self::named(name))
     }
 
-    /// How far its clocks are ahead at a moment, in microseconds.
+    /// Returns the UTC offset at an instant, in microseconds.
     pub(crate) fn ahead(self, moment: i64) -> i64 {
         match self {
             Self::Fixed(ahead) => ahead,
@@ -113,7 +114,8 @@ impl Zone {
         }
     }
 
-    /// The same for all moments between two `ends`, where that is sure: no place has set its clocks and set them back within a day.
+    /// Returns the UTC offset if it is certain to be constant between the two `ends`. Relies on no
+    /// zone changing its offset and changing it back within one day.
     pub(crate) fn ahead_throughout(self, ends: impl FnOnce() -> Option<(i64, i64)>) -> Option<i64> {
         if let Self::Fixed(ahead) = self {
             return Some(ahead);
@@ -122,12 +124,13 @@ impl Zone {
         Some(self.ahead(first)).filter(|ahead| *ahead == self.ahead(last))
     }
 
-    /// What its clocks show at a moment.
+    /// Converts an instant to local time.
     pub(crate) fn local(self, moment: i64) -> i64 {
         moment.saturating_add(self.ahead(moment))
     }
 
-    /// When its clocks show that: the second time where they do twice, and as if they had not been put forward where they never do.
+    /// Converts local time to an instant. An ambiguous time resolves to its second occurrence. A
+    /// skipped time uses the offset from before the transition.
     pub(crate) fn moment(self, local: i64) -> i64 {
         let Self::Named(zone) = self else { return local.saturating_sub(self.ahead(0)) };
         let shown = DateTime::from_timestamp_micros(local).unwrap_or_default().naive_utc();
@@ -140,7 +143,7 @@ impl Zone {
     }
 }
 
-/// `+02`, `-0330` or `5:45:30`, in microseconds.
+/// Parses an offset such as `+02`, `-0330` or `5:45:30` into microseconds.
 pub(super) fn offset(text: &str) -> Option<i64> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let parts: Vec<&str> = match digits.len() {

@@ -1,5 +1,7 @@
-//! A session's side of a query. The engine is elsewhere, so nothing that it does keeps the session from saying that a statement has ended;
-//! and what is dropped here ends there, by itself or with its runner.
+//! The session's side of a query.
+//!
+//! DataFusion runs in a runner, so nothing that it does can keep the session from reporting that a
+//! statement has ended. Dropping a query here stops it there, by killing the runner if necessary.
 
 use std::io;
 use std::sync::Arc;
@@ -23,60 +25,62 @@ use crate::disk::NEARLY_FULL;
 use crate::resident::{RESIDENT_BYTES_MAX, Sizes, outgrown};
 use crate::runners::{Cause, Lease, Runners};
 
-/// How often a query is begun again whose runner ends by itself before the first row.
+/// The number of times a query is retried if its runner dies before the first row.
 const LOSSES_MAX: usize = 2;
-/// What an open query counts as beside its question, in bytes: so a person has no more than some thousand connections to runners.
+/// The memory charged for an open query in addition to its request, in bytes. This limits a person
+/// to a few thousand runner connections.
 const OPEN_BYTES: usize = 24 * 1024;
-/// PostgreSQL's for an error that is not of the statement.
+/// PostgreSQL's SQLSTATE `system_error`, for failures that are not caused by the statement.
 const SYSTEM_ERROR: SqlState = SqlState("58000");
 
 /// Where queries run.
 #[derive(Debug, Clone)]
 pub(crate) enum Venue {
-    /// In this process, where nothing can be killed: for tests.
+    /// In this process, where a query cannot be killed. For tests.
     Here(Runner),
     Apart(Arc<Runners>),
 }
 
-/// What the queries of one session have in common.
+/// The state shared by all queries of one session.
 #[derive(Clone)]
 pub(super) struct Asker {
     pub(super) venue: Venue,
     pub(super) turns: Arc<Turns>,
-    /// Noted when one reads the lake.
+    /// Set when a query reads the lake.
     pub(super) asking: Arc<Asking>,
-    /// Those that have ended, while their work has not. It is closed while the session waits for that.
+    /// Tracks queries that have ended but whose work is still running. It is closed while the
+    /// session waits for them.
     pub(super) ending: TaskTracker,
-    /// Whether their client has.
+    /// Cancelled when the client disconnects.
     pub(super) gone: CancellationToken,
 }
 
-/// A query that was planned.
+/// A planned query whose rows can be fetched from a runner.
 pub(super) struct Answer {
     pub(super) columns: Vec<Column>,
     question: Question,
     asker: Asker,
-    /// `None`: all rows were given.
+    /// The connection to the runner, or `None` once all rows were returned.
     call: Option<Call>,
-    /// Whether the client has anything of it.
+    /// True once the client has received any part of the result.
     has_begun: bool,
     _kept: Kept,
 }
 
-/// The connection to the runner that has a query.
+/// A connection to the runner that executes a query.
 struct Call {
-    /// There until it is dropped.
+    /// Always `Some` until dropped.
     held: Option<(Link, Option<Lease>)>,
     asker: Asker,
-    /// Whether the runner owes a reply.
+    /// True while a reply from the runner is outstanding.
     is_busy: bool,
 }
 
-/// Why there is no reply.
+/// The reason why a runner did not reply.
 enum Break {
-    /// Its runner was killed for another statement.
+    /// The runner was killed because of another statement.
     Bystander,
-    /// Its runner has ended otherwise, perhaps by this statement.
+    /// The runner exited for another reason, possibly because of this statement.
     Lost,
     Failed(DataFusionError),
 }
@@ -93,11 +97,11 @@ impl From<Break> for DataFusionError {
             Break::Failed(error) => error,
             Break::Bystander => fault(
                 SYSTEM_ERROR,
-                "this answer is not complete: the process that ran it was killed, because another statement there did not stop; ask again",
+                "the result is incomplete: the process that ran this statement was killed because another statement in it did not stop; try again",
             ),
             Break::Lost => fault(
                 SYSTEM_ERROR,
-                "the process that ran this statement has ended; ask again, and look at the lake's log if that goes on",
+                "the process that ran this statement has exited; try again, and check the lake's log if the problem persists",
             ),
         }
     }
@@ -107,15 +111,14 @@ fn too_large() -> Break {
     Break::Failed(fault(
         OUT_OF_MEMORY,
         format!(
-            "canceling statement: while it ran, the lake's SQL grew beyond the {} MiB of memory that it has; ask for a shorter period, \
-             for fewer columns or for smaller windows, or again when others are done",
+            "canceling statement: the lake's SQL process exceeded its limit of {} MiB of memory; query a shorter period, fewer columns or smaller windows, or try again when other statements have finished",
             RESIDENT_BYTES_MAX / (1024 * 1024)
         ),
     ))
 }
 
 fn unreachable(error: io::Error) -> Break {
-    let text = format!("the lake has no process for this statement: {error}; ask again later");
+    let text = format!("no process is available to run this statement: {error}; try again later");
     Break::Failed(fault(SYSTEM_ERROR, text))
 }
 
@@ -130,7 +133,8 @@ async fn lost(lease: Option<&Lease>) -> Break {
 }
 
 impl Break {
-    /// Whether the query is begun again, where so many more runners may be lost over it.
+    /// Returns true if the query should be retried. `losses` is the remaining number of retries
+    /// after a lost runner.
     fn is_tried_again(&self, losses: &mut usize) -> bool {
         match self {
             Self::Bystander => true,
@@ -163,7 +167,8 @@ impl Call {
         Ok(Self { held, asker: asker.clone(), is_busy: false })
     }
 
-    /// Says a request in the person's turn, and returns its reply. What comes before that is for `to`: a client, with whether it has got anything.
+    /// Sends a request once the person has a free statement slot, and returns the reply. Rows that
+    /// precede the reply go to the client in `to`, whose flag is then set.
     async fn ask(
         &mut self,
         request: &(impl serde::Serialize + Sync),
@@ -208,7 +213,8 @@ impl Call {
         Ok(reply)
     }
 
-    /// A new one, with the reply to its first request.
+    /// Opens a connection and sends its first request, retrying if the runner is lost. Returns the
+    /// connection and the reply.
     async fn begin(
         asker: &Asker,
         request: Request<&str, &Question>,
@@ -235,7 +241,7 @@ impl Call {
 }
 
 impl Asker {
-    /// The statements of a text; an empty one where it has none.
+    /// Parses a query string into statements. Returns one empty statement if it has none.
     pub(super) async fn read(&self, text: &str) -> Result<Vec<Read>> {
         if let Some(plain) = reading::plain(text)? {
             return Ok(plain);
@@ -273,7 +279,8 @@ impl Drop for Call {
     }
 }
 
-/// Notes that the lake was read, unless the runner had the time to say whether it was: how long planning takes is an answer too.
+/// A guard that marks the lake as read on drop, unless the runner has replied. The duration of
+/// planning also reveals information.
 struct Unsaid<'a>(Option<&'a Asking>);
 
 impl Drop for Unsaid<'_> {
@@ -293,7 +300,8 @@ impl Answer {
         Ok((Self { columns, question, asker, call: Some(call), has_begun: false, _kept }, outline))
     }
 
-    /// Passes rows on to the client; returns how many there were. After an error there are no more.
+    /// Forwards rows to the client and returns their number. After an error, the query has no more
+    /// rows.
     pub(super) async fn fetch(&mut self, fetch: Fetch, client: &mut Client) -> Result<u64> {
         let Some(mut call) = self.call.take() else { return Ok(0) };
         let (mut unsaid, mut losses) = (Unsaid(Some(&self.asker.asking)), LOSSES_MAX);

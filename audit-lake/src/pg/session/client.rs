@@ -1,4 +1,5 @@
-//! The messages of one session. Whatever is said goes through here, and so behind the question that it answers.
+//! A session's connection to its client. All output passes through here, which guarantees that a
+//! query is reported for auditing before its results are sent.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,15 +19,16 @@ use super::turns::{InTransit, Turns};
 use crate::dialect::fault::Fault;
 use crate::pg::asked::Questions;
 
-/// How often the bytes of a message are there until it is answered: as they came, for the record, for the runner, and in hexadecimal.
+/// The factor by which a message's size is multiplied in memory until it is answered: it is held as
+/// received, for the record, for the runner, and hex-encoded.
 const COPIES: usize = 8;
-/// The types of Sync, Flush and Terminate.
+/// The type bytes of Sync, Flush and Terminate.
 const WITHOUT_BODY: &[u8] = b"SHX";
 
-/// What a client has sent.
+/// The result of reading the next client message.
 pub(super) enum Next {
     Message(PgWireFrontendMessage),
-    /// A long message of this type that was ended before all of it was heard.
+    /// A long message of type `kind` that was cancelled or timed out before it was fully received.
     Ended {
         kind: u8,
         is_unnamed: bool,
@@ -38,7 +40,8 @@ pub(super) enum Next {
 pub(super) struct Client {
     link: Link,
     context: DecodeContext,
-    /// Counts the last message, where that is long, until the next is asked for.
+    /// The memory reservation for the last message, if it was long. Released when the next one is
+    /// read.
     room: Option<InTransit>,
     pub(super) questions: Questions,
 }
@@ -50,7 +53,7 @@ impl Client {
         Self { link, context, room: None, questions }
     }
 
-    /// The first message, which has no type and is short; `None`: it has gone.
+    /// Reads the startup message. Returns `None` if the client disconnects.
     pub(super) async fn startup(&mut self) -> io::Result<Option<Startup>> {
         while self.link.hear().await? {
             if let Some(startup) = Startup::decode(&mut self.link.heard, &self.context)? {
@@ -61,15 +64,19 @@ impl Client {
         Ok(None)
     }
 
-    /// The next message; `None`: it has gone. All that was said is sent before it is waited for. A long one has until `end` to find room
-    /// and to arrive. While it `is_skipping`, those without a body are heard alone.
+    /// Reads the next message, flushing all pending output before it waits. Returns `None` if the
+    /// client disconnects.
+    ///
+    /// A long message must obtain memory and arrive before `end` completes. If `is_skipping` is
+    /// set, all messages but Sync, Flush and Terminate are discarded.
     pub(super) async fn next(
         &mut self,
         turns: &Turns,
         is_skipping: bool,
         end: impl Future<Output = DataFusionError>,
     ) -> io::Result<Option<Next>> {
-        // The last question may be long, and the client may be silent for long.
+        // Release the last query, which may be large, because the client may stay idle for a long
+        // time.
         self.link();
         self.questions.end();
         self.room = None;
@@ -98,7 +105,7 @@ impl Client {
                 }
             }
         };
-        // The library panics over a message that is shorter than its parts.
+        // pgwire panics on a message that is shorter than its fields.
         let decode = || PgWireFrontendMessage::decode(&mut message, &self.context);
         match catch_unwind(AssertUnwindSafe(decode)) {
             Ok(Ok(Some(decoded))) => Ok(Some(Next::Message(decoded))),
@@ -112,7 +119,7 @@ impl Client {
         self.flush().await.map(|()| None)
     }
 
-    /// Where the statement has read the lake, that is said first.
+    /// Returns the connection, after queueing the audit report if the statement has read the lake.
     pub(super) fn link(&mut self) -> &mut Link {
         if let Some(question) = self.questions.to_say() {
             self.link.say(&question);
@@ -120,7 +127,8 @@ impl Client {
         &mut self.link
     }
 
-    /// The statement reads the lake. That is sent now: how long it runs is an answer too, and its client need not wait for the end.
+    /// Reports immediately that the statement reads the lake. Its running time also reveals
+    /// information, and the client may disconnect before it ends.
     pub(super) async fn announce(&mut self) -> io::Result<()> {
         self.questions.reads_the_lake();
         self.link().flush().await

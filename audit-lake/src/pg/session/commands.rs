@@ -1,4 +1,5 @@
-//! The statements that there are. None of them changes anything but its own session: what would has no shape here.
+//! Parses the supported statements. None of them changes anything outside its own session, and a
+//! statement that writes cannot be represented.
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::Query;
@@ -16,7 +17,7 @@ use crate::dialect::tokens::{self, syntax_error};
 use crate::dialect::values::text::truth;
 use crate::dialect::{Change, read_only};
 
-/// The words that statements begin with, beside queries.
+/// The leading keywords of the supported statements, other than queries.
 const COMMANDS: [&str; 21] = [
     "explain",
     "copy",
@@ -41,10 +42,10 @@ const COMMANDS: [&str; 21] = [
     "prepare",
 ];
 
-/// Those of them that have a query in them, or become one.
+/// The commands that contain a query or are rewritten as one.
 const WITH_QUERY: [&str; 4] = ["explain", "copy", "declare", "show"];
 
-/// What PostgreSQL's other statements begin with.
+/// The leading keywords of PostgreSQL's other statements, which are refused as writes.
 const WRITING: [&str; 27] = [
     "alter",
     "analyze",
@@ -75,12 +76,12 @@ const WRITING: [&str; 27] = [
     "execute",
 ];
 
-/// What becomes of the rows of a query.
+/// The way in which a query's rows are used.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Purpose {
-    /// They are sent.
+    /// The rows are sent to the client.
     Answer,
-    /// The same, and it is called otherwise.
+    /// The rows are sent to the client, with the command tag `SHOW`.
     Show,
     Explain {
         verbose: bool,
@@ -98,15 +99,15 @@ pub(super) enum Purpose {
 pub(super) enum Command {
     Empty,
     Query(Purpose),
-    /// `count`: `None` is all.
+    /// `FETCH` or `MOVE`. A `count` of `None` means `ALL`.
     Fetch {
         cursor: String,
         count: Option<u64>,
         is_move: bool,
     },
-    /// `None`: all.
+    /// `CLOSE`. `None` means `ALL`.
     Close(Option<String>),
-    /// With the word that answers it.
+    /// Changes to settings, and the command tag to reply with.
     Set(Vec<Change>, String),
     ResetAll,
     Begin(Vec<Change>, String),
@@ -118,12 +119,12 @@ pub(super) enum Command {
     Release(String),
     RollbackTo(String),
     DiscardAll,
-    /// `None`: all.
+    /// `DEALLOCATE`. `None` means `ALL`.
     Deallocate(Option<String>),
 }
 
 impl Command {
-    /// With its query, where it has one.
+    /// Parses one statement. Also returns its query, if it has one.
     pub(super) fn read(tokens: Vec<Token>) -> Result<(Self, Option<Box<Query>>)> {
         let grammar = Grammar::default();
         let mut words = Words(grammar.parser(tokens), None);
@@ -131,7 +132,7 @@ impl Command {
         if words.is_at_end() { Ok((command, words.1)) } else { Err(words.unexpected()) }
     }
 
-    /// Whether these are of a statement that has no query, if they are of any.
+    /// Returns true if the tokens start a command that cannot contain a query.
     pub(super) fn is_plain(tokens: &[Token]) -> bool {
         let Some(Token::Word(first)) = tokens.first() else { return false };
         let is_it = |words: &&str| {
@@ -140,13 +141,13 @@ impl Command {
         COMMANDS.iter().find(|words| is_it(words)).is_some_and(|words| !WITH_QUERY.contains(words))
     }
 
-    /// Whether it is heard in a transaction that has failed.
+    /// Returns true if the command is allowed in a failed transaction.
     pub(super) fn ends_failure(&self) -> bool {
         matches!(self, Self::Empty | Self::End { .. } | Self::RollbackTo(_))
     }
 }
 
-/// What is left of a statement, and the query that was found in it.
+/// A parser for the remaining tokens of a statement, and the query found so far.
 pub(super) struct Words<'g>(Parser<'g>, Option<Box<Query>>);
 
 impl Words<'_> {
@@ -167,7 +168,7 @@ impl Words<'_> {
         matches!(&self.0.peek_nth_token_ref(at).token, Token::Word(its) if its.quote_style.is_none() && its.value.eq_ignore_ascii_case(word))
     }
 
-    /// Takes these words, if all of them come next.
+    /// Consumes these space-separated keywords if all of them come next. Returns true if it did.
     pub(super) fn take(&mut self, words: &str) -> bool {
         let come = words.split(' ').enumerate().all(|(at, word)| self.is(at, word));
         words.split(' ').filter(|_| come).for_each(|_| self.0.advance_token());
@@ -192,7 +193,7 @@ impl Words<'_> {
         Ok(if word.quote_style.is_some() { word.value } else { word.value.to_ascii_lowercase() })
     }
 
-    /// A name, a text or a number.
+    /// Parses an identifier, a string or a number.
     pub(super) fn value(&mut self) -> Result<String> {
         let sign = if self.mark(&Token::Minus) {
             "-"
@@ -208,7 +209,7 @@ impl Words<'_> {
         }
     }
 
-    /// One or more, with commas between.
+    /// Parses one or more comma-separated items.
     pub(super) fn list<T>(
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T>,
@@ -220,7 +221,8 @@ impl Words<'_> {
         Ok(items)
     }
 
-    /// The same in parentheses, whose first has been taken.
+    /// Parses a comma-separated list and its closing parenthesis. The opening one must already be
+    /// consumed.
     pub(super) fn enclosed<T>(
         &mut self,
         item: impl FnMut(&mut Self) -> Result<T>,
@@ -229,7 +231,7 @@ impl Words<'_> {
         if self.mark(&Token::RParen) { Ok(items) } else { Err(self.unexpected()) }
     }
 
-    /// What an option in parentheses says; `None`: it stands alone.
+    /// Parses the value of an option in parentheses. Returns `None` if it has no value.
     pub(super) fn said(&mut self) -> Result<Option<String>> {
         if matches!(self.0.peek_token_ref().token, Token::Comma | Token::RParen) {
             Ok(None)
@@ -247,7 +249,7 @@ impl Words<'_> {
         if begins { self.0.parse_query().map_err(syntax_error) } else { Err(self.unexpected()) }
     }
 
-    /// The rest is a query.
+    /// Parses the rest of the statement as a query.
     fn query_for(&mut self, purpose: Purpose) -> Result<Command> {
         self.1 = Some(self.query()?);
         Ok(Command::Query(purpose))
@@ -292,7 +294,7 @@ impl Words<'_> {
                 self.take("prepare");
                 Command::Deallocate(name_or_all(self)?)
             }
-            // Pools say it before they hand a connection on.
+            // Connection poolers send this before they reuse a connection.
             Some("unlisten") if self.mark(&Token::Mul) || self.name().is_ok() => {
                 Command::Set(Vec::new(), "UNLISTEN".into())
             }
@@ -312,7 +314,7 @@ impl Words<'_> {
         })
     }
 
-    /// A name, with or without this word before it.
+    /// Parses a name, optionally preceded by the keyword `word`.
     fn behind(&mut self, word: &str) -> Result<String> {
         self.take(word);
         self.name()
@@ -328,7 +330,7 @@ impl Words<'_> {
                     "analyze" => analyze = is_on,
                     "verbose" => verbose = is_on,
                     "format" if value.as_deref() != Some("text") => {
-                        return Err(unsupported("other formats of EXPLAIN than text"));
+                        return Err(unsupported("EXPLAIN formats other than text"));
                     }
                     _ => {}
                 }
@@ -389,14 +391,14 @@ impl Words<'_> {
         };
         if goes_back || count == Some(0) {
             return Err(unsupported(
-                "cursors that do anything but go forward; write FETCH 100 or MOVE 100",
+                "cursor movement other than forward; write FETCH 100 or MOVE 100",
             ));
         }
         self.one_of(&["from", "in"]);
         Ok(Command::Fetch { cursor: self.name()?, count, is_move })
     }
 
-    /// The name of one, in small letters.
+    /// Parses the name of a setting and folds it to lower case.
     fn setting(&mut self) -> Result<String> {
         let spelled = [
             "time zone",
@@ -457,7 +459,7 @@ impl Words<'_> {
         Ok(vec![Change { name, value, is_local }])
     }
 
-    /// Those of a transaction. Each only reads, whatever it says.
+    /// Parses transaction modes. Every transaction is read-only, whichever mode it requests.
     fn modes(&mut self, prefix: &str, is_local: bool) -> Result<Vec<Change>> {
         let mut changes = Vec::new();
         while !self.is_at_end() {

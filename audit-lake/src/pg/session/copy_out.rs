@@ -1,4 +1,5 @@
-//! `COPY (SELECT …) TO STDOUT`, as psql's `\copy` and drivers take large answers: text, CSV or binary, written as PostgreSQL writes them.
+//! `COPY (SELECT …) TO STDOUT` in PostgreSQL's text, CSV and binary formats. psql's `\copy` and
+//! drivers use it for large results.
 
 use bytes::BytesMut;
 use datafusion::error::Result;
@@ -15,9 +16,9 @@ use crate::dialect::fault::{INVALID_VALUE, fault, quoted, unsupported};
 use crate::dialect::values::Zone;
 use crate::dialect::values::text::truth;
 
-/// The type of a `CopyData`.
+/// The type byte of `CopyData`.
 const DATA: u8 = b'd';
-/// What the binary format begins with: its signature, no flags and no extension. And what it ends with.
+/// The header of the binary format (signature, no flags, no extension) and its trailer.
 const BINARY: (&[u8], &[u8]) = (b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0", b"\xff\xff");
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -28,7 +29,7 @@ enum Format {
     Binary,
 }
 
-/// How rows are written.
+/// The options of a `COPY` statement.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Style {
     format: Format,
@@ -37,12 +38,12 @@ pub(super) struct Style {
     quote: Option<char>,
     escape: Option<char>,
     header: bool,
-    /// The columns that always have quotes; none: all.
+    /// The `FORCE_QUOTE` columns. An empty list means all columns.
     forced: Option<Vec<String>>,
 }
 
 impl Style {
-    /// From the options in parentheses, or as they were written before there were such.
+    /// Parses the options, in either the parenthesized or the legacy syntax.
     pub(super) fn read(words: &mut Words<'_>) -> Result<Self> {
         let mut style = Self::default();
         if words.mark(&Token::LParen) {
@@ -78,13 +79,13 @@ impl Style {
         let letter = || match value.map(str::as_bytes) {
             Some([letter]) => Ok(Some(char::from(*letter))),
             _ => {
-                Err(unsupported(format!("a {name} of COPY that is not one character of one byte")))
+                Err(unsupported(format!("a COPY {name} that is not a single one-byte character")))
             }
         };
         let invalid = || {
             fault(
                 INVALID_VALUE,
-                format!("the {name} of COPY cannot be {}", quoted(value.unwrap_or_default())),
+                format!("COPY {name} cannot be {}", quoted(value.unwrap_or_default())),
             )
         };
         match (name, value) {
@@ -99,22 +100,22 @@ impl Style {
             ("header", _) => self.header = value.map_or(Some(true), truth).ok_or_else(invalid)?,
             ("encoding", Some(name))
                 if ["utf8", "utf-8"].contains(&name.to_lowercase().as_str()) => {}
-            ("encoding", _) => return Err(unsupported("other encodings than UTF8")),
+            ("encoding", _) => return Err(unsupported("encodings other than UTF8")),
             _ => {
                 return Err(fault(
                     SYNTAX_ERROR,
-                    format!("option {} of COPY not recognized", quoted(name)),
+                    format!("COPY option {} not recognized", quoted(name)),
                 ));
             }
         }
         Ok(())
     }
 
-    /// What could not be read back is refused.
+    /// Refuses options whose output could not be read back.
     fn checked(self) -> Result<Self> {
         let ((delimiter, null), is_csv) = (self.marks(), self.format == Format::Csv);
         if !is_csv && (self.quote.or(self.escape).is_some() || self.forced.is_some()) {
-            return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in another format than CSV"));
+            return Err(unsupported("QUOTE, ESCAPE and FORCE_QUOTE in formats other than CSV"));
         }
         if self.format == Format::Binary
             && (self.header || self.delimiter.is_some() || self.null.is_some())
@@ -132,13 +133,13 @@ impl Style {
         if is_taken || "\r\n".contains(delimiter) || null.contains(['\r', '\n', delimiter]) {
             return Err(fault(
                 INVALID_VALUE,
-                "the delimiter, the quote and the text for NULL of COPY have to differ, from a line's end too",
+                "the COPY delimiter, quote and NULL string must not conflict with each other, with escape sequences or with line endings",
             ));
         }
         Ok(self)
     }
 
-    /// What stands between values, and for NULL.
+    /// Returns the delimiter and the NULL string.
     fn marks(&self) -> (char, &str) {
         let (delimiter, null) = if self.format == Format::Csv { (',', "") } else { ('\t', "\\N") };
         (self.delimiter.unwrap_or(delimiter), self.null.as_deref().unwrap_or(null))
@@ -148,14 +149,14 @@ impl Style {
         self.quote.unwrap_or('"')
     }
 
-    /// One line with these values; `None` is NULL. `forced`: which have quotes whatever they are.
+    /// Formats one line. `None` is NULL. `forced` marks the columns that are always quoted.
     fn line(&self, values: &[Option<String>], forced: &[bool]) -> String {
         let ((delimiter, null), mut line) = (self.marks(), String::new());
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(delimiter));
             match value {
                 None => line.push_str(null),
-                // Alone in its line, `\.` would be the end.
+                // `\.` alone on a line would mark the end of the data.
                 Some(value) if self.format == Format::Csv => {
                     self.quoted(
                         value,
@@ -207,7 +208,7 @@ fn escaped(value: &str, delimiter: char, line: &mut String) {
     }
 }
 
-/// Sends all rows; returns how many there were.
+/// Sends all rows and returns their number.
 pub(super) async fn send(
     rows: &mut Rows,
     style: &Style,
@@ -235,7 +236,7 @@ pub(super) async fn send(
     if style.header {
         caller.link().say_bytes(DATA, style.line(&names, &[]).as_bytes());
     }
-    // Drivers expect its beginning in one message with the first row.
+    // Drivers expect the binary header in the same message as the first row.
     let (mut count, mut body, binary) =
         (0, BytesMut::from(if is_binary { BINARY.0 } else { &[] }), Formats(vec![1]));
     while let Some(row) = rows.next(zone, caller).await? {

@@ -1,7 +1,8 @@
-//! How large a statement may be. Planning walks its tree by recursion, so a deep one could use up the stack; how deep it
-//! can get is told from its tokens, before anything is built of them. A long run also takes long: planning a sum takes four
-//! times as long where it has twice the terms. And what WITH names is planned anew wherever the name stands: forty lines that
-//! each use the one before twice would be a million million.
+//! Size limits for statements, checked on their tokens before a syntax tree is built.
+//!
+//! Planning is recursive, so a deep tree could overflow the stack. Long expressions are also slow:
+//! a sum with twice the terms takes four times as long to plan. A `WITH` query is planned again at
+//! every reference, so 40 queries that each use the previous one twice would expand to 10^12.
 
 use std::collections::HashMap;
 
@@ -15,42 +16,42 @@ use writ_model::sqlstate::TOO_LARGE;
 use crate::dialect::MARK;
 use crate::dialect::fault::{fault, unsupported};
 
-/// The longest text, in bytes.
+/// The maximum length of a query string, in bytes.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
-/// The longest run of tokens without a comma, counted with the parentheses around it. Lists may be as long as they like:
-/// they make a tree wide, not deep.
+/// The maximum number of tokens in a run without a comma, including the runs of the enclosing
+/// parentheses. Lists are not limited, because they make a tree wide, not deep.
 const RUN_TOKENS_MAX: usize = 4_000;
 
 const SET_OPERATIONS_MAX: usize = 1_000;
 
-/// The most tokens of a text once the queries of WITH stand in the place of their names.
+/// The maximum number of tokens after all references to `WITH` queries are expanded.
 const EXPANDED_TOKENS_MAX: u64 = 200_000;
 
-/// How many prepared statements a session may keep, and as many cursors.
+/// The maximum number of prepared statements in a session. The same limit applies to cursors.
 const KEPT_MAX: usize = 1_024;
-/// And how long the texts of either may be together, in bytes.
+/// The maximum total size of a session's prepared statements, in bytes. The same limit applies to
+/// cursors.
 const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 pub(super) fn check_length(text: &str) -> Result<()> {
     match text.len() {
         ..=TEXT_BYTES_MAX => Ok(()),
         length => Err(too_large(format!(
-            "the text has {length} bytes, {TEXT_BYTES_MAX} are the most; ask in smaller parts"
+            "the query has {length} bytes, but the maximum is {TEXT_BYTES_MAX}; split it into smaller statements"
         ))),
     }
 }
 
-/// Refuses a text that is too large to be planned.
+/// Refuses a query string that is too large to plan.
 pub(super) fn check(text: &str) -> Result<()> {
     check_length(text)?;
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, text).tokenize();
-    // What is no SQL is for the parser to say.
+    // Leave it to the parser to report invalid SQL.
     let tokens = tokens.unwrap_or_default();
     let expanded = expanded(&tokens);
     if expanded > EXPANDED_TOKENS_MAX {
         return Err(too_large(format!(
-            "with the queries of WITH in the place of their names the text has {expanded} parts, {EXPANDED_TOKENS_MAX} are the \
-             most; use each name less often"
+            "the query has {expanded} tokens after its WITH queries are expanded, but the maximum is {EXPANDED_TOKENS_MAX}; use each name less often"
         )));
     }
     let words = || {
@@ -61,40 +62,42 @@ pub(super) fn check(text: &str) -> Result<()> {
     if words().any(|word| word.value.contains(MARK)) {
         return Err(unsupported("the control character U+001F in a name"));
     }
-    // Commas stand between them, and still each makes the tree deeper.
+    // Each set operation deepens the tree, even if commas come between them.
     let joining = [Keyword::UNION, Keyword::INTERSECT, Keyword::EXCEPT, Keyword::MINUS];
     if words().filter(|word| joining.contains(&word.keyword)).count() > SET_OPERATIONS_MAX {
         return Err(too_large(format!(
-            "a text may have {SET_OPERATIONS_MAX} times UNION, INTERSECT and EXCEPT; write VALUES, or ask in parts"
+            "a query may have at most {SET_OPERATIONS_MAX} UNION, INTERSECT and EXCEPT operations; write VALUES, or split it into smaller statements"
         )));
     }
     let run = longest_run(&tokens);
     if run > RUN_TOKENS_MAX {
         return Err(too_large(format!(
-            "an expression has {run} parts in a row, {RUN_TOKENS_MAX} are the most; write a list, as in `x IN (1, 2)`, \
+            "an expression has {run} consecutive tokens, but the maximum is {RUN_TOKENS_MAX}; write a list, as in `x IN (1, 2)`, \
              instead of many OR"
         )));
     }
     Ok(())
 }
 
-/// Refuses values that are too large, and returns how many bytes they have: each is recorded, and is there once for each row.
+/// Refuses oversized parameter values, and returns their total size in bytes. Each value is
+/// recorded, and is repeated for each row.
 pub(super) fn check_values(values: &[Option<Bytes>]) -> Result<usize> {
     let bytes = values.iter().flatten().map(Bytes::len).sum();
     if bytes > TEXT_BYTES_MAX {
         return Err(too_large(format!(
-            "the values have {bytes} bytes, {TEXT_BYTES_MAX} are the most; ask in smaller parts"
+            "the parameter values have {bytes} bytes, but the maximum is {TEXT_BYTES_MAX}; split them across several statements"
         )));
     }
     Ok(bytes)
 }
 
-/// Refuses one more prepared statement or cursor, where those of a session have these sizes, in bytes.
+/// Refuses another prepared statement or cursor if the session's would exceed their limits. `sizes`
+/// are in bytes.
 pub(super) fn check_kept(what: &str, sizes: impl Iterator<Item = usize>) -> Result<()> {
     let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
     if count > KEPT_MAX || bytes > KEPT_BYTES_MAX {
         return Err(too_large(format!(
-            "a session may keep {KEPT_MAX} {what}, with {KEPT_BYTES_MAX} bytes together; close some"
+            "a session may keep at most {KEPT_MAX} {what}, with {KEPT_BYTES_MAX} bytes in total; close some"
         )));
     }
     Ok(())
@@ -104,14 +107,14 @@ fn too_large(text: String) -> DataFusionError {
     fault(TOO_LARGE, text)
 }
 
-/// What is between two parentheses.
+/// The token counts of one level of parentheses.
 #[derive(Debug, Default)]
 struct Level {
     /// Tokens since the last comma.
     run: usize,
-    /// The longest run in parentheses since the last comma.
+    /// The longest run inside nested parentheses since the last comma.
     inner: usize,
-    /// The longest up to the last comma.
+    /// The longest run before the last comma.
     longest: usize,
 }
 
@@ -123,7 +126,7 @@ impl Level {
     }
 }
 
-/// The longest run of tokens: a tree over them is no deeper.
+/// Returns the longest run of tokens, which is an upper bound on the depth of the syntax tree.
 fn longest_run(tokens: &[Token]) -> usize {
     let (mut outer, mut level) = (Vec::new(), Level::default());
     for token in tokens {
@@ -145,17 +148,17 @@ fn longest_run(tokens: &[Token]) -> usize {
     level.end_run()
 }
 
-/// A query in parentheses, or what stands around all of them.
+/// The token count of a parenthesized query, or of the top level.
 #[derive(Debug, Default)]
 struct Query<'t> {
-    /// What WITH calls it.
+    /// The query's name in `WITH`.
     name: Option<&'t str>,
-    /// The last word that could be the name of one that follows.
+    /// The last word that could name a following `WITH` query.
     named: Option<&'t str>,
     tokens: u64,
 }
 
-/// How many tokens there are once every name of WITH gave way to its query.
+/// Returns the number of tokens after every reference to a `WITH` query is replaced by that query.
 fn expanded(tokens: &[Token]) -> u64 {
     let (mut outer, mut query) = (Vec::new(), Query::default());
     let mut known: HashMap<String, u64> = HashMap::new();

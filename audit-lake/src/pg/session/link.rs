@@ -1,4 +1,7 @@
-//! A connection that carries messages as PostgreSQL frames them. Whoever uses it may be dropped wherever it waits: nothing is lost or cut.
+//! A buffered connection that carries messages in PostgreSQL's framing.
+//!
+//! Its methods are cancel-safe unless noted: dropping a future neither loses nor truncates a
+//! message.
 
 use std::io;
 
@@ -9,19 +12,20 @@ use tokio::net::UnixStream;
 
 use super::turns::InTransit;
 
-/// So much is gathered before it is sent, in bytes.
+/// The amount of output that is buffered before it is sent, in bytes.
 const BUFFER_BYTES: usize = 32 * 1024;
-/// A message of more bytes is long: there is no room for one in each session.
+/// The size in bytes above which a message is long. There is not enough memory for a long message
+/// in every session.
 pub(super) const LONG_BYTES: usize = 512 * 1024;
-/// A message's type and its length.
+/// The size of a message's type and length fields.
 const HEAD_BYTES: usize = 5;
 
 pub(super) struct Link {
     stream: UnixStream,
     pub(super) heard: BytesMut,
-    /// Whole messages alone.
+    /// Pending output. Only whole messages are added.
     unsent: BytesMut,
-    /// Counts a long one of these until it is sent.
+    /// The memory reservation for a long message in `unsent`, held until it is sent.
     pub(super) long: Option<InTransit>,
 }
 
@@ -30,7 +34,7 @@ impl Link {
         Self { stream, heard: BytesMut::new(), unsent: BytesMut::new(), long: None }
     }
 
-    /// Waits for more bytes, once all that was said is sent; returns whether there are any.
+    /// Flushes pending output and then waits for more input. Returns false at end of stream.
     pub(super) async fn hear(&mut self) -> io::Result<bool> {
         self.flush().await?;
         self.rest();
@@ -38,7 +42,8 @@ impl Link {
         Ok(self.stream.read_buf(&mut self.heard).await? > 0)
     }
 
-    /// Keeps nothing of its longest message.
+    /// Frees the buffers that are empty, so that they do not keep the capacity of their longest
+    /// message.
     pub(super) fn rest(&mut self) {
         for buffer in [&mut self.heard, &mut self.unsent].into_iter().filter(|it| it.is_empty()) {
             *buffer = BytesMut::new();
@@ -49,7 +54,7 @@ impl Link {
         if self.hear().await? { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    /// The type of the next message, and its length in bytes.
+    /// Returns the type and the length in bytes of the next message, without consuming it.
     pub(super) async fn head(&mut self) -> io::Result<(u8, usize)> {
         loop {
             match self.heard.first_chunk::<HEAD_BYTES>() {
@@ -61,7 +66,7 @@ impl Link {
         }
     }
 
-    /// All of the next message.
+    /// Reads the next message, including its header.
     pub(super) async fn message(&mut self) -> io::Result<BytesMut> {
         let (_, bytes) = self.head().await?;
         while self.heard.len() < bytes {
@@ -70,13 +75,15 @@ impl Link {
         }
         let message = self.heard.split_to(bytes);
         if bytes > LONG_BYTES {
-            // What is behind it would keep its memory.
+            // Copy the remaining bytes, which would otherwise keep the long message's allocation
+            // alive.
             self.heard = BytesMut::from(&self.heard[..]);
         }
         Ok(message)
     }
 
-    /// Lets the next message pass without keeping it, and returns the first byte of its body. Whoever gives this up must not read on.
+    /// Discards the next message and returns the first byte of its body. Not cancel-safe: do not
+    /// read again after dropping this future.
     pub(super) async fn skip(&mut self) -> io::Result<Option<u8>> {
         let (_, mut left) = self.head().await?;
         while self.heard.len() < left.min(HEAD_BYTES + 1) {
@@ -91,7 +98,7 @@ impl Link {
         Ok(first)
     }
 
-    /// The type and the content of the next message.
+    /// Reads the next message and returns its type and body.
     pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
         let mut message = self.message().await?;
         let kind = message[0];
@@ -105,14 +112,15 @@ impl Link {
         }
     }
 
-    /// A message of this type, which the library has no shape for that could be filled in place.
+    /// Queues a message from its type and raw body, for messages that pgwire cannot build in place.
     pub(super) fn say_bytes(&mut self, kind: u8, body: &[u8]) {
         self.unsent.put_u8(kind);
         self.unsent.put_u32((body.len() + size_of::<u32>()) as u32);
         self.unsent.put_slice(body);
     }
 
-    /// Sends what was said, where that is much: however long an answer is, it takes no memory.
+    /// Flushes the output if the buffer is full, so that memory use does not grow with the size of
+    /// a result.
     pub(super) async fn drain(&mut self) -> io::Result<()> {
         if self.unsent.len() >= BUFFER_BYTES { self.flush().await } else { Ok(()) }
     }
@@ -125,7 +133,7 @@ impl Link {
         Ok(())
     }
 
-    /// Says no more, and returns when the other side has closed it too.
+    /// Shuts down writing, and waits until the peer has closed its side too.
     pub(super) async fn close(self) -> io::Result<()> {
         let Self { mut stream, .. } = self;
         stream.shutdown().await?;

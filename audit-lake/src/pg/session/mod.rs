@@ -1,8 +1,12 @@
-//! One auditor's SQL session, behind a Unix socket. Who it is for was proven before: nothing here asks, and nothing
-//! that happens here reaches the process that takes records in, unless the lake was told to run both together.
+//! An auditor's SQL session, served on a Unix socket.
 //!
-//! A session has the protocol, its settings and the texts of its statements. Its queries are planned and run by a [runner](crate::runners):
-//! [`answer`] is this side of that, [`runner`] the other, and [`talk`] what they say.
+//! The user has already been authenticated, so nothing here checks credentials. Nothing that
+//! happens here affects the ingestion process, unless the lake is configured to run both in one
+//! process.
+//!
+//! A session holds the protocol state, its settings and the SQL of its statements. A
+//! [runner](crate::runners) plans and executes its queries. [`answer`] is the session's side of
+//! that exchange, [`runner`] is the runner's side, and [`talk`] defines the messages.
 
 mod answer;
 mod client;
@@ -53,9 +57,9 @@ pub(crate) use answer::Venue;
 pub(crate) use runner::Runner;
 pub use running::STATEMENT_MAX;
 
-/// The longest request to cancel, in bytes.
+/// The maximum size of a cancel request, in bytes.
 const CANCEL_BYTES_MAX: usize = 512;
-/// The key for it, in bytes: in the protocol's first version, and in later ones.
+/// The size of the cancel key in bytes, as (protocol 3.0, later versions).
 const KEY_BYTES: (usize, usize) = (4, 32);
 
 /// Serves sessions that share their runners.
@@ -64,11 +68,11 @@ pub(crate) struct SqlSessions {
     venue: Venue,
     people: Arc<People>,
     running: Arc<ConnectionManager>,
-    /// That of the next session.
+    /// The number to assign to the next session.
     number: Arc<AtomicI32>,
 }
 
-/// One of them.
+/// The state of one SQL session.
 struct Session {
     client: Client,
     auditor: Auditor,
@@ -76,11 +80,11 @@ struct Session {
     asker: Asker,
     cancel: Arc<ConnectionHandle>,
     settings: Settings,
-    /// What the client has been told of them.
+    /// The setting values last reported to the client.
     reported: HashMap<&'static str, String>,
     transaction: Option<Transaction>,
     statements: HashMap<String, Arc<Prepared>>,
-    /// Cursors are among them.
+    /// The open portals, including cursors.
     portals: HashMap<String, Portal>,
 }
 
@@ -90,13 +94,13 @@ impl SqlSessions {
         Self { venue, people, running, number: Arc::new(AtomicI32::new(1)) }
     }
 
-    /// Serves one connection until it ends: a session, or a request to cancel what another one runs.
+    /// Serves one connection until it ends. It carries either a session or a cancel request.
     pub(crate) async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
         let auditor = Auditor::read(&mut stream).await?;
         if auditor.is_nobody() {
             return self.cancel(stream).await;
         }
-        // Where whoever asked has gone, what still runs is for nobody.
+        // Cancel any running work when the client disconnects.
         let (same, gone) = (Twin::of(&stream)?, CancellationToken::new());
         let tell = gone.clone().drop_guard();
         let _watch = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -155,7 +159,8 @@ impl SqlSessions {
         .await
     }
 
-    /// Cancels what another session runs. The packet was looked at where the connection came in.
+    /// Cancels the statement that another session is running. The packet was validated where the
+    /// connection was accepted.
     async fn cancel(&self, mut stream: UnixStream) -> io::Result<()> {
         let length = stream.read_u32().await? as usize;
         let mut packet = vec![0; length.saturating_sub(size_of::<u32>()).min(CANCEL_BYTES_MAX)];

@@ -1,4 +1,4 @@
-//! Statements on their way: prepared, bound to their values, and run.
+//! Prepared statements and portals: preparing, binding and executing statements.
 
 use std::sync::Arc;
 
@@ -24,20 +24,20 @@ use crate::dialect::values::{Kind, Zone};
 use crate::dialect::{self, Change, Scene, now};
 use crate::pg::asked::Asked;
 
-/// How many bytes a list of short names takes for each of its text.
+/// The memory that a parsed list of short names takes per byte of its SQL.
 const LIST_BYTES_EACH: usize = 16;
 
-/// A statement that was read.
+/// A parsed statement.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub(super) text: String,
     pub(super) command: Command,
     pub(super) parameters: Vec<Kind>,
-    /// Their types as the client knows them.
+    /// The parameter type OIDs, as the client knows them.
     pub(super) oids: Vec<u32>,
-    /// Those of its answer, where it is a query that has one.
+    /// The result columns, if the statement is a query that returns rows.
     pub(super) columns: Option<Vec<Column>>,
-    /// Where it stays beyond its message.
+    /// The memory reservation, if the statement outlives its message.
     pub(super) kept: Option<Kept>,
 }
 
@@ -46,7 +46,7 @@ impl Prepared {
         Self { text, command, parameters: Vec::new(), oids: Vec::new(), columns: None, kept: None }
     }
 
-    /// About how many bytes it has.
+    /// Returns the approximate size in bytes.
     pub(super) fn bytes(&self) -> usize {
         let has_lists = matches!(
             self.command,
@@ -59,33 +59,33 @@ impl Prepared {
     }
 }
 
-/// One with its values.
+/// A statement bound to its parameter values.
 pub(super) struct Portal {
     statement: Arc<Prepared>,
-    /// As it is recorded.
+    /// The statement as it is reported for auditing.
     asked: Asked,
     pub(super) formats: Formats,
-    /// Those of a query.
+    /// The result rows, if the statement is a query.
     rows: Option<Answer>,
     changes: Vec<Change>,
     life: Life,
-    /// Once it stays beyond its message.
+    /// The memory reservation, if the portal outlives its message.
     kept: Option<Kept>,
 }
 
-/// How long a portal stays.
+/// The lifetime of a portal.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Life {
     Bound,
-    /// It was declared, and stays as long as its transaction.
+    /// A declared cursor, which lasts until its transaction ends.
     Cursor,
-    /// And longer, if that is committed.
+    /// A `WITH HOLD` cursor, which outlives its transaction if that commits.
     ToBeHeld,
     Held,
 }
 
 impl Portal {
-    /// Its transaction ends.
+    /// Handles the end of the transaction. Returns true if the portal survives it.
     pub(super) fn outlives(&mut self, commits: bool) -> bool {
         if self.life == Life::ToBeHeld && commits {
             self.life = Life::Held;
@@ -99,7 +99,7 @@ pub(super) fn no_portal(name: &str) -> DataFusionError {
 }
 
 impl Session {
-    /// `None`: it is no query.
+    /// Plans a statement. Returns `None` if it is not a query.
     async fn plan(
         &mut self,
         statement: &Prepared,
@@ -131,14 +131,14 @@ impl Session {
         Answer::plan(&self.asker, question).await.map(Some)
     }
 
-    /// Finds the types of its parameters, where the client has not said them, and of its columns.
+    /// Infers the parameter types that the client left unspecified, and the result column types.
     pub(super) async fn prepare(&mut self, statement: &mut Prepared) -> Result<()> {
         loop {
             let planned = self.plan(statement, (&[], &Formats::default()), Sees::Newest).await?;
             let planned = planned.map(|(_, outline)| outline);
             let found =
                 planned.as_ref().map_or(&statement.parameters, |planned| &planned.parameters);
-            // What nothing says a type for is a text.
+            // A parameter whose type cannot be inferred is `text`.
             let found: Vec<Kind> = found
                 .iter()
                 .map(|kind| if *kind == Kind::Unknown { Kind::Text } else { kind.clone() })
@@ -159,7 +159,8 @@ impl Session {
         }
     }
 
-    /// A query is planned anew with its values: they are constants like any other.
+    /// Binds a statement. A query is planned again, with its parameter values as ordinary
+    /// constants.
     pub(super) async fn portal(
         &mut self,
         statement: Arc<Prepared>,
@@ -202,7 +203,7 @@ impl Session {
                 .all(|((_, said), (_, kind))| said.wire() == kind.wire())
         }) {
             return Err(dialect::fault::unsupported(
-                "a statement whose columns have other types with these values; write a cast",
+                "a statement whose result column types change with these parameter values; write a cast",
             ));
         }
         if planned.moment.is_some() {
@@ -213,7 +214,8 @@ impl Session {
         Ok(portal)
     }
 
-    /// Counts a prepared statement or a portal. There is one of each without a name, and a short one is free: drivers say `CLOSE ALL` by them.
+    /// Charges a prepared statement or portal to the person's memory quota. A short unnamed one is
+    /// free: there is only one of each, and drivers need them to send `CLOSE ALL`.
     pub(super) fn count(&self, name: &str, bytes: usize) -> Result<Kept> {
         let free = if name.is_empty() { LONG_BYTES } else { 0 };
         self.asker.turns.keep((name.len() + bytes).saturating_sub(free))
@@ -233,7 +235,7 @@ impl Session {
                 .map(|(name, portal)| name.len() + portal.asked.bytes())
                 .chain([name.len()]),
         )?;
-        // Its statement stays with it, also where another has taken that name.
+        // The portal keeps its statement alive, even if another statement takes over the name.
         let bytes = size_of::<Portal>()
             + portal.statement.bytes()
             + portal.asked.bytes()
@@ -243,7 +245,7 @@ impl Session {
         Ok(())
     }
 
-    /// The cursor that a command gives rows of.
+    /// Returns the cursor that a `FETCH` command reads.
     fn fetched(&self, command: &Command) -> Result<Option<&Portal>> {
         let Command::Fetch { cursor, is_move: false, .. } = command else { return Ok(None) };
         self.portals
@@ -260,12 +262,13 @@ impl Session {
             .map(|rows| rows.columns.clone()))
     }
 
-    /// In the simple protocol a cursor says itself whether its values are binary.
+    /// Returns the formats of the cursor that a `FETCH` reads. In the simple query protocol, the
+    /// cursor determines whether values are binary.
     pub(super) fn cursor_formats(&self, portal: &Portal) -> Option<Formats> {
         self.fetched(&portal.statement.command).ok().flatten().map(|cursor| cursor.formats.clone())
     }
 
-    /// Those of its answer; `None`: it has no rows.
+    /// Returns a portal's result columns, or `None` if it returns no rows.
     pub(super) fn columns(&self, portal: &Portal) -> Result<Option<Vec<Column>>> {
         match (&portal.statement.command, portal.life) {
             (Command::Query(Purpose::Copy(_) | Purpose::Declare { .. }), Life::Bound) => Ok(None),
@@ -274,7 +277,7 @@ impl Session {
         }
     }
 
-    /// Sends so many rows; returns how many there were.
+    /// Sends up to `most` rows and returns their number.
     async fn send(&mut self, portal: &mut Portal, most: Option<u64>, shape: Shape) -> Result<u64> {
         self.client.questions.begin(portal.asked.clone());
         std::mem::take(&mut portal.changes)
@@ -284,7 +287,7 @@ impl Session {
         rows.fetch(Fetch { most, shape, zone: self.settings.zone() }, &mut self.client).await
     }
 
-    /// Runs it, up to so many rows.
+    /// Executes a portal, returning at most `most` rows.
     pub(super) async fn execute(&mut self, portal: &mut Portal, most: Option<u64>) -> Result<()> {
         let (statement, formats) = (Arc::clone(&portal.statement), portal.formats.clone());
         self.admit(&statement.command)?;
@@ -343,7 +346,7 @@ impl Session {
         if !is_held && !self.transaction().is_of_several {
             self.transaction().needed_for("DECLARE CURSOR")?;
         }
-        // This says what is asked; the first FETCH only begins to answer it.
+        // Report the query now: DECLARE states it, and the first FETCH only starts to execute it.
         self.client.questions.begin(portal.asked.clone());
         self.client.questions.reads_the_lake();
         let (statement, asked, life) = (
@@ -366,7 +369,7 @@ impl Session {
         )
     }
 
-    /// Does what changes the session alone; returns the word that answers it.
+    /// Executes a command that changes only the session. Returns its command tag.
     fn change<'c>(&mut self, command: &'c Command) -> Result<&'c str> {
         match command {
             Command::Close(None) => self.portals.clear(),

@@ -1,4 +1,4 @@
-//! What a session does with each message of its client.
+//! A session's message loop, for the simple and extended query protocols.
 
 use std::io;
 use std::sync::Arc;
@@ -33,13 +33,13 @@ use crate::dialect::fault::{Fault, fault, quoted, unsupported};
 use crate::dialect::now;
 use crate::dialect::values::Kind;
 
-/// How long the error of a statement that was ended waits for the end of its work.
+/// How long the error for a cancelled statement is delayed while its work stops.
 const ENDING_MAX: Duration = Duration::from_millis(800);
 
 impl Session {
     pub(super) async fn serve(mut self) -> io::Result<()> {
         self.ready();
-        // After an error in the extended protocol, nothing is heard before `Sync`.
+        // After an error in the extended protocol, messages are discarded until `Sync`.
         let mut is_skipping = false;
         while let Some(next) = self.next(is_skipping).await? {
             match next {
@@ -75,7 +75,7 @@ impl Session {
         Ok(())
     }
 
-    /// `None`: the client has gone.
+    /// Reads the next message. Returns `None` if the client has disconnected.
     async fn next(&mut self, is_skipping: bool) -> io::Result<Option<Next>> {
         let (cancel, given, gone) = (&self.cancel, self.settings.timeout(), &self.asker.gone);
         let end = end_of_statement(cancel, given, gone.clone()).flatten();
@@ -83,12 +83,12 @@ impl Session {
         gone.run_until_cancelled(next).await.unwrap_or(Ok(None))
     }
 
-    /// That of the statement that begins now.
+    /// Returns the current transaction, starting an implicit one if there is none.
     pub(super) fn transaction(&mut self) -> &mut Transaction {
         self.transaction.get_or_insert_with(|| Transaction::new(&self.settings, now()))
     }
 
-    /// Cursors end with it, but for those that are held.
+    /// Ends the transaction and closes all portals except held cursors.
     pub(super) fn end_transaction(&mut self, commits: bool) {
         match self.transaction.take() {
             Some(ended) if !commits => self.settings = ended.before,
@@ -97,7 +97,8 @@ impl Session {
         self.portals.retain(|_, portal| portal.outlives(commits));
     }
 
-    /// Says an error, if it is one; returns whether it is none.
+    /// Sends the error in `done`, if any, and fails the transaction. Returns true if there was no
+    /// error.
     fn settle(&mut self, done: Result<()>) -> bool {
         let Err(error) = done else { return true };
         self.client.refuse("ERROR", Fault::of(&error));
@@ -127,7 +128,7 @@ impl Session {
         self.client.say(&Said::ReadyForQuery(ReadyForQuery::new(status)));
     }
 
-    /// Refuses what is not heard now.
+    /// Refuses a command that is not allowed because the transaction has failed.
     pub(super) fn admit(&mut self, command: &Command) -> Result<()> {
         if self.transaction().status == TransactionStatus::Error && !command.ends_failure() {
             return Err(fault(
@@ -138,7 +139,7 @@ impl Session {
         Ok(())
     }
 
-    /// Does some work, unless it has to end first.
+    /// Runs `work` until it completes, is cancelled or times out.
     async fn bounded<T>(
         &mut self,
         work: impl for<'s> FnOnce(&'s mut Self) -> BoxFuture<'s, Result<T>>,
@@ -155,22 +156,23 @@ impl Session {
             ended = end => ended,
             done = survive(run) => return done,
         };
-        // What cursors still had to do is done for nobody.
+        // Stop the remaining work of all cursors, because nobody will read it.
         self.portals.clear();
-        // As in PostgreSQL, the work is over when the client is told; the next statement would be lost with a runner that has to be killed.
+        // As in PostgreSQL, stop the work before the client is told. Otherwise the next statement
+        // would be lost if the runner has to be killed.
         self.asker.ending.close();
         let _slow_machine = tokio::time::timeout(ENDING_MAX, self.asker.ending.wait()).await;
         self.asker.ending.reopen();
         Err(ended)
     }
 
-    /// All statements of a text are read before the first runs.
+    /// Handles a simple `Query` message. All its statements are parsed before the first one runs.
     async fn text(&mut self, text: String) -> Result<()> {
         self.statements.remove("");
         self.portals.remove("");
         let read = self.bounded(|session| async move { session.asker.read(&text).await }.boxed());
         let statements: Vec<_> = read.await?.into_iter().map(Prepared::new).collect();
-        // Who has kept too much can still say so short a thing as `CLOSE ALL`.
+        // Short statements are free, so that a person over their quota can still send `CLOSE ALL`.
         let bytes = statements.iter().map(Prepared::bytes).sum::<usize>();
         let _kept = self.asker.turns.keep(bytes.saturating_sub(LONG_BYTES))?;
         if statements.len() > 1 {
@@ -202,7 +204,7 @@ impl Session {
             Heard::Describe(describe) => self.describe(describe)?,
             Heard::Execute(execute) => {
                 let name = execute.name.unwrap_or_default();
-                // One that fails, or is ended, does not come back.
+                // A portal that fails or is cancelled is not put back.
                 let mut portal = self.portals.remove(&name).ok_or_else(|| no_portal(&name))?;
                 self.execute(
                     &mut portal,
@@ -222,7 +224,7 @@ impl Session {
             _ => {
                 return Err(fault(
                     PROTOCOL_VIOLATION,
-                    "this message has no place in a session that only reads",
+                    "this message type is not allowed in a read-only session",
                 ));
             }
         }
@@ -231,7 +233,7 @@ impl Session {
 
     async fn parse(&mut self, parse: Parse) -> Result<()> {
         let name = parse.name.unwrap_or_default();
-        // Whatever becomes of this one, the earlier must not run in its place.
+        // Even if this Parse fails, the previous unnamed statement must not run in its place.
         if name.is_empty() {
             self.statements.remove("");
         }
@@ -301,7 +303,7 @@ impl Session {
         if self.columns(&portal)?.is_some_and(|columns| !portal.formats.fit(columns.len())) {
             return Err(fault(
                 PROTOCOL_VIOLATION,
-                "bind message has another number of result formats than the query has columns",
+                "the number of result formats in the bind message does not match the number of result columns",
             ));
         }
         self.keep(name, portal)?;

@@ -1,5 +1,8 @@
-//! From a text to its statements. The parser may take hours and gigabytes over a short query, so that is a runner's work like planning, and
-//! no tree is ever in the process of sessions. That reads what is short and no query by itself: it needs no runner to roll back.
+//! Parses a query string into statements.
+//!
+//! The parser can take hours and gigabytes on a short query, so queries are parsed in a runner, as
+//! they are planned there. The session process never holds a syntax tree. It parses only short
+//! commands that contain no query, so that a rollback needs no runner.
 
 use datafusion::error::Result;
 use datafusion::sql::sqlparser::ast::Query;
@@ -11,12 +14,12 @@ use super::limits;
 use crate::dialect::fault::fault;
 use crate::dialect::tokens::{self, Piece};
 
-/// The longest text that a session reads itself, in bytes.
+/// The maximum length of a query string that a session parses itself, in bytes.
 const SHORT_BYTES_MAX: usize = 4 * 1024;
-/// How many statements a text may have.
+/// The maximum number of statements in a query string.
 const STATEMENTS_MAX: usize = 4_096;
 
-/// One statement of a text.
+/// One statement of a query string.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Read {
     pub(super) text: String,
@@ -30,7 +33,7 @@ fn of(text: &str, pieces: Vec<Piece<'_>>) -> Result<Vec<Read>> {
     if pieces.len() > STATEMENTS_MAX {
         return Err(fault(
             TOO_LARGE,
-            format!("a text may have {STATEMENTS_MAX} statements; send them in parts"),
+            format!("a query string may have at most {STATEMENTS_MAX} statements; send them in smaller batches"),
         ));
     }
     let read = |piece: Piece<'_>| {
@@ -43,7 +46,7 @@ fn pieces(text: &str) -> Result<Vec<Piece<'_>>> {
     limits::check(text).and_then(|()| tokens::pieces(text))
 }
 
-/// For a session; `None`: a runner has to read it.
+/// Parses a query string in the session process. Returns `None` if a runner must parse it.
 pub(super) fn plain(text: &str) -> Result<Option<Vec<Read>>> {
     limits::check_length(text)?;
     if text.len() > SHORT_BYTES_MAX {
@@ -57,12 +60,12 @@ pub(super) fn plain(text: &str) -> Result<Option<Vec<Read>>> {
         .transpose()
 }
 
-/// For a runner: the statements of a text; an empty one where it has none.
+/// Parses a query string in a runner. Returns one empty statement if it has none.
 pub(super) fn statements(text: &str) -> Result<Vec<Read>> {
     of(text, pieces(text)?)
 }
 
-/// For a runner: one of them again, with its query.
+/// Parses a single statement again in a runner, and returns it with its query.
 pub(super) fn query(text: &str) -> Result<Option<(Command, Box<Query>)>> {
     let Ok([piece]) = <[_; 1]>::try_from(tokens::pieces(text)?) else { return Ok(None) };
     let (command, query) = Command::read(piece.tokens)?;

@@ -1,4 +1,5 @@
-//! The answer of a query, row by row. The engine begins when the first is wanted, so a cursor that is never asked costs nothing.
+//! A query's result, read row by row. Execution starts when the first row is requested, so a cursor
+//! that is never fetched costs nothing.
 
 use std::sync::Arc;
 
@@ -24,24 +25,27 @@ use crate::dialect::unmarked;
 use crate::dialect::values::{Kind, Reader, Value, Zone, binary, text};
 use crate::join_sides::{self, Weighed};
 
-/// What wants the memory where a join does not fit, in the words of the engine: any, and one that could sort in its place.
+/// Substrings of DataFusion's out-of-memory errors. `JOIN` matches any join, and `JOIN_ON_KEYS` a
+/// hash join, which could be replaced by a sort-merge join.
 const JOIN: &str = "Join";
 const JOIN_ON_KEYS: &str = "HashJoinInput";
-/// A join that sorts works on about so many bytes at once: of each sorted run that much is in memory.
+/// The approximate batch size for a sort-merge join, in bytes. That much of each sorted run is in
+/// memory.
 const SORTED_BYTES_AT_ONCE: usize = 256 * 1024;
-/// And on so many rows where those are long.
+/// The batch size for a sort-merge join if rows are long, in rows.
 const SORTED_ROWS_AT_ONCE: usize = 64;
 
-/// The longest row, in bytes: the engine has a value once that stands in many columns, a message has it for each.
+/// The maximum size of a row, in bytes. DataFusion stores a value once even if it appears in many
+/// columns, but a message repeats it for each.
 const ROW_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// How many bytes a [`Column`] takes at most.
+/// The maximum size of a [`Column`], in bytes.
 pub(super) const COLUMN_BYTES: usize = 128;
 
-/// Its name and its type.
+/// The name and type of a result column.
 pub(super) type Column = (String, Kind);
 
-/// Which values are binary, as a client says it: nothing, one number for all, or one for each.
+/// A client's format codes: none for all text, one for all values, or one per value.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Formats(pub(super) Vec<i16>);
 
@@ -64,15 +68,16 @@ enum Source {
 pub(super) struct Rows {
     pub(super) columns: Vec<Column>,
     source: Source,
-    /// The rows that the engine gave last, and those of them that are left.
+    /// The current batch, and the range of its rows that have not been read.
     batch: (Vec<Reader>, std::ops::Range<usize>),
-    /// What they take while nobody asks for them, and how many bytes that is.
+    /// The reservation that holds the batch's memory between fetches, and the batch's size in
+    /// bytes.
     parked: (MemoryReservation, usize),
-    /// That of the session when the last were asked for.
+    /// The session's time zone at the latest fetch.
     zone: Zone,
 }
 
-/// What `EXPLAIN` says, with the statement's own names.
+/// Removes internal name suffixes from `EXPLAIN` output.
 fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
     let plain = |column: &ArrayRef| match column.as_string_opt::<i32>() {
         Some(texts) => Arc::new(texts.iter().map(|it| it.map(unmarked)).collect::<StringArray>()),
@@ -81,10 +86,10 @@ fn readable(plans: &RecordBatch) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new(plans.schema(), plans.columns().iter().map(plain).collect())?)
 }
 
-/// The first rows of an answer, and the others.
+/// The first batch of a result, and the stream of the remaining ones.
 type Begun = (Option<RecordBatch>, SendableRecordBatchStream);
 
-/// Runs a plan up to its first rows; as the engine likes, where it is not `planned` yet.
+/// Runs a plan up to its first batch. If `planned` is `None`, DataFusion creates the physical plan.
 fn begun<'p>(
     plan: &'p LogicalPlan,
     planned: Option<Arc<dyn ExecutionPlan>>,
@@ -96,7 +101,7 @@ fn begun<'p>(
             Some(planned) => planned,
             None => state.create_physical_plan(plan).await?,
         };
-        // That it reads the lake is sent now, where it does.
+        // If the query reads the lake, send that notice now.
         caller.link().flush().await?;
         let mut rest = execute_stream(planned, state.task_ctx())?;
         if matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_)) {
@@ -121,7 +126,8 @@ impl Rows {
         }
     }
 
-    /// The place of the next row; `None`: there is no more. After an error there is none either.
+    /// Advances to the next row and returns its index in the batch. Returns `None` at the end, and
+    /// after an error.
     pub(super) async fn next(&mut self, zone: Zone, caller: &mut Caller) -> Result<Option<usize>> {
         self.zone = zone;
         loop {
@@ -147,30 +153,31 @@ impl Rows {
             );
             (self.source, self.parked.1) =
                 (Source::Running(rest), get_record_batch_memory_size(&batch));
-            // An answer that is there at once would never let a request to cancel be heard.
+            // Yield, or a result that is always ready could never be cancelled.
             tokio::task::yield_now().await;
         }
     }
 
-    /// No more are asked for now. A session may keep many like this, so they count in its share.
+    /// Charges the current batch to the user's memory share between fetches, because a session may
+    /// keep many cursors open.
     pub(super) fn park(&mut self) -> Result<()> {
         self.parked.0.try_resize(self.parked.1)
     }
 
-    /// Those of a row that [`Self::next`] has just named, each with its type.
+    /// Returns the values and types of the row that [`Self::next`] has just returned.
     fn values(&self, row: usize) -> impl Iterator<Item = Result<(Value<'_>, &Kind)>> {
         let mut bytes = 0;
         self.batch.0.iter().zip(&self.columns).map(move |(column, (_, kind))| {
             let value = column.get(row)?;
             bytes += value.items().iter().chain([&value]).map(|part| 1 + part.bytes().len()).sum::<usize>();
             if bytes > ROW_BYTES_MAX {
-                return Err(fault(TOO_LARGE, format!("a row may have {ROW_BYTES_MAX} bytes; ask for fewer columns, or for shorter ones")));
+                return Err(fault(TOO_LARGE, format!("a row may have at most {ROW_BYTES_MAX} bytes; select fewer or shorter columns")));
             }
             Ok((value, kind))
         })
     }
 
-    /// As a `DataRow` has it, and `COPY` in its binary format.
+    /// Writes a row in the layout of `DataRow`, which binary `COPY` also uses.
     pub(super) fn write(&self, row: usize, formats: &Formats, out: &mut BytesMut) -> Result<()> {
         out.put_u16(self.columns.len() as u16);
         self.values(row).enumerate().try_for_each(|(at, value)| {
@@ -184,7 +191,7 @@ impl Rows {
         })
     }
 
-    /// `None` is NULL.
+    /// Returns a row's values in text format. `None` is NULL.
     pub(super) fn texts(&self, row: usize) -> Result<Vec<Option<String>>> {
         let written = |(value, kind): (Value<'_>, _)| {
             (!value.is_null())
@@ -201,8 +208,11 @@ fn lacks_memory(answer: &Result<Begun>, wanted_by: &str) -> bool {
     })
 }
 
-/// The engine's quick joins keep one side in memory and fail where it is too large, before their first row. A statement that failed so runs again
-/// with the sides that are in fact the smaller ones, and then with joins that sort both sides, which go on with the disk.
+/// Runs a plan up to its first batch, retrying if a join runs out of memory.
+///
+/// DataFusion's fast joins keep one side in memory and fail before their first row if it is too
+/// large. The first retry builds on the sides that are actually smaller. Later retries use
+/// sort-merge joins, which can spill to disk.
 async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut Caller) -> Result<Begun> {
     let mut answer = begun(&plan, None, &state, caller).await;
     if !lacks_memory(&answer, JOIN) {
@@ -215,7 +225,7 @@ async fn first(plan: LogicalPlan, mut state: SessionState, caller: &mut Caller) 
         answer = begun(&plan, weighed, &state, caller).await;
     }
     let can_sort = can_sort || lacks_memory(&answer, JOIN_ON_KEYS);
-    // Rows that were not weighed may be longer.
+    // Fall back to small batches, because rows that were not measured may be longer.
     let many = Some(SORTED_BYTES_AT_ONCE / row_bytes).filter(|rows| *rows > SORTED_ROWS_AT_ONCE);
     for rows in many.into_iter().chain([SORTED_ROWS_AT_ONCE]) {
         if can_sort && lacks_memory(&answer, "") {

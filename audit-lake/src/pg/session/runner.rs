@@ -1,4 +1,4 @@
-//! A runner's side of a query: plans it, and sends its rows when they are asked for.
+//! The runner's side of a query: plans it and sends its rows on request.
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,26 +32,29 @@ use crate::sql::SqlEngine;
 use crate::visible::Snapshot;
 use crate::work::Work;
 
-/// As many as PostgreSQL's answers may have.
+/// The maximum number of result columns, as in PostgreSQL.
 const COLUMNS_MAX: usize = 1_664;
-/// The type of a `DataRow`.
+/// The type byte of `DataRow`.
 const ROW: u8 = b'D';
-/// How long the engine works ahead for a cursor that is not asked: no time is set to that, and it has nobody's turn.
+/// How long DataFusion works ahead for an idle cursor before it is paused. No timeout applies to
+/// that work, and it holds no statement slot.
 const AHEAD_MAX: Duration = Duration::from_millis(500);
-/// For how many auditors the catalog is kept: making one takes longer than most statements, and some megabytes.
+/// The number of auditors whose catalog is cached. Building one takes longer than most statements,
+/// and several megabytes.
 const KNOWN_MAX: usize = 8;
 
-/// Answers the queries of sessions.
+/// Executes queries for sessions.
 #[derive(Debug, Clone)]
 pub(crate) struct Runner {
     engine: SqlEngine,
-    /// Where the engine works.
+    /// The runtime on which DataFusion runs.
     threads: Handle,
-    /// What the queries of those begin as who asked last; the very last is the first.
+    /// The cached initial session state of recent auditors, most recent first.
     known: Arc<Mutex<VecDeque<(Auditor, SessionState)>>>,
 }
 
-/// The way back to the session. Whatever is said goes through here, and so behind the word that the lake is read.
+/// The connection back to the session. All output passes through here, so the notice that the lake
+/// is read always comes first.
 pub(super) struct Caller {
     link: Link,
     asking: Arc<Asking>,
@@ -67,13 +70,15 @@ impl Caller {
 }
 
 impl Runner {
-    /// Its queries run on the threads of this runtime.
+    /// Creates a runner whose queries run on the current runtime.
     pub(crate) fn new(engine: SqlEngine) -> Self {
         Self { engine, threads: Handle::current(), known: Arc::default() }
     }
 
-    /// Serves one query until its session closes the connection, and closes this side when nothing of its work runs. Should be called on a
-    /// runtime that no query can keep busy.
+    /// Serves one query until the session closes the connection, and closes this side once all the
+    /// query's work has stopped.
+    ///
+    /// Call this on a runtime that queries cannot keep busy.
     pub(crate) async fn serve(self, stream: UnixStream) -> io::Result<()> {
         let (same, stop, work) = (Twin::of(&stream)?, Stop::default(), Work::new());
         let (threads, caller) =
@@ -82,7 +87,7 @@ impl Runner {
         let answer = AbortOnDropHandle::new(threads.spawn(answer));
         tokio::select! {
             () = same.closed() => {}
-            // That has no other end than the connection's.
+            // The task ends only when the connection does.
             _closed = answer => {}
         }
         stop.set();
@@ -142,7 +147,7 @@ impl Runner {
     ) -> Result<(Outline, Rows)> {
         let Question { auditor, text, scene, parameters, rows_at_once, sees } = question;
         let Some((Command::Query(purpose), query)) = reading::query(&text)? else {
-            return Err(fault(INTERNAL, "a runner was given what is no query"));
+            return Err(fault(INTERNAL, "a runner received a statement that is not a query"));
         };
         let following =
             matches!(purpose, Purpose::Answer).then(|| asked::following(&query)).flatten();
@@ -155,7 +160,7 @@ impl Runner {
         let parameters = parameters.collect::<Result<_>>()?;
         let mut planned = dialect::plan(*query, state.clone(), scene, parameters).await?;
         if planned.plan.schema().fields().len() > COLUMNS_MAX {
-            return Err(fault(TOO_LARGE, format!("an answer may have {COLUMNS_MAX} columns")));
+            return Err(fault(TOO_LARGE, format!("a result may have at most {COLUMNS_MAX} columns")));
         }
         if let Purpose::Explain { verbose, analyze } = purpose {
             planned = planned.explained(verbose, analyze)?;
@@ -192,7 +197,7 @@ fn read(Given { kind, bytes, is_binary }: Given, scene: &Scene) -> Result<Parame
     Ok(Parameter { value: value.owned(), kind })
 }
 
-/// Returns how many rows there were.
+/// Sends the requested rows and returns their number.
 async fn send(rows: &mut Rows, fetch: Fetch, caller: &mut Caller) -> Result<u64> {
     let Fetch { most, shape, zone } = fetch;
     if let Shape::Copy(style) = &shape {

@@ -1,5 +1,6 @@
-//! What ends a statement before its last row: a request to cancel, the time that its client gives it, and the lake's own
-//! bound of time. Whoever runs it drops it then, and with it all that the engine does for it.
+//! Ends a statement early: on a cancel request, on the client's `statement_timeout`, or at the
+//! lake's own time limit. The caller then drops the statement, which stops all DataFusion work for
+//! it.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -12,12 +13,13 @@ use tokio_util::sync::CancellationToken;
 use crate::dialect::fault::{ENDED, INTERNAL, fault};
 use crate::table::MERGED_KEPT;
 
-/// How long one statement may run, with the time that its client takes to read the answer.
+/// The time limit for one statement, including the time that the client takes to read the result.
 pub const STATEMENT_MAX: Duration = Duration::from_secs(480);
-// The files that it reads are there until it ends, whatever is merged meanwhile.
+// The files that a statement reads must outlive it, even if they are compacted in the meantime.
 const _: () = assert!(STATEMENT_MAX.as_millis() < MERGED_KEPT.0 as u128);
 
-/// A statement begins now, which its client gives so much time. What comes back returns when it has to end, with what its client is told.
+/// Starts a statement with the client's timeout `given`. The returned future completes with the
+/// error for the client when the statement must end.
 pub(super) async fn end_of_statement(
     cancel: &ConnectionHandle,
     given: Option<Duration>,
@@ -27,18 +29,18 @@ pub(super) async fn end_of_statement(
         (given.filter(|given| *given < STATEMENT_MAX), cancel.start_query().await);
     async move {
         let cancelled = async {
-            // An error says only that nobody can ask any more.
+            // An error only means that no cancel request can arrive any more.
             if cancelled.await.is_err() {
                 std::future::pending::<()>().await;
             }
         };
         tokio::select! {
-            () = gone.cancelled() => ended("canceling statement: its client has gone".to_owned()),
+            () = gone.cancelled() => ended("canceling statement: the client has disconnected".to_owned()),
             () = cancelled => ended("canceling statement due to user request".to_owned()),
             () = tokio::time::sleep(given.unwrap_or(STATEMENT_MAX)) => ended(match given {
                 Some(_) => "canceling statement due to statement timeout".to_owned(),
                 None => format!(
-                    "canceling statement: it ran for {} seconds, the most that the lake gives one; ask for a shorter time, or in parts",
+                    "canceling statement: it reached the lake's time limit of {} seconds; query a shorter period, or split it into smaller statements",
                     STATEMENT_MAX.as_secs()
                 ),
             }),
@@ -46,11 +48,11 @@ pub(super) async fn end_of_statement(
     }
 }
 
-/// Runs a statement. Where the engine panics over it, which it does when some joins run out of memory, that is this statement's
-/// error, and its session goes on.
+/// Runs a statement and turns a panic into an error, so that the session continues. DataFusion
+/// panics when some joins run out of memory.
 pub(super) async fn survive<T>(run: impl Future<Output = Result<T>>) -> Result<T> {
     AssertUnwindSafe(run).catch_unwind().await.unwrap_or_else(|_| {
-        let text = "the engine gave up this statement; it may need more memory than there is, so ask for less at once";
+        let text = "the query engine aborted this statement, possibly because it ran out of memory; query less data at a time";
         Err(fault(INTERNAL, text))
     })
 }

@@ -1,4 +1,5 @@
-//! The settings of a session. They are a short list: none of the engine's is among them, since its limits are for all sessions.
+//! A session's settings. Only a short list is supported. DataFusion's own settings are excluded,
+//! because its limits apply to all sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,33 +13,35 @@ use crate::dialect::values::Zone;
 use crate::dialect::values::text::truth;
 use crate::dialect::values::time::HOUR;
 
-/// The levels of isolation. From the third on, all statements of a transaction see the lake as its first did.
+/// The isolation levels. With the last two, all statements of a transaction see the snapshot of its
+/// first.
 pub(super) const LEVELS: [&str; 4] =
     ["read uncommitted", "read committed", "repeatable read", "serializable"];
-/// The longest name or value, in bytes.
+/// The maximum length of a name or value, in bytes.
 const VALUE_BYTES_MAX: usize = 1_024;
-/// How many settings with a dot in their names a session may have.
+/// The maximum number of custom settings (names with a dot) in a session.
 const OWN_MAX: usize = 64;
-/// What a setting takes in a map beside its name and its value, in bytes.
+/// The overhead of a map entry in addition to its name and value, in bytes.
 const ENTRY_BYTES: usize = 128;
 /// PostgreSQL's units of time, in milliseconds.
 const UNITS: [(&str, f64); 7] =
     [("d", 864e5), ("h", 36e5), ("min", 6e4), ("s", 1e3), ("ms", 1.0), ("", 1.0), ("us", 1e-3)];
 
-/// Which values a setting takes.
+/// The values that a setting accepts.
 #[derive(Clone, Copy)]
 enum Rule {
     Fixed,
-    /// Its default alone, which may be said in these ways too: with another, answers would not be what it promises.
+    /// Only the default, or one of these spellings that are treated as the default. Results would
+    /// not honor any other value.
     Only(&'static [&'static str]),
     OneOf(&'static [&'static str]),
-    /// It changes nothing here.
+    /// Any value. The setting has no effect in the lake.
     Any,
     Zone,
     Time,
 }
 
-/// Each with its default, and whether clients are told of it.
+/// The supported settings, as (name, default, rule, is reported to clients).
 const ALL: [(&str, &str, Rule, bool); 34] = [
     ("application_name", "", Rule::Any, true),
     ("bytea_output", "hex", Rule::Only(&[]), false),
@@ -80,23 +83,24 @@ fn known(name: &str) -> Option<(&'static str, &'static str, Rule, bool)> {
     ALL.into_iter().find(|(its, ..)| its.eq_ignore_ascii_case(name))
 }
 
-/// A name as PostgreSQL writes it.
+/// Returns a setting's name in PostgreSQL's canonical spelling.
 pub(super) fn spelled(name: &str) -> &str {
     known(name).map_or(name, |(name, ..)| name)
 }
 
-/// Those that were set, each by its [`spelled`] name.
+/// The settings that were set, keyed by their [`spelled`] names.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settings {
-    /// With the connection: `RESET` goes back to these.
+    /// The values from the startup message, which `RESET` restores.
     first: BTreeMap<String, String>,
     session: BTreeMap<String, String>,
-    /// Until the transaction ends.
+    /// The values that last until the transaction ends.
     local: BTreeMap<String, String>,
 }
 
 impl Settings {
-    /// With what a client has said when it connected. What the lake does not have is left out: it is told those that hold.
+    /// Applies the client's startup parameters. Unsupported ones are ignored, because the client is
+    /// told the effective values. An invalid time zone or timeout is an error.
     pub(super) fn new(said: &BTreeMap<String, String>) -> Result<Self> {
         let options =
             said.get("options").map(|options| options.replace("-c ", "-c")).unwrap_or_default();
@@ -143,7 +147,7 @@ impl Settings {
             .collect()
     }
 
-    /// About how many bytes a copy takes, with the values that others hide.
+    /// Returns the approximate size of a copy in bytes, including shadowed values.
     pub(super) fn bytes(&self) -> usize {
         let Self { first, session, local } = self;
         let all = [first, session, local].into_iter().flatten();
@@ -151,7 +155,7 @@ impl Settings {
             + all.map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>()
     }
 
-    /// Those that clients are told of.
+    /// Returns the settings that are reported to clients with `ParameterStatus`.
     pub(super) fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
         ALL.into_iter()
             .filter(|(.., is_reported)| *is_reported)
@@ -166,7 +170,7 @@ impl Settings {
         milliseconds(self.get("statement_timeout")).filter(|ms| *ms > 0).map(Duration::from_millis)
     }
 
-    /// Whether the statements of a transaction see the lake at one moment.
+    /// Returns true if all statements of a transaction see the same snapshot.
     pub(super) fn is_repeatable(&self) -> bool {
         LEVELS[2..].contains(&self.get("transaction_isolation"))
     }
@@ -176,14 +180,14 @@ impl Settings {
         let (default, rule) = match known(&name) {
             Some((_, default, rule, _)) => (default, rule),
             None if name.starts_with("datafusion.") => {
-                return Err(fault(REFUSED, "the engine's settings are for all sessions, and stay"));
+                return Err(fault(REFUSED, "DataFusion settings apply to all sessions and cannot be changed"));
             }
             None if name.contains('.') => ("", Rule::Any),
             None => {
                 return Err(fault(
                     UNDEFINED_OBJECT,
                     format!(
-                        "unrecognized configuration parameter {}; SHOW ALL lists the lake's",
+                        "unrecognized configuration parameter {}; SHOW ALL lists the lake's parameters",
                         quoted(&name)
                     ),
                 ));
@@ -200,7 +204,7 @@ impl Settings {
             return Err(fault(
                 TOO_LARGE,
                 format!(
-                    "a session may have {OWN_MAX} settings of its own, and each {VALUE_BYTES_MAX} bytes"
+                    "a session may have at most {OWN_MAX} custom settings, and a name or value at most {VALUE_BYTES_MAX} bytes"
                 ),
             ));
         }
@@ -219,13 +223,13 @@ impl Settings {
         self.local.retain(|name, _| name == "transaction_isolation");
     }
 
-    /// A transaction has ended well.
+    /// Discards the transaction-local values after a commit.
     pub(super) fn commit(&mut self) {
         self.local.clear();
     }
 }
 
-/// A value as `SHOW` says it.
+/// Validates a value and returns it as `SHOW` prints it.
 fn checked(name: &str, value: &str, default: &str, rule: Rule) -> Result<String> {
     let invalid = |hint: &str| {
         fault(
@@ -248,7 +252,7 @@ fn checked(name: &str, value: &str, default: &str, rule: Rule) -> Result<String>
         {
             Ok(default.to_owned())
         }
-        Rule::Only(_) => Err(unsupported(format!("another {name} than {default}"))),
+        Rule::Only(_) => Err(unsupported(format!("{name} values other than {default}"))),
         Rule::OneOf(all) => all
             .iter()
             .copied()
@@ -269,7 +273,7 @@ fn checked(name: &str, value: &str, default: &str, rule: Rule) -> Result<String>
     }
 }
 
-/// A number says how many hours it is ahead of UTC.
+/// Normalizes a `TimeZone` value. A number is an offset in hours ahead of UTC.
 fn zone(said: &str) -> Option<String> {
     if let Ok(hours) = said.parse::<f64>() {
         let ahead = Some(hours)
@@ -289,7 +293,7 @@ fn zone(said: &str) -> Option<String> {
     })
 }
 
-/// In whole milliseconds, and one at least where it is any.
+/// Parses a duration into whole milliseconds. A non-zero duration gives at least 1.
 fn milliseconds(said: &str) -> Option<u64> {
     let number = said.trim().trim_end_matches(char::is_alphabetic);
     let (_, length) =

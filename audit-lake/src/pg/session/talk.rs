@@ -1,6 +1,9 @@
-//! What a session and a runner say to each other, on a connection for each query: a [`Request`], then any number of [`Fetch`], and a
-//! [`Reply`] to each. Rows come before it, as the client gets them. The session ends the query by closing its side; the runner closes
-//! the other when nothing of the query's work runs.
+//! The protocol between a session and a runner.
+//!
+//! Each query has its own connection. The session sends one [`Request`] and then any number of
+//! [`Fetch`] messages, and each gets a [`Reply`]. Rows precede the reply, already encoded for the
+//! client. The session ends the query by closing its side. The runner closes the other side once
+//! all the query's work has stopped.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,28 +25,29 @@ use crate::dialect::{Change, Scene};
 use crate::pg::asked::Following;
 use crate::pg::auditor::Auditor;
 
-/// The type of these messages, which none of PostgreSQL's has.
+/// The type byte of these messages, which no PostgreSQL message uses.
 pub(super) const OURS: u8 = b'!';
 
-/// The longest [`Reply`], and the longest text of an error, in bytes: they come into the process that all sessions have.
+/// The maximum sizes of a [`Reply`] and of an error message, in bytes. Both enter the process that
+/// all sessions share.
 const REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
 const ERROR_BYTES_MAX: usize = 16 * 1024;
 
-/// The lake at one moment, as runners write it.
+/// A snapshot of the lake, as serialized by a runner.
 pub(super) type Moment = Box<RawValue>;
 
-/// What a connection begins with; `T` is a text and `Q` a [`Question`].
+/// The first message on a connection. `T` is a query string and `Q` is a [`Question`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request<T, Q> {
     Read(T),
     Plan(Q),
 }
 
-/// All that a query means. Any runner can begin it again from this.
+/// Everything that determines a query's meaning. Any runner can restart the query from it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Question {
     pub(super) auditor: Auditor,
-    /// Of one statement, as it is recorded.
+    /// The SQL of one statement, as it is recorded.
     pub(super) text: String,
     pub(super) scene: Scene,
     pub(super) parameters: Vec<Given>,
@@ -51,65 +55,66 @@ pub(super) struct Question {
     pub(super) sees: Sees,
 }
 
-/// A parameter as its client gave it.
+/// A parameter as the client sent it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Given {
     pub(super) kind: Kind,
-    /// In hexadecimal; `None`: NULL.
+    /// The hex-encoded value, or `None` for NULL.
     pub(super) bytes: Option<String>,
     pub(super) is_binary: bool,
 }
 
-/// Which lake a query is about.
+/// The snapshot that a query reads.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Sees {
-    /// As it is when its first row is asked for.
+    /// The latest snapshot when the first row is requested.
     Newest,
-    /// As its transaction does; `None`: that is as it is now.
+    /// The transaction's snapshot. `None` pins the current one.
     Pinned(Option<Moment>),
 }
 
-/// Asks for rows.
+/// A request for rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Fetch {
-    /// `None`: all.
+    /// The maximum number of rows, or `None` for all.
     pub(super) most: Option<u64>,
     pub(super) shape: Shape,
     pub(super) zone: Zone,
 }
 
-/// How they are sent.
+/// The encoding of fetched rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Shape {
     Rows(Formats),
     Copy(Style),
-    /// They are only counted.
+    /// The rows are only counted, for `MOVE`.
     Passed,
 }
 
-/// What planning has found.
+/// The result of planning a query.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Outline {
     pub(super) columns: Vec<Column>,
-    /// Unknown where nothing says one.
+    /// The parameter types. A type that could not be inferred is unknown.
     pub(super) parameters: Vec<Kind>,
     pub(super) changes: Vec<Change>,
-    /// Those that it reads, each with its value.
+    /// The settings that the query reads, with their values.
     pub(super) settings: Vec<(String, String)>,
-    /// Where the query has pinned one.
+    /// The snapshot, if this query has pinned one.
     pub(super) moment: Option<Moment>,
     pub(super) following: Option<Following>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Reply {
-    /// No reply yet: the query reads the lake. It comes before all that could tell anything of it.
+    /// An interim notice that the query reads the lake. It precedes any output that could reveal
+    /// lake data.
     Reads,
     Statements(Vec<Read>),
     Planned(Outline),
-    /// So many rows; fewer than were asked for: there are no more.
+    /// The number of rows sent. Fewer than requested means that there are no more.
     Sent(u64),
-    /// With its SQLSTATE.
+    /// An error, as (SQLSTATE, message).
     Failed(String, String),
 }
 
@@ -120,7 +125,7 @@ impl Reply {
         Self::Failed(state.0.to_owned(), text)
     }
 
-    /// Says it, or that it is too long.
+    /// Queues the reply, or an error if the reply is too long.
     pub(super) fn say(&self, link: &mut Link) {
         match serde_json::to_vec(self).ok().filter(|said| said.len() <= REPLY_BYTES_MAX) {
             Some(said) => link.say_bytes(OURS, &said),
@@ -128,16 +133,16 @@ impl Reply {
                 link,
                 &Self::of(&fault(
                     TOO_LARGE,
-                    "the statement sets or names too much; ask in smaller parts",
+                    "the statement contains too many settings or names; split it into smaller statements",
                 )),
             ),
         }
     }
 }
 
-/// The error of [`Reply::Failed`].
+/// Rebuilds the error from a [`Reply::Failed`].
 pub(super) fn failure(state: String, text: String) -> DataFusionError {
-    // There are as many as the program has written in it.
+    // The leak is bounded by the number of SQLSTATEs in the program.
     static KNOWN: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     let mut known = KNOWN.lock();
     let state = known.get(state.as_str()).copied().unwrap_or_else(|| state.leak());
@@ -146,7 +151,7 @@ pub(super) fn failure(state: String, text: String) -> DataFusionError {
 }
 
 pub(super) fn say(link: &mut Link, message: &impl Serialize) {
-    // All keys in them are texts, so it cannot fail.
+    // Serialization cannot fail, because all map keys are strings.
     link.say_bytes(OURS, &serde_json::to_vec(message).unwrap_or_default());
 }
 
@@ -155,7 +160,8 @@ pub(super) async fn hear<T: DeserializeOwned>(link: &mut Link) -> io::Result<T> 
 }
 
 impl Question {
-    /// About how many bytes a session has for it, with what is recorded of it.
+    /// Returns the approximate memory that a session uses for the query and its audit report, in
+    /// bytes.
     pub(super) fn bytes(&self) -> usize {
         let values = self
             .parameters
@@ -169,7 +175,7 @@ impl Question {
 }
 
 impl Outline {
-    /// About how many bytes a session keeps of it.
+    /// Returns the approximate memory that a session retains from this result, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let change = |it: &Change| {
             size_of_val(it) + it.name.len() + it.value.as_ref().map_or(0, String::len)

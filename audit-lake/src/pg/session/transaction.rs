@@ -1,6 +1,8 @@
-//! Transactions. Nothing is written here, so they are about settings, about the time, and about which lake is seen.
+//! Transactions. The lake is read-only, so a transaction affects only settings, the current time
+//! and the snapshot.
 //!
-//! As in PostgreSQL, every statement is in one: without `BEGIN` it ends with the message, or with `Sync`.
+//! As in PostgreSQL, every statement runs in a transaction. Without `BEGIN`, it ends with the
+//! `Query` message or with `Sync`.
 
 use datafusion::error::Result;
 use pgwire::messages::response::TransactionStatus;
@@ -11,20 +13,20 @@ use super::talk::Moment;
 use super::turns::Kept;
 use crate::dialect::fault::{fault, quoted};
 
-/// How many savepoints a transaction may have at once.
+/// The maximum number of savepoints in a transaction.
 const SAVEPOINTS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Transaction {
-    /// Idle: it was not begun by `BEGIN`.
+    /// `Idle` means an implicit transaction, not started by `BEGIN`.
     pub(super) status: TransactionStatus,
-    /// Whether it is that of a text with several statements.
+    /// True if the transaction covers a query string with several statements.
     pub(super) is_of_several: bool,
-    /// In microseconds since 1970.
+    /// The start time, in microseconds since the Unix epoch.
     pub(super) began: i64,
-    /// The lake as its first statement saw it, where all are to see that.
+    /// The first statement's snapshot, if the isolation level makes all statements share it.
     pub(super) snapshot: Option<Moment>,
-    /// Those that a rollback goes back to.
+    /// The settings that a rollback restores.
     pub(super) before: Settings,
     savepoints: Vec<(String, (Settings, Kept))>,
 }
@@ -45,7 +47,7 @@ impl Transaction {
         self.status != TransactionStatus::Idle
     }
 
-    /// Refuses `what` outside of `BEGIN`.
+    /// Refuses `what` outside a transaction block.
     pub(super) fn needed_for(&self, what: &str) -> Result<()> {
         if self.is_block() {
             Ok(())
@@ -59,7 +61,7 @@ impl Transaction {
         if self.savepoints.len() >= SAVEPOINTS_MAX {
             return Err(fault(
                 TOO_LARGE,
-                format!("a transaction may have {SAVEPOINTS_MAX} savepoints; release some"),
+                format!("a transaction may have at most {SAVEPOINTS_MAX} savepoints; release some"),
             ));
         }
         self.savepoints.push((name.to_owned(), settings));
@@ -78,7 +80,8 @@ impl Transaction {
         self.find(name).map(|at| self.savepoints.truncate(at))
     }
 
-    /// It goes on from there, also where it had failed; returns the settings of then.
+    /// Rolls back to a savepoint, which also clears a failed state. Returns the settings saved with
+    /// it.
     pub(super) fn roll_back_to(&mut self, name: &str) -> Result<Settings> {
         let at = self.find(name)?;
         self.savepoints.truncate(at + 1);

@@ -1,4 +1,5 @@
-//! How much one person may have going at once, however many sessions they open, and how much all of them, however many they are.
+//! Concurrency and memory quotas. Each person has one quota across all their sessions, and all
+//! people share a global one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,19 +12,21 @@ use writ_model::sqlstate::TOO_LARGE;
 
 use crate::dialect::fault::fault;
 
-/// How many statements of one person run at once; more wait for these.
+/// The maximum number of concurrent statements per person. Further statements wait.
 const STATEMENTS_PER_PERSON_MAX: usize = 8;
-/// What all sessions may keep together, in bytes: prepared statements, cursors and savepoints. A person has half of what others leave.
+/// The total memory for all sessions' prepared statements, cursors and savepoints, in bytes. One
+/// person may use half of what the others leave free.
 const KEPT_BYTES_MAX: usize = 128 * MIB;
-/// So many bytes a person has whatever others keep: enough to ask.
+/// The memory that a person may use regardless of others, in bytes. It is enough to run a query.
 const KEPT_BYTES_MIN: usize = MIB / 2;
-/// What long messages of clients may take until they are answered, in bytes: those of a person, and of all. More wait.
+/// The memory for long client messages that are being processed, in bytes, as (per person, total).
+/// Further messages wait.
 const HEARD_BYTES_MAX: (usize, usize) = (32 * MIB, 128 * MIB);
-/// The same for long rows that wait for a client.
+/// The memory for long rows that are waiting for a client, in bytes, as (per person, total).
 const SENT_BYTES_MAX: (usize, usize) = (64 * MIB, 256 * MIB);
 const MIB: usize = 1024 * 1024;
 
-/// Some of a person's bytes, until it is dropped.
+/// A reservation against a person's memory quota, released on drop.
 #[derive(Debug)]
 pub(super) struct Kept(Arc<Turns>, usize);
 
@@ -35,10 +38,10 @@ impl Drop for Kept {
     }
 }
 
-/// Room for a long message, until it is dropped.
+/// A memory reservation for a long message, released on drop.
 pub(super) type InTransit = [OwnedSemaphorePermit; 2];
 
-/// A person's part of some room that is waited for.
+/// A person's share of a global memory budget for messages in transit.
 #[derive(Debug)]
 pub(super) struct Transit {
     own: Arc<Semaphore>,
@@ -51,7 +54,7 @@ impl Transit {
         Self { own: Arc::new(Semaphore::new(bytes_max)), all: Arc::clone(all), bytes_max }
     }
 
-    /// Waits until there is room for so many bytes.
+    /// Waits until `bytes` can be reserved.
     pub(super) async fn room(&self, bytes: usize) -> Option<InTransit> {
         let of = |room| {
             Arc::<Semaphore>::clone(room).acquire_many_owned(bytes.min(self.bytes_max) as u32)
@@ -60,24 +63,25 @@ impl Transit {
     }
 }
 
-/// Of all who have a session.
+/// The global quotas, and the quota of each person who has a session.
 #[derive(Debug)]
 pub(super) struct People {
     each: Mutex<HashMap<String, Weak<Turns>>>,
-    /// Locked also while those of a person change.
+    /// The total retained bytes. This lock is also held while a person's own count changes.
     kept_bytes: Mutex<usize>,
     heard: Arc<Semaphore>,
     sent: Arc<Semaphore>,
 }
 
-/// Of one of them.
+/// The quotas of one person.
 #[derive(Debug)]
 pub(super) struct Turns {
     all: Arc<People>,
     person: String,
     statements: Semaphore,
     kept_bytes: AtomicUsize,
-    /// Two, because who has the first may wait for the second.
+    /// The budget for received messages. `sent` is separate, because a holder of this one may wait
+    /// for that one.
     pub(super) heard: Transit,
     pub(super) sent: Transit,
 }
@@ -114,20 +118,21 @@ impl Turns {
         &self.person
     }
 
-    /// Waits until they may run one more statement.
+    /// Waits until the person may run another statement.
     pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
-        // It is never closed.
+        // The semaphore is never closed.
         self.statements.acquire().await.ok()
     }
 
-    /// Counts what a session keeps from one message to the next: the process is everybody's.
+    /// Reserves memory for state that a session keeps between messages, because all users share the
+    /// process. Fails if the quota is exceeded.
     pub(super) fn keep(self: &Arc<Self>, bytes: usize) -> Result<Kept> {
         let mut all = self.all.kept_bytes.lock();
         let theirs = self.kept_bytes.load(Ordering::Relaxed);
         let most = (KEPT_BYTES_MAX.saturating_sub(*all - theirs) / 2).max(KEPT_BYTES_MIN);
         if bytes > most.saturating_sub(theirs) {
             let text = format!(
-                "your sessions may keep {:.1} MiB of prepared statements, cursors and savepoints together, half of what others leave; close some",
+                "your sessions may keep {:.1} MiB of prepared statements, cursors and savepoints in total (half of the memory that other users leave free); close some",
                 most as f64 / MIB as f64
             );
             return Err(fault(TOO_LARGE, text));
