@@ -1,29 +1,34 @@
-//! Version 4: what a record quotes lies beside it. Hashes cover a salted digest of texts and values in their place, so these can be left out of an
-//! export, or erased, and every proof still holds for the rest. Without its salt no digest tells anything of what it is of.
+//! Record format version 4, which stores SQL and bind values in a detachable section.
+//!
+//! Hashes cover a salted digest of that section instead of its content. The section can therefore
+//! be omitted from an export, or erased, and every proof still holds for the rest of the record.
+//! Without the salt, the digest reveals nothing about the content.
 //!
 //! ```text
-//! 4 | length | the record without what it quotes, as an earlier version has it | digest || salt | texts, values
-//!            |<------------------------------ length ------------------------------------>||
-//!   what hashes cover ends here ------------------------------------------------------------'
+//! 4 | length | record without SQL and values, in an earlier version | digest || salt | SQL, values
+//!            |<-------------------------- length --------------------------->||
+//!   the hashed part ends here -----------------------------------------------'
 //! ```
 
 use crate::chain::sha256;
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::record::{BindValues, Body, Record, TextValue};
 
-/// The version.
+/// The record format version that has a detachable section.
 pub const APART_VERSION: u8 = 4;
-/// The bytes of a salt.
+/// The length of a salt, in bytes.
 pub const SALT_BYTES: usize = 16;
 
-/// The version and the length, which is written as four bytes.
+/// The length of the header: one byte for the version and four for the length.
 pub(crate) const HEAD_BYTES: usize = 5;
 pub(crate) const DIGEST_BYTES: usize = 32;
 
-/// What makes the digest of a record's quotes untellable: from a secure source of randomness, and another for each record.
+/// A salt that prevents guessing the detachable section from its digest. Each record needs a new
+/// one from a secure random source.
 pub type Salt = [u8; SALT_BYTES];
 
-/// Where what hashes cover ends, in a record of this version.
+/// Returns the offset at which the hashed part ends, or `None` if this is not a well-formed version
+/// 4 record.
 fn end(bytes: &[u8]) -> Option<usize> {
     let (&APART_VERSION, rest) = bytes.split_first()? else { return None };
     let length = usize::try_from(u32::from_be_bytes(*rest.first_chunk()?)).ok()?;
@@ -31,32 +36,34 @@ fn end(bytes: &[u8]) -> Option<usize> {
     (length > DIGEST_BYTES && end <= bytes.len()).then_some(end)
 }
 
-/// What chains and trees are made of: all of a record but what lies beside it.
+/// Returns the part of a record that the hash chain and the Merkle tree cover: everything except
+/// the detachable section.
 #[must_use]
 pub fn hashed(bytes: &[u8]) -> &[u8] {
     end(bytes).and_then(|end| bytes.get(..end)).unwrap_or(bytes)
 }
 
-/// A record without what it quotes, with the same place in chain and tree. `None`: it has nothing that could be left out.
+/// Returns the record without its detachable section, or `None` if it has none. The result has the
+/// same chain hash and Merkle leaf.
 #[must_use]
 pub fn bare(bytes: &[u8]) -> Option<&[u8]> {
     let hashed = hashed(bytes);
     (hashed.len() < bytes.len()).then_some(hashed)
 }
 
-/// Whether what the record quotes was left out.
+/// Returns true if the record's detachable section was removed.
 #[must_use]
 pub fn is_bare(bytes: &[u8]) -> bool {
     end(bytes) == Some(bytes.len())
 }
 
-/// Whether what lies beside a record is what was there when it was written.
+/// Returns true if the detachable section is absent or matches the digest in the record.
 pub(crate) fn holds(bytes: &[u8]) -> bool {
     let Some(beside) = end(bytes).and_then(|end| bytes.get(end..)) else { return true };
     beside.is_empty() || hashed(bytes).last_chunk() == Some(&sha256(&[beside]))
 }
 
-/// Reads a record of this version.
+/// Decodes a version 4 record.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let end = end(bytes).ok_or(DecodeError::Truncated("record"))?;
     let (inside, beside) = bytes.split_at_checked(end).ok_or(DecodeError::Truncated("record"))?;
@@ -65,40 +72,40 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let inside = inside.filter(|inside| inside.first() != Some(&APART_VERSION));
     let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
     let quotes =
-        Quotes::of(&record).ok_or(DecodeError::Apart("is of a kind that quotes nothing"))?;
+        Quotes::of(&record).ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
     if !quotes.is_empty() {
-        return Err(DecodeError::Apart("quotes what should lie beside it"));
+        return Err(DecodeError::Apart("has SQL or values outside its detachable section"));
     }
     if beside.is_empty() {
         return Ok(record);
     }
     if !holds(bytes) {
         return Err(DecodeError::Apart(
-            "is not the one that its texts and values were written with",
+            "does not match the digest of its SQL and values",
         ));
     }
     let mut reader = Reader::new(beside);
     reader.array::<SALT_BYTES>("salt")?;
     let quotes = Quotes::take(&mut reader)?;
     reader.finish()?;
-    // One value has one encoding.
+    // Each value has exactly one encoding.
     if quotes.is_empty() || !quotes.put_into(&mut record) {
-        return Err(DecodeError::Apart("has texts and values of another one"));
+        return Err(DecodeError::Apart("has the SQL and values of another record"));
     }
     Ok(record)
 }
 
-/// What a record quotes of people and programs.
+/// The content of the detachable section: the SQL and values that a client sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Quotes {
     text: TextValue,
-    /// What analysis says of the parts that it does not know: it may quote the text.
+    /// The details of the statement's opaque parts, which may quote the SQL.
     details: Vec<String>,
     binds: BindValues,
 }
 
 impl Quotes {
-    /// `None`: such records quote nothing.
+    /// Copies the detachable content from `record`. Returns `None` for record kinds that have none.
     fn of(record: &Record) -> Option<Self> {
         match &record.body {
             Body::Intent(intent) => Some(Self {
@@ -121,7 +128,7 @@ impl Quotes {
             && matches!(self.binds, BindValues::None | BindValues::Redacted(_))
     }
 
-    /// What stands in the record in their place.
+    /// Returns the placeholders that replace this content in the hashed part.
     fn left(&self) -> Self {
         Self {
             text: TextValue::Redacted,
@@ -130,7 +137,8 @@ impl Quotes {
         }
     }
 
-    /// Puts them into a record that has none. False: they are not of this one.
+    /// Restores this content into a record that has only placeholders. Returns false if it does not
+    /// belong to that record.
     fn put_into(self, record: &mut Record) -> bool {
         if Self::of(record) != Some(self.left()) {
             return false;
@@ -180,7 +188,7 @@ fn without_values(binds: &BindValues) -> BindValues {
 }
 
 impl Record {
-    /// The same without what it quotes of people and programs.
+    /// Returns a copy of the record without its SQL, bind values and opaque details.
     #[must_use]
     pub fn without_quotes(&self) -> Self {
         let mut record = self.clone();
@@ -189,7 +197,8 @@ impl Record {
         record
     }
 
-    /// The canonical bytes, with what it quotes beside it. A record that quotes nothing is written as it always was.
+    /// Returns the canonical bytes, with SQL and values in a detachable section. A record that has
+    /// neither is encoded in its earlier version.
     #[must_use]
     pub fn to_bytes_apart(&self, salt: Salt) -> Vec<u8> {
         let Some(quotes) = Quotes::of(self).filter(|quotes| !quotes.is_empty()) else {
@@ -207,7 +216,8 @@ impl Record {
     }
 }
 
-/// Begins a record of this version in `out`; [`close`] ends it where the digest of what lies beside it comes next.
+/// Starts a version 4 record in `out` and returns its offset. Call [`close`] just before appending
+/// the digest.
 pub(crate) fn begin(out: &mut Vec<u8>) -> usize {
     let at = out.len();
     out.extend_from_slice(&[APART_VERSION, 0, 0, 0, 0]);

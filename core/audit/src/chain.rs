@@ -1,4 +1,4 @@
-//! The hash chain of one source: each record's hash covers all records before it.
+//! The hash chain of one source. Each record's hash covers all earlier records.
 
 use std::fmt;
 
@@ -6,15 +6,16 @@ use sha2::{Digest, Sha256};
 
 use crate::apart;
 
-/// SHA-256 over the previous hash and the record's canonical bytes, without what lies beside them.
+/// The SHA-256 of the previous hash and the record's canonical bytes, excluding the detachable
+/// section.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ChainHash(pub [u8; 32]);
 
 impl ChainHash {
-    /// What the first record of a source follows.
+    /// The hash that precedes a source's first record.
     pub const START: Self = Self([0; 32]);
 
-    /// The hash after one more record.
+    /// Returns the hash after appending `bytes` to the chain.
     #[must_use]
     pub fn next(&self, bytes: &[u8]) -> Self {
         Self(sha256(&[&self.0, bytes]))
@@ -39,76 +40,78 @@ impl fmt::Display for ChainHash {
     }
 }
 
-/// SHA-256 over the parts, one after the other. Each record of the hot path is hashed: this implementation, which uses the
-/// CPU's own instructions where it has them, keeps its state on the stack, while OpenSSL's interface allocates it.
+/// Returns the SHA-256 of the concatenated parts.
+///
+/// This runs for every record on the hot path. The `sha2` crate uses CPU instructions where
+/// available and keeps its state on the stack, whereas OpenSSL's interface allocates.
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hasher = Sha256::new();
     parts.iter().for_each(|part| hasher.update(part));
     hasher.finalize().into()
 }
 
-/// A record as it is kept in a spool and shipped.
+/// An encoded record with its position in the hash chain, as it is spooled and shipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Framed {
-    /// Its number at its source.
+    /// The record's sequence number at its source.
     pub seq: u64,
-    /// Its canonical bytes.
+    /// The record's canonical bytes.
     pub bytes: Vec<u8>,
-    /// The chain's hash after it.
+    /// The chain hash after this record.
     pub chain: ChainHash,
 }
 
-/// A [`Framed`], borrowed.
+/// A borrowed [`Framed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FramedRef<'a> {
-    /// Its number at its source.
+    /// The record's sequence number at its source.
     pub seq: u64,
-    /// Its canonical bytes.
+    /// The record's canonical bytes.
     pub bytes: &'a [u8],
-    /// The chain's hash after it.
+    /// The chain hash after this record.
     pub chain: ChainHash,
 }
 
 impl Framed {
-    /// Borrows it.
+    /// Returns a borrowed view of the record.
     #[must_use]
     pub fn as_ref(&self) -> FramedRef<'_> {
         FramedRef { seq: self.seq, bytes: &self.bytes, chain: self.chain }
     }
 }
 
-/// Why a record does not follow.
+/// The reason that a record does not extend the chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// The number is not the next one (L1).
-    #[error("record {found} came where {expected} was expected; ship from {expected} on")]
+    /// The sequence number is not the next one (L1).
+    #[error("received record {found} but expected record {expected}; resume shipping from {expected}")]
     Hole {
-        /// The number that must come next.
+        /// The expected sequence number.
         expected: u64,
-        /// The number that came.
+        /// The received sequence number.
         found: u64,
     },
-    /// The hash does not follow from the one before and the bytes.
+    /// The hash does not match the previous hash and the record's bytes.
     #[error(
-        "record {seq} does not follow from the record before it: its chain hash is {found}, \
-         not {expected}; the record or one before it was altered"
+        "record {seq} breaks the hash chain: its chain hash is {found}, \
+         not {expected}; this record or an earlier one was altered"
     )]
     Broken {
-        /// The record's number.
+        /// The record's sequence number.
         seq: u64,
-        /// The hash that would follow.
+        /// The computed hash.
         expected: ChainHash,
-        /// The hash that came with it.
+        /// The received hash.
         found: ChainHash,
     },
 }
 
-/// Where one source's chain is.
+/// The head of one source's hash chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChainState {
-    /// The last record's number; 0 before the first.
+    /// The last record's sequence number, or 0 if there is no record yet.
     pub seq: u64,
-    /// The hash after it.
+    /// The chain hash after that record.
     pub chain: ChainHash,
 }
 
@@ -119,14 +122,14 @@ impl Default for ChainState {
 }
 
 impl ChainState {
-    /// Appends bytes as the next record; returns its number and hash.
+    /// Appends `bytes` as the next record. Returns its sequence number and chain hash.
     pub fn append(&mut self, bytes: &[u8]) -> (u64, ChainHash) {
         self.seq = self.seq.saturating_add(1);
         self.chain = self.chain.next(apart::hashed(bytes));
         (self.seq, self.chain)
     }
 
-    /// Checks that `record` is the next one, and moves on to it.
+    /// Verifies that `record` extends the chain, and advances the head to it.
     pub fn accept(&mut self, record: FramedRef<'_>) -> Result<(), ChainError> {
         let expected = self.seq.saturating_add(1);
         if record.seq != expected {

@@ -1,4 +1,4 @@
-//! The checkpoint: a signed statement that the lake holds exactly these records, in this order.
+//! Checkpoints: signed statements that the lake holds exactly these records, in this order.
 
 use std::fmt;
 
@@ -10,7 +10,8 @@ use crate::keys::SigningKey;
 use crate::merkle::Hash;
 use crate::signed::{Canonical, Signed};
 
-/// What every checkpoint's bytes begin with; keeps its signature from standing for anything else.
+/// The domain separation prefix, which prevents a checkpoint's signature from being valid for
+/// anything else.
 const CONTEXT: &[u8] = b"writ checkpoint v1\n";
 
 /// SHA-256 over a checkpoint's canonical bytes.
@@ -29,33 +30,33 @@ impl fmt::Display for CheckpointHash {
     }
 }
 
-/// Where one source's chain was at a checkpoint.
+/// The head of one source's hash chain at a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceHead {
     /// The source's name.
     pub source: String,
-    /// Its last record's number.
+    /// The sequence number of the source's last record.
     pub seq: u64,
-    /// The chain's hash after it.
+    /// The chain hash after that record.
     pub chain: ChainHash,
 }
 
-/// What the lake holds at one moment.
+/// A summary of the lake's records at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// Which lake.
+    /// The lake's name.
     pub lake: String,
-    /// 1 for the first, then dense.
+    /// The checkpoint's number. Numbers start at 1 and have no gaps.
     pub number: u64,
-    /// How many records.
+    /// The number of records covered.
     pub tree_size: u64,
-    /// The Merkle root over them.
+    /// The Merkle root over those records.
     pub root: Hash,
-    /// Every source's head, by source name.
+    /// The head of every source, sorted by source name.
     pub heads: Vec<SourceHead>,
-    /// When the lake had the last of its records.
+    /// The time at which the lake received the last of those records.
     pub at: Timestamp,
-    /// The checkpoint before it; `None` for the first.
+    /// The hash of the previous checkpoint, or `None` for the first.
     pub previous: Option<CheckpointHash>,
 }
 
@@ -113,13 +114,14 @@ impl Canonical for Checkpoint {
 }
 
 impl Checkpoint {
-    /// This checkpoint's hash: what the next one refers to, and what to keep in another place.
+    /// Returns the checkpoint's hash. The next checkpoint refers to it, and it is the value to
+    /// store outside the lake.
     #[must_use]
     pub fn hash(&self) -> CheckpointHash {
         CheckpointHash(sha256(&[&self.to_bytes()]))
     }
 
-    /// Signs it.
+    /// Signs the checkpoint.
     #[must_use]
     pub fn sign(self, key: &SigningKey) -> SignedCheckpoint {
         Signed::new(self, key)

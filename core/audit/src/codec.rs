@@ -1,5 +1,7 @@
-//! The canonical encoding: compact, length-prefixed, one byte string for one value. Decoding is exact: what
-//! it accepts encodes to the same bytes again, so a hash over bytes is a hash over the value.
+//! The canonical encoding: compact, length-prefixed, with exactly one byte string for each value.
+//!
+//! Decoding is strict. Any accepted input encodes back to the same bytes, so a hash of the bytes
+//! identifies the value.
 
 use std::str::FromStr;
 
@@ -8,43 +10,44 @@ use writ_model::{
     StatementId, StatementKind, Tag, Timestamp,
 };
 
-/// The largest record, in bytes: above it a source must record a digest of the text instead.
+/// The maximum size of a record, in bytes. If a record would be larger, the source must record a
+/// digest of the SQL instead.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Why bytes are not a canonical value.
+/// The reason that bytes are not a canonical encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end inside a value.
-    #[error("the record ends inside `{0}`; the bytes were cut")]
+    /// The input ends in the middle of a value.
+    #[error("the record is truncated inside `{0}`")]
     Truncated(&'static str),
-    /// Bytes follow the value.
-    #[error("{0} bytes follow the end of the record; the bytes were extended")]
+    /// Extra bytes follow the value.
+    #[error("{0} unexpected bytes follow the end of the record")]
     Trailing(usize),
-    /// The format's version is not known here.
-    #[error("record format version {0} is not known; use a newer `writ`")]
+    /// The format version is unknown.
+    #[error("unknown record format version {0}; use a newer `writ`")]
     Version(u8),
-    /// A tag that stands for nothing.
+    /// A tag is unknown.
     #[error("{tag} is not a known `{what}`; the bytes are damaged or from a newer `writ`")]
     Tag {
-        /// What was being read.
+        /// The name of the item being decoded.
         what: &'static str,
         /// The tag found.
         tag: u64,
     },
-    /// A number that is written longer than it needs to be, or does not fit.
+    /// A number is not in its shortest form, or is out of range.
     #[error("a number in the record is not in its shortest form; the bytes are damaged")]
     Number,
-    /// A text that is not UTF-8.
-    #[error("a text in the record is not UTF-8; the bytes are damaged")]
+    /// A string is not valid UTF-8.
+    #[error("a string in the record is not valid UTF-8; the bytes are damaged")]
     Text,
-    /// An identifier with characters that identifiers do not have.
+    /// An identifier contains invalid characters.
     #[error("`{0}` in the record is not an identifier; the bytes are damaged")]
     Identifier(String),
-    /// A record and what lies beside it do not fit together; how.
+    /// A record and its detachable section do not match. The string describes the mismatch.
     #[error("the record {0}; its bytes were altered")]
     Apart(&'static str),
-    /// Larger than [`RECORD_BYTES_MAX`].
-    #[error("a record has at most {RECORD_BYTES_MAX} bytes, this one has {0}")]
+    /// The record is larger than [`RECORD_BYTES_MAX`].
+    #[error("the record is too large: {0} bytes, and the limit is {RECORD_BYTES_MAX}")]
     TooLarge(usize),
 }
 
@@ -55,34 +58,35 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from `bytes`.
+    /// Creates a reader over `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Takes exactly `count` bytes.
+    /// Reads exactly `count` bytes.
     pub fn bytes(&mut self, count: usize, what: &'static str) -> Result<&'a [u8], DecodeError> {
         let (head, rest) = self.rest.split_at_checked(count).ok_or(DecodeError::Truncated(what))?;
         self.rest = rest;
         Ok(head)
     }
 
-    /// Takes one byte.
+    /// Reads one byte.
     pub fn byte(&mut self, what: &'static str) -> Result<u8, DecodeError> {
         let (first, rest) = self.rest.split_first().ok_or(DecodeError::Truncated(what))?;
         self.rest = rest;
         Ok(*first)
     }
 
-    /// Takes an array of fixed size.
+    /// Reads a fixed-size array.
     pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], DecodeError> {
         let (head, rest) = self.rest.split_first_chunk().ok_or(DecodeError::Truncated(what))?;
         self.rest = rest;
         Ok(*head)
     }
 
-    /// Takes a variable-length number: seven bits a byte, lowest first, in its shortest form.
+    /// Reads a varint: seven bits per byte, least significant first. Only the shortest form is
+    /// accepted.
     pub fn number(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
@@ -100,24 +104,24 @@ impl<'a> Reader<'a> {
         Err(DecodeError::Number)
     }
 
-    /// Takes a length and that many bytes.
+    /// Reads a length-prefixed byte string.
     pub fn blob(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.number()?).map_err(|_| DecodeError::Number)?;
         self.bytes(length, what)
     }
 
-    /// Takes a length and a text.
+    /// Reads a length-prefixed UTF-8 string.
     pub fn text(&mut self, what: &'static str) -> Result<&'a str, DecodeError> {
         std::str::from_utf8(self.blob(what)?).map_err(|_| DecodeError::Text)
     }
 
-    /// What has not been read.
+    /// Returns the unread bytes.
     #[must_use]
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// Ends reading: nothing may be left.
+    /// Finishes reading. Fails if any bytes remain.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing(self.rest.len())) }
     }
@@ -127,11 +131,11 @@ impl<'a> Reader<'a> {
 pub trait Wire: Sized {
     /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);
-    /// Reads what [`Wire::put`] wrote, and nothing else.
+    /// Decodes a value. Accepts only bytes that [`Wire::put`] could have written.
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
 }
 
-/// Appends a variable-length number in its shortest form.
+/// Appends a varint in its shortest form.
 pub fn put_number(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push((value & 0x7f) as u8 | 0x80);
@@ -140,7 +144,7 @@ pub fn put_number(mut value: u64, out: &mut Vec<u8>) {
     out.push((value & 0x7f) as u8);
 }
 
-/// Appends a length and bytes.
+/// Appends a length-prefixed byte string.
 pub fn put_blob(bytes: &[u8], out: &mut Vec<u8>) {
     put_number(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
@@ -240,10 +244,11 @@ pub fn put_list<T: Wire>(items: &[T], out: &mut Vec<u8>) {
     items.iter().for_each(|item| item.put(out));
 }
 
-/// Reads what [`put_list`] wrote.
+/// Decodes a list written by [`put_list`].
 pub fn take_list<T: Wire>(reader: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
     let count = reader.number()?;
-    // Every item takes at least one byte: a count beyond the bytes left is a lie, and must not allocate.
+    // Every item takes at least one byte. Reject a count larger than the remaining input before
+    // allocating for it.
     let left = reader.rest.len() as u64;
     if count > left {
         return Err(DecodeError::Truncated("list"));
@@ -292,7 +297,7 @@ macro_rules! wire_lists {
 }
 wire_lists!(String, PrincipalId, RuleId, StatementKind);
 
-/// Fields in the order written: adding one is a new record version.
+/// Encodes a struct's fields in the listed order. Adding a field requires a new record version.
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
         impl $crate::codec::Wire for $name {
@@ -311,7 +316,7 @@ macro_rules! wire_struct {
     };
 }
 
-/// Enums without content as one byte each.
+/// Encodes a fieldless enum as one byte.
 macro_rules! wire_enum {
     ($name:ident $what:literal { $($variant:ident = $tag:literal),* $(,)? }) => {
         impl $crate::codec::Wire for $name {

@@ -1,4 +1,4 @@
-//! The canonical bytes of each kind of record, field by field.
+//! The canonical encoding of each record kind, field by field.
 
 use writ_model::Timestamp;
 
@@ -63,7 +63,7 @@ wire_struct!(ServerSessions {
 wire_struct!(LoginRole { name, superuser, valid_until });
 wire_struct!(ServerRoles { place, own, roles, left_out });
 
-/// What stands before a text in clear.
+/// The tag of [`TextValue::Clear`].
 pub(crate) const CLEAR: u8 = 1;
 
 impl Wire for TextValue {
@@ -149,7 +149,7 @@ impl Wire for BindValues {
     }
 }
 
-/// Reads a value that is kept with its length in front, and must fill it.
+/// Decodes a length-prefixed value, which must use all of its bytes.
 fn take_framed<T: Wire>(reader: &mut Reader<'_>, what: &'static str) -> Result<T, DecodeError> {
     let mut inner = Reader::new(reader.blob(what)?);
     let value = T::take(&mut inner)?;
@@ -160,8 +160,8 @@ fn take_framed<T: Wire>(reader: &mut Reader<'_>, what: &'static str) -> Result<T
 impl Wire for Intent {
     fn put(&self, out: &mut Vec<u8>) {
         let Self { statement, session, profile, protocol, effect, approval, binds, inputs } = self;
-        // The two profiles have their length in front, so that an edge can splice in bytes that it
-        // encoded once (`intent::encode_intent`).
+        // The two profiles are length-prefixed so that an edge can splice in bytes that it encoded
+        // once (`intent::encode_intent`).
         statement.put(out);
         let mut blob = Vec::new();
         session.put(&mut blob);
@@ -173,7 +173,7 @@ impl Wire for Intent {
         effect.put(out);
         approval.put(out);
         binds.put(out);
-        // Whether there are any, the record's version says.
+        // The record's version indicates whether inputs are present.
         inputs.iter().for_each(|inputs| inputs.put(out));
     }
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -207,7 +207,7 @@ pub(crate) mod tag {
     pub(crate) const SERVER_ROLES: u8 = 13;
 }
 
-/// Appends what every record begins with.
+/// Appends the header that every record starts with.
 pub(crate) fn put_header(
     version: u8,
     kind: u8,
@@ -252,7 +252,7 @@ impl Record {
         }
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(256);
@@ -260,7 +260,7 @@ impl Record {
         out
     }
 
-    /// Reads canonical bytes; refuses everything that [`Record::encode`] would not have written.
+    /// Decodes canonical bytes. Rejects any input that [`Record::encode`] would not have written.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(DecodeError::TooLarge(bytes.len()));
@@ -284,7 +284,7 @@ impl Record {
             intent.inputs = Some(Wire::take(&mut reader)?);
         }
         if version != body.version() {
-            // One value has one encoding.
+            // Each value has exactly one encoding.
             return Err(DecodeError::Tag { what: "version of this kind", tag: u64::from(version) });
         }
         reader.finish()?;

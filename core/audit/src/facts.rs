@@ -1,6 +1,8 @@
-//! What policy was asked about a statement, beside who sent it and from where: enough to ask again another day.
+//! The inputs of a policy decision, apart from the principal and client, recorded so that the
+//! decision can be replayed later.
 //!
-//! Facts are long and the same for all texts that differ in values alone. A source writes them once and names them by digest.
+//! Statement facts are large, and identical for statements that differ only in their values. A
+//! source writes them once and refers to them by digest.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,13 +17,15 @@ use writ_model::{
 use crate::codec::{Reader, Wire, wire_enum, wire_lists, wire_struct};
 use crate::record::OpaquePart;
 
-/// What SQL analysis found in a text, as far as a rule can look at it. Names and counts: no constant of the text. The lake shows it
-/// as JSON under these names, and proves what it shows: they stay.
+/// The results of SQL analysis that policy rules can see. They contain names and counts, but no
+/// literals from the SQL.
+///
+/// The lake shows and verifies them as JSON, so the field names must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Facts {
-    /// The kinds of all statements in it.
+    /// The kinds of all statements in the SQL.
     pub kinds: Vec<StatementKind>,
-    /// How many statements it has.
+    /// The number of statements in the SQL.
     pub statements: u32,
     /// Relations read.
     pub reads: Vec<RelationFacts>,
@@ -29,25 +33,25 @@ pub struct Facts {
     pub writes: Vec<RelationFacts>,
     /// Functions called, `schema.name`.
     pub functions: Vec<String>,
-    /// What is not known.
+    /// The parts that analysis could not resolve.
     pub opaque: Vec<OpaquePart>,
-    /// How many of the rows that are there its changes concern.
+    /// The extent of the existing rows that the changes affect.
     pub extent: Extent,
-    /// How many rows foreign keys change along with each that is changed, at most.
+    /// The maximum number of rows that foreign key cascades change for each changed row.
     pub along: u32,
-    /// Whether rows may be changed that no command tag counts.
+    /// True if rows may be changed that no command tag counts.
     pub uncounted_changes: bool,
-    /// What it may change in the session.
+    /// The possible effects on the session.
     pub session: Vec<SessionEffect>,
     /// Names of objects defined, altered or dropped, as written.
     pub defines: Vec<String>,
-    /// What sort of objects those are.
+    /// The kinds of those objects.
     pub defined_kinds: Vec<String>,
-    /// Their schemas; `None` inside: one that is not known.
+    /// The schemas of those objects. `None` stands for an unknown schema.
     pub defined_schemas: Vec<Option<String>>,
 }
 
-/// One relation that a text uses.
+/// A relation that the SQL uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RelationFacts {
     /// The schema's exact name.
@@ -56,16 +60,16 @@ pub struct RelationFacts {
     pub relation: String,
     /// The columns used.
     pub columns: Vec<ColumnFacts>,
-    /// Whether only views that the text reads use it.
+    /// True if the relation is used only through views.
     pub through_view: bool,
 }
 
-/// One column that a text uses.
+/// A column that the SQL uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ColumnFacts {
-    /// Its exact name.
+    /// The column's exact name.
     pub name: String,
-    /// All that it was known to hold.
+    /// All classification tags that the column had at the time.
     pub tags: Vec<Tag>,
 }
 
@@ -73,20 +77,20 @@ pub struct ColumnFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FactsDigest(pub [u8; 32]);
 
-/// What one decision was asked with. What no rule looked at is `None`.
+/// The inputs of one decision. An input that no rule read is `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecisionInputs {
-    /// Which facts: some record of the same source, at most a day older, has them.
+    /// The digest of the facts. A record of the same source, at most one day older, contains them.
     pub facts: FactsDigest,
-    /// When it was asked: a decision may be used again a few seconds later.
+    /// The time of evaluation. A decision may be reused a few seconds later.
     pub at: Option<Timestamp>,
-    /// The rows that the planner expected.
+    /// The planner's row estimate.
     pub rows_expected: Option<u64>,
-    /// The rows that the same text changed before it was undone.
+    /// The number of rows that the same SQL changed before it was rolled back.
     pub rows_undone: Option<u64>,
-    /// The rows that the principal had taken in the last hour.
+    /// The number of rows that the principal had received in the last hour.
     pub rows_last_hour: Option<u64>,
-    /// The bytes that it had taken in the last hour.
+    /// The number of bytes that the principal had received in the last hour.
     pub bytes_last_hour: Option<u64>,
 }
 
@@ -131,13 +135,14 @@ impl Wire for FactsDigest {
 }
 
 impl Facts {
-    /// What a rule can see of what analysis found; `tags_of`: all that a column is known to hold.
+    /// Extracts the facts that rules can see from the analysis result. `tags_of` returns all tags
+    /// of a column.
     #[must_use]
     pub fn new(
         found: &StatementFacts,
         tags_of: impl Fn(&RelationUse, &String) -> Vec<Tag>,
     ) -> Self {
-        // Each field is named, so that a new one is thought about.
+        // Destructure every field, so that a new one breaks the build here.
         let StatementFacts {
             kinds,
             statements,
@@ -151,7 +156,7 @@ impl Facts {
             session,
             uncounted_changes,
             defined: Defined { schemas, kinds: defined_kinds, replaces: _, moves: _ },
-            // No rule sees these: what they lead to is in `opaque`, or counted elsewhere.
+            // No rule sees these. Their effects appear in `opaque` or are counted elsewhere.
             parameters: _,
             executes: _,
             prepares: _,
@@ -185,7 +190,8 @@ impl Facts {
         }
     }
 
-    /// The facts as policy is asked about them. `None`: something was not known for a reason that this version does not know.
+    /// Converts the facts back to the form that policy evaluates. Returns `None` if they contain an
+    /// opaque reason that this version does not know.
     #[must_use]
     pub fn found(&self) -> Option<StatementFacts> {
         let uses =
@@ -212,12 +218,12 @@ impl Facts {
         })
     }
 
-    /// The columns used that hold something, each with all that it does.
+    /// Returns every tagged column that is used, once for each of its tags.
     pub fn sensitive(&self) -> impl Iterator<Item = (ColumnRef, &Tag)> {
         self.reads.iter().chain(&self.writes).flat_map(RelationFacts::sensitive)
     }
 
-    /// What records name them by.
+    /// Returns the digest by which records refer to these facts.
     #[must_use]
     pub fn digest(&self) -> FactsDigest {
         let mut bytes = Vec::new();
@@ -259,7 +265,7 @@ impl RelationFacts {
     }
 }
 
-/// The encoded form of [`DecisionInputs`] with the facts that they name; kept next to the cached decision.
+/// Encoded [`DecisionInputs`] and the facts that they refer to. Stored with the cached decision.
 #[derive(Debug)]
 pub struct EncodedInputs {
     pub(crate) inputs: Box<[u8]>,
@@ -269,14 +275,15 @@ pub struct EncodedInputs {
 }
 
 impl PartialEq for EncodedInputs {
-    /// Compares what they say, not where they have been written.
+    /// Compares the content, and ignores the period in which it was written.
     fn eq(&self, other: &Self) -> bool {
         (&self.inputs, &self.facts) == (&other.inputs, &other.facts)
     }
 }
 
 impl EncodedInputs {
-    /// Encodes what was asked about `facts`; `inputs` is given their digest.
+    /// Encodes `facts` and the decision inputs. The `inputs` closure receives the digest of the
+    /// facts.
     #[must_use]
     pub fn new(facts: &Facts, inputs: impl FnOnce(FactsDigest) -> DecisionInputs) -> Self {
         let (mut encoded, mut of_inputs) = (Vec::new(), Vec::new());
@@ -287,24 +294,24 @@ impl EncodedInputs {
         Self { inputs: of_inputs.into(), facts: encoded.into(), digest, written_in }
     }
 
-    /// What the facts are named by.
+    /// Returns the digest of the facts.
     #[must_use]
     pub fn digest(&self) -> FactsDigest {
         self.digest
     }
 
-    /// The period that [`EncodedInputs::note_written`] was last told; 0: none.
+    /// Returns the period last passed to [`EncodedInputs::note_written`], or 0 if there is none.
     #[must_use]
     pub fn written_in(&self) -> u64 {
         self.written_in.load(Ordering::Relaxed)
     }
 
-    /// The source wrote the facts in this period: its intents may name them.
+    /// Notes that the source wrote the facts in `period`, so that its intents may refer to them.
     pub fn note_written(&self, period: u64) {
         self.written_in.store(period, Ordering::Relaxed);
     }
 
-    /// How many bytes it holds, for cache accounting.
+    /// Returns the size in bytes, for cache accounting.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.inputs.len() + self.facts.len()

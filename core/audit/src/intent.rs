@@ -1,5 +1,7 @@
-//! Encoding for the edge's hot path: what is constant for a session or for a cached decision is encoded
-//! once, and an intent is a header, two spliced blobs and a few bytes in a buffer that is used again.
+//! Record encoding for the edge's hot path.
+//!
+//! Data that is constant for a session or a cached decision is encoded once. Writing an intent then
+//! appends a header, two pre-encoded blobs and a few bytes to a reused buffer.
 
 use std::sync::Arc;
 
@@ -12,22 +14,22 @@ use crate::encoding::{CLEAR, put_header, tag};
 use crate::facts::EncodedInputs;
 use crate::record::{Effect, ProtocolKind, SessionProfile, StatementProfile, TextValue};
 
-/// The encoded form of a [`SessionProfile`] with its length in front; cheap to clone.
+/// An encoded, length-prefixed [`SessionProfile`]. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedSession(Arc<[u8]>);
 
-/// The encoded form of a [`StatementProfile`]; cheap to clone, kept next to the cached decision.
+/// An encoded [`StatementProfile`], stored with the cached decision. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EncodedStatement {
-    /// Without what it quotes, with its length in front.
+    /// The length-prefixed profile without the SQL and opaque details.
     bare: Arc<[u8]>,
-    /// The text, and what analysis says of the parts that it does not know.
+    /// The encoded SQL and opaque details.
     quotes: Arc<[u8]>,
-    /// Whether those say anything.
+    /// True if the SQL is redacted and all details are empty.
     says_nothing: bool,
 }
 
-/// A value with its length in front.
+/// Encodes a value with a length prefix.
 fn framed(value: &impl Wire) -> Arc<[u8]> {
     let (mut inside, mut out) = (Vec::new(), Vec::new());
     value.put(&mut inside);
@@ -55,8 +57,8 @@ impl From<&StatementProfile> for EncodedStatement {
 }
 
 impl EncodedStatement {
-    /// The same profile with another text in clear. `None` where its own text is not in clear. Decodes nothing: it is made for each
-    /// of ever new texts.
+    /// Returns the same profile with different SQL, or `None` if this profile's SQL is not in
+    /// plaintext. Does not decode the profile, because it runs for every new SQL string.
     #[must_use]
     pub fn with_text(&self, text: &str) -> Option<Self> {
         let mut reader = Reader::new(&self.quotes);
@@ -73,7 +75,7 @@ impl EncodedStatement {
         Some(Self { bare: Arc::clone(&self.bare), quotes: quotes.into(), says_nothing: false })
     }
 
-    /// The same profile without its text.
+    /// Returns the same profile with its SQL redacted.
     #[must_use]
     pub fn without_text(&self) -> Option<Self> {
         let mut profile = self.profile()?;
@@ -81,7 +83,7 @@ impl EncodedStatement {
         Some(Self::from(&profile))
     }
 
-    /// All of it.
+    /// Decodes the complete profile.
     fn profile(&self) -> Option<StatementProfile> {
         let bare = Reader::new(&self.bare).blob("statement").ok()?;
         let mut profile = StatementProfile::take(&mut Reader::new(bare)).ok()?;
@@ -92,7 +94,8 @@ impl EncodedStatement {
         Some(profile)
     }
 
-    /// Whether the record keeps the text, or would if it were not too large: what it withholds, nobody else is shown.
+    /// Returns true if the record keeps the SQL, or would keep it if it were not too large. SQL
+    /// that the record omits must not be shown anywhere else.
     #[must_use]
     pub fn keeps_text(&self) -> bool {
         matches!(
@@ -101,41 +104,41 @@ impl EncodedStatement {
         )
     }
 
-    /// The text as the record keeps it; `None` where it does not keep it in clear.
+    /// Returns the SQL, or `None` if the record does not keep it in plaintext.
     #[must_use]
     pub fn clear_text(&self) -> Option<&str> {
         let mut reader = Reader::new(&self.quotes);
         (reader.byte("text value").ok()? == CLEAR).then(|| reader.text("text").ok())?
     }
 
-    /// How many bytes it holds, for cache accounting.
+    /// Returns the size in bytes, for cache accounting.
     #[must_use]
     pub fn len_bytes(&self) -> usize {
         self.bare.len() + self.quotes.len()
     }
 }
 
-/// What every record begins with.
+/// The fields that every record starts with.
 #[derive(Debug, Clone, Copy)]
 pub struct Header<'a> {
     /// The source's name.
     pub source: &'a str,
-    /// The record's number at that source.
+    /// The record's sequence number at that source.
     pub seq: u64,
-    /// When it is written.
+    /// The time at which the record is written.
     pub at: Timestamp,
 }
 
 /// The values of a Bind message, borrowed.
 #[derive(Debug, Clone, Copy)]
 pub enum BindValuesRef<'a> {
-    /// There are none.
+    /// No values.
     None,
-    /// As they were: their number, and each as [`BindValueRef::put`] wrote it.
+    /// Plaintext values: the count, and each value as encoded by [`BindValueRef::put`].
     Clear(u32, &'a [u8]),
-    /// Not kept; only how many there were.
+    /// Only the number of values is kept.
     Redacted(u32),
-    /// Kept, encrypted.
+    /// The encrypted values.
     Sealed(&'a [u8]),
 }
 
@@ -146,12 +149,12 @@ pub enum BindValueRef<'a> {
     Null,
     /// A value in text format.
     Text(&'a str),
-    /// A value in binary format, or a text that is not UTF-8.
+    /// A value in binary format, or a text value that is not valid UTF-8.
     Binary(&'a [u8]),
 }
 
 impl BindValueRef<'_> {
-    /// Appends the value's encoding: the same as that of a [`BindValue`](crate::record::BindValue).
+    /// Appends the value, encoded in the same way as a [`BindValue`](crate::record::BindValue).
     pub fn put(self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(1),
@@ -172,25 +175,28 @@ impl BindValueRef<'_> {
 pub struct IntentRef<'a> {
     /// The statement's id; must be a valid `StatementId`.
     pub statement: &'a str,
-    /// Who and from where.
+    /// The principal and client.
     pub session: &'a EncodedSession,
-    /// What, and what was decided.
+    /// The statement and its decision.
     pub profile: &'a EncodedStatement,
-    /// How it came.
+    /// The protocol message that carried the statement.
     pub protocol: ProtocolKind,
-    /// Whether it goes on to the database.
+    /// The effect: forwarded to the database, or withheld.
     pub effect: Effect,
-    /// What was decided, for counting: `allow`, `mask`, `hold` or `deny`. In the record the profile says it.
+    /// The decision, for metrics: `allow`, `mask`, `hold` or `deny`. The record takes it from
+    /// `profile`.
     pub decided: &'static str,
-    /// The epoch that it was decided under, for traces. In the record the profile says it.
+    /// The decision's epoch, for traces. The record takes it from `profile`.
     pub epoch: Epoch,
-    /// The statement's text as the client sent it, for the trace that it names. In the record the profile says it.
+    /// The SQL as the client sent it, used to find its trace context. The record takes the SQL from
+    /// `profile`.
     pub text: &'a [u8],
-    /// The approval that was asked for or used.
+    /// The approval that was requested or used.
     pub approval: Option<&'a ApprovalId>,
     /// The Bind message's values.
     pub binds: BindValuesRef<'a>,
-    /// What the decision was asked with, where the lake takes that; its facts have to be written before.
+    /// The decision's inputs, if the lake supports them. The facts that they refer to must be
+    /// written first.
     pub inputs: Option<&'a EncodedInputs>,
 }
 
@@ -199,29 +205,31 @@ pub struct IntentRef<'a> {
 pub struct OutcomeRef<'a> {
     /// The statement's id; must be a valid `StatementId`.
     pub statement: &'a str,
-    /// The error's SQLSTATE; `None`: it succeeded.
+    /// The error's SQLSTATE, or `None` on success.
     pub sqlstate: Option<&'a str>,
     /// Rows sent to the client or affected.
     pub rows: u64,
-    /// Bytes sent to the client for it.
+    /// Bytes sent to the client for the statement.
     pub bytes_out: u64,
     /// From the decision to the last byte, in microseconds.
     pub duration_us: u64,
-    /// Whether the client cancelled it or went away.
+    /// True if the client cancelled the statement or disconnected.
     pub cancelled: bool,
     /// The server's command tag.
     pub command_tag: &'a str,
 }
 
-/// What ties the quotes of an intent to the rest of its record.
+/// The salted digest that binds an intent's detachable section to the rest of its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
-    /// The digest, with which the record ends, and the salt, with which what lies beside it begins.
+    /// The digest, which ends the hashed part, followed by the salt, which starts the detachable
+    /// section.
     border: [u8; DIGEST_BYTES + SALT_BYTES],
 }
 
 impl Seal {
-    /// `None`: it quotes nothing, and its record is written as it always was.
+    /// Computes the digest for `intent`. Returns `None` if the intent has no SQL or values to
+    /// detach; it is then encoded in an earlier version.
     #[must_use]
     pub fn of(intent: &IntentRef<'_>, salt: Salt) -> Option<Self> {
         let (head, values) = match intent.binds {
@@ -243,7 +251,7 @@ impl Seal {
     }
 }
 
-/// What stands before values: their form, and a number, as [`put_binds`] writes them.
+/// The prefix of encoded bind values, as [`put_binds`] writes it: a tag and an optional varint.
 struct BindsHead {
     bytes: [u8; 6],
     length: usize,
@@ -269,14 +277,16 @@ impl BindsHead {
     }
 }
 
-/// Appends the canonical bytes of an intent record: the same as [`crate::Record::encode`] would. For lakes that do not take what [`encode_intent_apart`] writes.
+/// Appends an intent record, with the same bytes as [`crate::Record::encode`]. Used for lakes that
+/// do not accept the output of [`encode_intent_apart`].
 pub fn encode_intent(header: Header<'_>, intent: &IntentRef<'_>, out: &mut Vec<u8>) {
     let whole = (!intent.profile.says_nothing).then(|| intent.profile.profile()).flatten();
     let whole = whole.map_or_else(|| Arc::clone(&intent.profile.bare), |whole| framed(&whole));
     put_intent(header, intent, (&whole, intent.binds), out);
 }
 
-/// Appends the canonical bytes of an intent record with what it quotes beside it: the same as [`crate::Record::to_bytes_apart`] would.
+/// Appends an intent record with a detachable section, with the same bytes as
+/// [`crate::Record::to_bytes_apart`].
 pub fn encode_intent_apart(
     header: Header<'_>,
     intent: &IntentRef<'_>,
@@ -323,7 +333,7 @@ fn put_intent(
     }
 }
 
-/// Appends the canonical bytes of the record that has the facts which `inputs` name.
+/// Appends the record that contains the facts that `inputs` refers to.
 pub fn encode_facts(header: Header<'_>, inputs: &EncodedInputs, out: &mut Vec<u8>) {
     put_header(2, tag::FACTS, header.source, header.seq, header.at, out);
     out.extend_from_slice(&inputs.facts);
@@ -348,7 +358,7 @@ fn put_binds(binds: BindValuesRef<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the canonical bytes of an outcome record: the same as [`crate::Record::encode`] would.
+/// Appends an outcome record, with the same bytes as [`crate::Record::encode`].
 pub fn encode_outcome(header: Header<'_>, outcome: &OutcomeRef<'_>, out: &mut Vec<u8>) {
     put_header(1, tag::OUTCOME, header.source, header.seq, header.at, out);
     put_blob(outcome.statement.as_bytes(), out);

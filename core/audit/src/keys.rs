@@ -1,4 +1,4 @@
-//! The keys that sign and verify checkpoints: Ed25519, given from outside.
+//! The Ed25519 keys that sign and verify checkpoints. The caller supplies the key material.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,20 +10,20 @@ use crate::chain::sha256;
 /// The length of a seed and of a public key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// Why bytes are not a key.
+/// The reason that a key is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Not a seed of [`KEY_BYTES`] bytes.
+    /// The seed is not [`KEY_BYTES`] bytes long.
     #[error(
-        "a checkpoint key is {KEY_BYTES} bytes; restore the one that the lake made at its first start"
+        "a checkpoint key must be {KEY_BYTES} bytes; restore the key that the lake generated at its first start"
     )]
     Seed,
-    /// Not 64 hexadecimal digits.
-    #[error("a public checkpoint key is 64 hexadecimal digits")]
+    /// The public key is not 64 hexadecimal digits.
+    #[error("a public checkpoint key must be 64 hexadecimal digits")]
     Public,
 }
 
-/// Names a key: the first 8 bytes of the public key's SHA-256, in hexadecimal.
+/// A key's id: the first 8 bytes of the public key's SHA-256, in hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub String);
 
@@ -33,19 +33,19 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// Verifies checkpoints.
+/// A public key that verifies checkpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey(pub [u8; KEY_BYTES]);
 
 impl PublicKey {
-    /// This key's name.
+    /// Returns the key's id.
     #[must_use]
     pub fn id(&self) -> KeyId {
         let digest = sha256(&[&self.0]);
         KeyId(hex::encode(digest.get(..8).unwrap_or(&digest)))
     }
 
-    /// Whether `signature` is this key's over `message`.
+    /// Returns true if `signature` is this key's signature of `message`.
     #[must_use]
     pub fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
         UnparsedPublicKey::new(&ED25519, &self.0).verify(message, signature).is_ok()
@@ -67,7 +67,7 @@ impl FromStr for PublicKey {
     }
 }
 
-/// Signs checkpoints. Prints only its id.
+/// A private key that signs checkpoints. Its `Debug` output shows only the key id.
 pub struct SigningKey {
     pair: Ed25519KeyPair,
     public: PublicKey,
@@ -80,20 +80,20 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// Makes the key of a 32-byte seed.
+    /// Derives the key from a 32-byte seed.
     pub fn from_seed(seed: &[u8]) -> Result<Self, KeyError> {
         let pair = Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| KeyError::Seed)?;
         let public = pair.public_key().as_ref().try_into().map_err(|_| KeyError::Seed)?;
         Ok(Self { pair, public: PublicKey(public) })
     }
 
-    /// The key that verifies what this one signs.
+    /// Returns the matching public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         self.public
     }
 
-    /// Signs; the same message gives the same signature.
+    /// Signs `message`. Signatures are deterministic.
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Vec<u8> {
         self.pair.sign(message).as_ref().to_vec()

@@ -1,5 +1,8 @@
-//! What an audit record is: its canonical bytes, the hash chain of one source, the Merkle tree over all
-//! records of a lake, the signed checkpoint, and what people ask about all of it. Pure: shared by the edge, the lake and the offline verifier.
+//! Audit records and the structures that make them verifiable.
+//!
+//! This crate defines the canonical encoding, each source's hash chain, the Merkle tree over a
+//! lake's records, signed checkpoints, and the predefined audit questions. It does no I/O, and is
+//! shared by the edge, the lake and the offline verifier.
 
 pub mod apart;
 pub mod chain;

@@ -1,5 +1,7 @@
-//! The Merkle tree over a lake's records in lake order: leaves and nodes are hashed with different
-//! prefixes, and a tree of n leaves splits at the largest power of two below n (RFC 6962's shape).
+//! The Merkle tree over a lake's records, in lake order.
+//!
+//! As in RFC 6962, leaves and nodes are hashed with different prefixes, and a tree of n leaves
+//! splits at the largest power of two below n.
 
 use std::fmt;
 
@@ -9,7 +11,7 @@ use crate::chain::sha256;
 const LEAF_PREFIX: &[u8] = &[0];
 const NODE_PREFIX: &[u8] = &[1];
 
-/// The most hashes that a proof or a frontier can have: one for each bit of the size.
+/// The maximum number of hashes in a proof or frontier: one for each bit of the tree size.
 pub const PROOF_HASHES_MAX: usize = 64;
 
 /// The hash of a leaf, a node or a whole tree.
@@ -28,35 +30,35 @@ impl fmt::Display for Hash {
     }
 }
 
-/// Why a proof proves nothing, or cannot be made.
+/// The reason that a proof is invalid or cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MerkleError {
-    /// The place asked for is not in the tree.
+    /// The requested position is outside the tree.
     #[error("the tree has {size} records; there is no proof for {asked}")]
     OutOfRange {
         /// The tree's size.
         size: u64,
-        /// What was asked for.
+        /// The requested index or size.
         asked: u64,
     },
     /// The proof has the wrong number of hashes.
-    #[error("the proof has the wrong number of hashes; it is not one for these sizes")]
+    #[error("the proof has the wrong number of hashes for these tree sizes")]
     Length,
-    /// The proof leads to another root.
-    #[error("the proof leads to another root; the record or the proof was altered")]
+    /// The proof yields a different root.
+    #[error("the proof yields a different root; the record or the proof was altered")]
     Root,
-    /// A stored frontier that no tree has.
+    /// A stored frontier is malformed.
     #[error("the stored tree state is damaged; rebuild it from the records")]
     Frontier,
 }
 
-/// The leaf of one record's canonical bytes: the same without what lies beside them.
+/// Returns the leaf hash of a record's canonical bytes. The detachable section does not affect it.
 #[must_use]
 pub fn leaf(bytes: &[u8]) -> Hash {
     Hash(sha256(&[LEAF_PREFIX, hashed(bytes)]))
 }
 
-/// The hash over two subtrees that stand side by side.
+/// Returns the hash of the parent of two sibling subtrees.
 #[must_use]
 pub fn node(left: Hash, right: Hash) -> Hash {
     Hash(sha256(&[NODE_PREFIX, &left.0, &right.0]))
@@ -86,7 +88,7 @@ fn split_leaves(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
     leaves.split_at_checked(middle).unwrap_or((leaves, &[]))
 }
 
-/// The hashes that lead from leaf `index` to the root over `leaves`.
+/// Returns the inclusion proof for leaf `index`: the sibling hashes on its path to the root.
 pub fn inclusion_proof(leaves: &[Hash], index: u64) -> Result<Vec<Hash>, MerkleError> {
     let size = leaves.len() as u64;
     if index >= size {
@@ -110,7 +112,7 @@ pub fn inclusion_proof(leaves: &[Hash], index: u64) -> Result<Vec<Hash>, MerkleE
     Ok(proof)
 }
 
-/// Checks that `leaf` is number `index` of the `size` leaves under `root`.
+/// Verifies that `leaf` is at position `index` in the tree with this `size` and `root`.
 pub fn verify_inclusion(
     leaf: Hash,
     index: u64,
@@ -138,7 +140,8 @@ pub fn verify_inclusion(
     if hash == root { Ok(()) } else { Err(MerkleError::Root) }
 }
 
-/// The hashes that show that the tree over `leaves` begins with its first `old` leaves.
+/// Returns the consistency proof that the tree over `leaves` extends the tree over its first `old`
+/// leaves.
 pub fn consistency_proof(leaves: &[Hash], old: u64) -> Result<Vec<Hash>, MerkleError> {
     let size = leaves.len() as u64;
     if old > size {
@@ -170,7 +173,8 @@ pub fn consistency_proof(leaves: &[Hash], old: u64) -> Result<Vec<Hash>, MerkleE
     Ok(proof)
 }
 
-/// Checks that the tree of `new_size` under `new_root` begins with the tree of `old_size` under `old_root`.
+/// Verifies that the tree with `new_size` and `new_root` extends the tree with `old_size` and
+/// `old_root`.
 pub fn verify_consistency(
     old_size: u64,
     old_root: Hash,
@@ -214,7 +218,7 @@ pub fn verify_consistency(
     if old == old_root && new == new_root { Ok(()) } else { Err(MerkleError::Root) }
 }
 
-/// A tree that only grows, kept as the roots of its whole subtrees, largest first.
+/// An append-only Merkle tree, stored as the roots of its perfect subtrees, largest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Frontier {
     size: u64,
@@ -222,7 +226,7 @@ pub struct Frontier {
 }
 
 impl Frontier {
-    /// How many leaves it has.
+    /// Returns the number of leaves.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
@@ -231,7 +235,8 @@ impl Frontier {
     /// Adds a leaf at the end.
     pub fn push(&mut self, leaf: Hash) {
         let mut hash = leaf;
-        // Each trailing one-bit of the size is a whole subtree as large as what we carry.
+        // Each trailing one-bit of the size is a perfect subtree as large as the one being carried,
+        // so merge them.
         for _ in 0..self.size.trailing_ones() {
             if let Some(left) = self.subtrees.pop() {
                 hash = node(left, hash);
@@ -252,7 +257,8 @@ impl Frontier {
             .unwrap_or_else(empty_root)
     }
 
-    /// The place of the first leaf of each whole subtree, how many levels it has, and its root; one after the other.
+    /// Returns the index of the first leaf, the height and the root of each perfect subtree, in
+    /// order.
     pub fn subtrees(&self) -> impl Iterator<Item = (u64, u32, Hash)> {
         let mut first = 0_u64;
         let levels = (0..u64::BITS).rev().filter(|level| self.size >> level & 1 == 1);
@@ -263,7 +269,7 @@ impl Frontier {
         })
     }
 
-    /// The state as bytes: the size, then each subtree's root.
+    /// Serializes the frontier: the size, then each subtree's root.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = self.size.to_be_bytes().to_vec();
@@ -271,7 +277,7 @@ impl Frontier {
         out
     }
 
-    /// Reads what [`Frontier::to_bytes`] wrote.
+    /// Parses the output of [`Frontier::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, MerkleError> {
         let (size, hashes) = bytes.split_first_chunk().ok_or(MerkleError::Frontier)?;
         let size = u64::from_be_bytes(*size);
@@ -291,7 +297,7 @@ mod tests {
         (0..count).map(|n| leaf(&n.to_be_bytes())).collect()
     }
 
-    /// The definition, written as the definition: the oracle for the frontier.
+    /// Computes the root directly from the recursive definition, as an oracle for the frontier.
     fn root_by_definition(leaves: &[Hash]) -> Hash {
         match leaves {
             [] => empty_root(),

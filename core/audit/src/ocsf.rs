@@ -1,14 +1,18 @@
-//! A statement as an event of OCSF 1.3: class 6005, Datastore Activity, with the profile `security_control` (schema.ocsf.io). What its numbers mean
-//! is settled by the lake's view `ocsf_datastore_activity`, whose columns get their places here: for its column `event`, and for streams.
+//! Converts a statement to an OCSF 1.3 event: class 6005, Datastore Activity, with the
+//! `security_control` profile (schema.ocsf.io).
+//!
+//! The lake's `ocsf_datastore_activity` view defines the numeric codes. This module maps the view's
+//! columns to JSON paths, for its `event` column and for streams.
 
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-/// So much of a statement's text is sent, in characters: receivers drop what is too long for them, and the lake has all of it.
+/// The maximum number of characters of SQL in an event. Receivers drop oversized events, and the
+/// lake keeps the full SQL.
 pub const TEXT_CHARS_MAX: usize = 4_096;
 
-/// Columns that are numbers, and where they stand.
+/// The numeric columns and their JSON paths.
 const NUMBERS: [(&str, &str); 12] = [
     ("category_uid", "category_uid"),
     ("class_uid", "class_uid"),
@@ -23,7 +27,7 @@ const NUMBERS: [(&str, &str); 12] = [
     ("metadata_sequence", "metadata.sequence"),
     ("unmapped_rows", "unmapped.rows"),
 ];
-/// The same for texts.
+/// The string columns and their JSON paths.
 const TEXTS: [(&str, &str); 11] = [
     ("actor_user_name", "actor.user.name"),
     ("actor_user_type", "actor.user.type"),
@@ -38,7 +42,7 @@ const TEXTS: [(&str, &str); 11] = [
     ("unmapped_decision", "unmapped.decision"),
 ];
 
-/// The same for texts that may be of any length.
+/// The string columns of unbounded length and their JSON paths.
 const LONG: [(&str, &str); 4] = [
     (TEXT, "query_info.query_string"),
     ("unmapped_kinds", "unmapped.kinds"),
@@ -46,31 +50,32 @@ const LONG: [(&str, &str); 4] = [
     ("unmapped_written", "unmapped.relations_written"),
 ];
 
-/// What a row is asked for beside the view's columns: when it was, in milliseconds since 1970.
+/// An extra column that a row must supply: the event time, in milliseconds since the Unix epoch.
 pub const TIME: &str = "time";
-/// The same: how long all of [`TEXT`] is, in bytes.
+/// An extra column that a row must supply: the length of [`TEXT`] before truncation, in bytes.
 pub const BYTES: &str = "bytes";
-/// The column with the statement.
+/// The column that contains the SQL.
 pub const TEXT: &str = "query_info_query_string";
 /// The client's address and port.
 const ADDRESS: &str = "src_endpoint";
 
-/// The view's columns that an event has whole.
+/// Returns the view's columns that an event includes in full.
 pub fn whole_columns() -> impl Iterator<Item = &'static str> {
     NUMBERS.into_iter().chain(TEXTS).map(|(column, _)| column).chain([ADDRESS])
 }
 
-/// Those of which it has the first [`TEXT_CHARS_MAX`] characters.
+/// Returns the view's columns that are truncated to [`TEXT_CHARS_MAX`] characters.
 pub fn cut_columns() -> impl Iterator<Item = &'static str> {
     LONG.into_iter().map(|(column, _)| column)
 }
 
 fn put(event: &mut Value, path: &str, value: impl Into<Value>) {
-    // What is not there yet becomes an object.
+    // Indexing creates missing parent objects.
     *path.split('.').fold(event, |at, name| &mut at[name]) = value.into();
 }
 
-/// The event of a row, which gives all of these columns as texts, cut already. `metadata.uid` is the same whenever it is made again.
+/// Builds the event for a row. `row` returns each column as a string, already truncated.
+/// `metadata.uid` is the same each time that the event is built.
 pub fn event<'a>(row: impl Fn(&str) -> Option<&'a str>) -> Value {
     let text = |column: &str| row(column).filter(|text| !text.is_empty());
     let number = |column: &str| text(column)?.parse::<i64>().ok();

@@ -1,4 +1,4 @@
-//! The kinds of records and what each says.
+//! The kinds of audit records and their fields.
 
 use std::fmt;
 
@@ -10,65 +10,66 @@ use writ_model::{
 use crate::facts::{DecisionInputs, Facts};
 use crate::server::{ServerRoles, ServerSessions};
 
-/// The newest version of the canonical bytes. Each record begins with the lowest that can say it: one that says nothing new is
-/// written as it always was.
+/// The newest version of the canonical encoding. Each record uses the lowest version that can
+/// represent it, so a record without newer content keeps its original encoding.
 pub const RECORD_VERSION: u8 = crate::apart::APART_VERSION;
 
-/// The version that brought facts. A source writes nothing newer than its lake takes.
+/// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
-/// The version that brought what servers say of themselves.
+/// The version that introduced records about a server's sessions and roles.
 pub const SERVER_VERSION: u8 = 3;
 
 /// One audit entry of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Who wrote it: an edge's id, or `control-plane:NODE`.
+    /// The writer: an edge's id, or `control-plane:NODE`.
     pub source: String,
-    /// Its number: dense from 1 for each source (L1).
+    /// The sequence number. It starts at 1 for each source and has no gaps (L1).
     pub seq: u64,
-    /// When the source wrote it.
+    /// The time at which the source wrote the record.
     pub at: Timestamp,
-    /// What it says.
+    /// The record's content.
     pub body: Body,
 }
 
-/// What a record says.
-// Records are decoded one at a time and taken apart at once: a box would only cost an allocation.
+/// The content of a record.
+// Records are decoded one at a time and destructured immediately, so boxing would only add an
+// allocation.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// The source's process started; the first record of every run.
+    /// The source's process started. This is the first record of every run.
     SourceStarted(SourceStarted),
     /// Records were lost before they could be shipped.
     Gap(Gap),
-    /// A client proved who it is and its session began.
+    /// A client authenticated and its session started.
     SessionOpened(SessionOpened),
     /// A session ended.
     SessionClosed(SessionClosed),
-    /// A client was turned away before it had a session.
+    /// A client was rejected before it had a session.
     ConnectionRefused(ConnectionRefused),
-    /// A statement was decided: written before its effect. A refused statement has an intent too,
-    /// with [`Effect::Withheld`].
+    /// A statement was decided. Written before the statement takes effect. A refused statement also
+    /// has an intent, with [`Effect::Withheld`].
     Intent(Intent),
-    /// What came of a statement. Every intent is followed by at most one outcome; a withheld
-    /// statement's outcome says which SQLSTATE the client saw.
+    /// The result of a statement. Every intent has at most one outcome. For a withheld statement,
+    /// the outcome has the SQLSTATE that the client received.
     Outcome(Outcome),
     /// An event of the control plane's log.
     ControlEvent(ControlEvent),
-    /// Somebody asked the lake something.
+    /// A principal queried the lake.
     Question(Question),
-    /// For how long the lake keeps records, from now on.
+    /// The retention rule that applies from now on.
     Retention(RetentionRule),
-    /// What decisions were asked about: intents name it by digest.
+    /// The statement facts behind decisions. Intents refer to them by digest.
     Facts(Facts),
-    /// How many sessions a database's server counted, and how many connections an edge opened there.
+    /// A database server's session count, and the number of connections that an edge opened to it.
     ServerSessions(ServerSessions),
-    /// Who could log in at a database's server.
+    /// The roles that could log in to a database server.
     ServerRoles(ServerRoles),
 }
 
 impl Body {
-    /// The lowest version that can say it.
+    /// Returns the lowest format version that can represent this content.
     pub(crate) fn version(&self) -> u8 {
         match self {
             Self::ServerSessions(_) | Self::ServerRoles(_) => SERVER_VERSION,
@@ -87,7 +88,7 @@ impl Body {
         }
     }
 
-    /// The name of this kind in the lake.
+    /// Returns the name of this record kind in the lake.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -109,7 +110,7 @@ impl Body {
 }
 
 impl Body {
-    /// The environment that it is about, where it says one.
+    /// Returns the environment that the record refers to, if it names one.
     #[must_use]
     pub fn environment(&self) -> Option<&str> {
         match self {
@@ -130,20 +131,20 @@ impl Body {
     }
 }
 
-/// A text whose keeping is policy's choice.
+/// SQL in the form that policy allows to be recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TextValue {
-    /// As it was.
+    /// The plaintext.
     Clear(String),
-    /// Not kept.
+    /// Not recorded.
     Redacted,
-    /// Kept, encrypted for a key that the lake does not have.
+    /// Encrypted with a key that the lake does not have.
     Sealed(Vec<u8>),
-    /// Too large to keep: its SHA-256 and its length in bytes.
+    /// Too large to record, so only its SHA-256 and length are kept.
     Digest {
-        /// SHA-256 of the text.
+        /// The SHA-256 of the SQL.
         sha256: [u8; 32],
-        /// Its length in bytes.
+        /// The length of the SQL, in bytes.
         length: u64,
     },
 }
@@ -155,27 +156,27 @@ pub enum BindValue {
     Null,
     /// A value in text format.
     Text(String),
-    /// A value in binary format, or a text that is not UTF-8.
+    /// A value in binary format, or a text value that is not valid UTF-8.
     Binary(Vec<u8>),
 }
 
-/// The values of a Bind message, as policy lets them be kept.
+/// The values of a Bind message, in the form that policy allows to be recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BindValues {
-    /// There are none: a simple query.
+    /// No values, as in a simple query.
     None,
-    /// As they were.
+    /// The plaintext values.
     Clear(Vec<BindValue>),
-    /// Not kept; only how many there were.
+    /// Only the number of values is kept.
     Redacted(u32),
-    /// Kept, encrypted for a key that the lake does not have.
+    /// Encrypted with a key that the lake does not have.
     Sealed(Vec<u8>),
 }
 
-/// What was decided.
+/// The kind of a policy decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DecisionKind {
-    /// Allowed as it was.
+    /// Allowed unchanged.
     Allow,
     /// Allowed with masked columns.
     Mask,
@@ -185,16 +186,16 @@ pub enum DecisionKind {
     Deny,
 }
 
-/// Whether the statement's bytes went to the database.
+/// The effect of a decision: the statement was either sent to the database or withheld.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Effect {
-    /// They did, after this record was written (E6).
+    /// The statement was sent, after this record was written (E6).
     Forwarded,
-    /// They did not: denied, or an approval that did not come.
+    /// The statement was not sent, because it was denied or not approved.
     Withheld,
 }
 
-/// How the statement came.
+/// The protocol message that carried a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProtocolKind {
     /// A Query message.
@@ -210,7 +211,7 @@ pub enum ProtocolKind {
 macro_rules! names {
     ($name:ident { $($variant:ident = $text:literal),* $(,)? }) => {
         impl $name {
-            /// The name in the lake.
+            /// Returns the name used in the lake.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self { $( Self::$variant => $text ),* }
@@ -227,11 +228,11 @@ names!(ProtocolKind {
 /// One column that a statement uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColumnUse {
-    /// Its exact name.
+    /// The column's exact name.
     pub name: String,
-    /// What it holds, where that is known.
+    /// The column's classification, if it has one.
     pub tag: Option<Tag>,
-    /// Whether this principal saw it masked.
+    /// True if the column was masked for this principal.
     pub masked: bool,
 }
 
@@ -246,27 +247,27 @@ pub struct RelationUse {
     pub columns: Vec<ColumnUse>,
 }
 
-/// One part that analysis could not know (E2).
+/// A part of a statement that analysis could not resolve (E2).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct OpaquePart {
-    /// Why, as `OpaqueReason::as_str` names it.
+    /// The reason, as returned by `OpaqueReason::as_str`.
     pub reason: String,
-    /// What exactly.
+    /// Details about the unresolved part.
     pub detail: String,
 }
 
-/// Who acts and from where: constant for a session until its role or application name changes.
+/// A session's principal and client. Constant until the session's role or application name changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionProfile {
     /// The session.
     pub session: SessionId,
-    /// Who connected.
+    /// The principal that connected.
     pub principal: PrincipalId,
-    /// Whom it acts for, nearest first.
+    /// The principals that it acts for, nearest first.
     pub on_behalf_of: Vec<PrincipalId>,
     /// The client's `address:port`.
     pub client_address: String,
-    /// The client's `application_name`; empty where it gave none.
+    /// The client's `application_name`, or empty if it sent none.
     pub application_name: String,
     /// The database, as the client named it.
     pub database: DatabaseName,
@@ -276,12 +277,12 @@ pub struct SessionProfile {
     pub database_role: String,
 }
 
-/// What a statement is and what was decided: constant for one cached decision.
+/// A statement and its decision. Constant for one cached decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatementProfile {
-    /// The statement's text.
+    /// The SQL.
     pub text: TextValue,
-    /// The kinds of all statements in it.
+    /// The kinds of all statements in the SQL.
     pub kinds: Vec<StatementKind>,
     /// Relations read.
     pub reads: Vec<RelationUse>,
@@ -289,127 +290,130 @@ pub struct StatementProfile {
     pub writes: Vec<RelationUse>,
     /// Functions called, `schema.name`.
     pub functions: Vec<String>,
-    /// What is not known.
+    /// The parts that analysis could not resolve.
     pub opaque: Vec<OpaquePart>,
-    /// What was decided.
+    /// The decision.
     pub decision: DecisionKind,
-    /// The rules that decided.
+    /// The rules that determined the decision.
     pub rules: Vec<RuleId>,
-    /// Why, in words; empty for a plain allow.
+    /// The human-readable reason. Empty for a plain allow.
     pub reason: String,
-    /// The epoch that it was decided under (E5).
+    /// The epoch under which the statement was decided (E5).
     pub epoch: Epoch,
     /// Masked columns, `schema.relation.column`.
     pub masked_columns: Vec<String>,
-    /// Whether the bytes sent differ from the client's because masks were written into them.
+    /// True if the SQL was rewritten to apply masks before it was sent.
     pub rewritten: bool,
 }
 
-/// A statement was decided.
+/// The record of a statement's decision, written before the statement takes effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Intent {
-    /// The statement, unique fleet-wide.
+    /// The statement's id, unique across the fleet.
     pub statement: StatementId,
-    /// Who and from where.
+    /// The principal and client.
     pub session: SessionProfile,
-    /// What, and what was decided.
+    /// The statement and its decision.
     pub profile: StatementProfile,
-    /// How it came.
+    /// The protocol message that carried the statement.
     pub protocol: ProtocolKind,
-    /// Whether it goes on to the database.
+    /// The effect: forwarded to the database, or withheld.
     pub effect: Effect,
-    /// The approval that was asked for or used.
+    /// The approval that was requested or used.
     pub approval: Option<ApprovalId>,
     /// The Bind message's values.
     pub binds: BindValues,
-    /// What the decision was asked with. `None`: policy was not asked, or the record is of before there was this.
+    /// The decision's inputs. `None` if policy was not evaluated, or if the record predates this
+    /// field.
     pub inputs: Option<DecisionInputs>,
 }
 
-/// What came of a statement.
+/// The result of a statement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     /// The statement.
     pub statement: StatementId,
-    /// The error's SQLSTATE; `None`: it succeeded.
+    /// The error's SQLSTATE, or `None` on success.
     pub sqlstate: Option<String>,
     /// Rows sent to the client or affected.
     pub rows: u64,
-    /// Bytes sent to the client for it.
+    /// Bytes sent to the client for the statement.
     pub bytes_out: u64,
     /// From the decision to the last byte, in microseconds.
     pub duration_us: u64,
-    /// Whether the client cancelled it or went away.
+    /// True if the client cancelled the statement or disconnected.
     pub cancelled: bool,
-    /// The server's command tag, such as `DELETE 3`; empty where there was none.
+    /// The server's command tag, such as `DELETE 3`, or empty if there was none.
     pub command_tag: String,
 }
 
-/// A session began.
+/// The record of a session's start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionOpened {
-    /// Who and from where.
+    /// The principal and client.
     pub session: SessionProfile,
-    /// How the principal proved who it is: `token`, `scram`, `certificate`, `oauth`.
+    /// The authentication method: `token`, `scram`, `certificate` or `oauth`.
     pub authentication: String,
-    /// Whether the client's connection is encrypted.
+    /// True if the client's connection is encrypted.
     pub tls: bool,
-    /// The epoch at that moment.
+    /// The epoch when the session started.
     pub epoch: Epoch,
 }
 
-/// A session ended.
+/// The record of a session's end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionClosed {
     /// The session.
     pub session: SessionId,
-    /// Why: `terminated`, `client_gone`, `upstream_gone`, `drained`, `revoked`, ….
+    /// The reason, such as `terminated`, `client_gone`, `upstream_gone`, `drained` or `revoked`.
     pub reason: String,
-    /// How many statements were decided in it.
+    /// The number of statements decided in the session.
     pub statements: u64,
-    /// How long it lasted, in microseconds.
+    /// The session's duration, in microseconds.
     pub duration_us: u64,
 }
 
-/// A client was turned away.
+/// The record of a rejected connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionRefused {
     /// The client's `address:port`.
     pub client_address: String,
-    /// The user name that it gave; not proven.
+    /// The user name that the client claimed. It is not authenticated.
     pub user: String,
-    /// The database that it asked for.
+    /// The database that the client requested.
     pub database: String,
-    /// The SQLSTATE that it got.
+    /// The SQLSTATE that the client received.
     pub sqlstate: String,
-    /// Why.
+    /// The reason for the rejection.
     pub reason: String,
 }
 
-/// A source's process started.
+/// The record of a source's process start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceStarted {
     /// The version of `writ`.
     pub version: String,
-    /// Where it runs; empty for the control plane.
+    /// The source's environment. Empty for the control plane.
     pub environment: String,
-    /// Whether the last run ended in order.
+    /// True if the previous run shut down cleanly.
     pub clean: bool,
 }
 
-/// Records that were lost before they could be shipped. Numbering goes on at this record's own `seq`.
+/// A range of records that were lost before they could be shipped. Numbering resumes at this
+/// record's own `seq`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
-    /// The first lost record's number; 0: they never had numbers.
+    /// The sequence number of the first lost record, or 0 if the lost records were never numbered.
     pub first: u64,
-    /// The last lost record's number. Where they never had numbers: how many they were; 0: nobody can know.
+    /// The sequence number of the last lost record. For unnumbered records, this is their count, or
+    /// 0 if the count is unknown.
     pub last: u64,
-    /// Why they were lost.
+    /// The reason that the records were lost.
     pub reason: String,
 }
 
 impl Gap {
-    /// So many records that never had numbers; 0: nobody can know how many.
+    /// Creates a gap of `count` records that were never numbered. A count of 0 means unknown.
     #[must_use]
     pub fn unnumbered(count: u64, reason: String) -> Self {
         Self { first: 0, last: count, reason }
@@ -428,29 +432,31 @@ impl fmt::Display for Gap {
     }
 }
 
-/// What somebody asked the lake. The lake writes it itself, before it answers.
+/// The record of a query against the lake. The lake writes it before it returns the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Question {
-    /// Who asked.
+    /// The principal that ran the query.
     pub principal: PrincipalId,
-    /// Whom they act for, nearest first.
+    /// The principals that it acts for, nearest first.
     pub on_behalf_of: Vec<PrincipalId>,
-    /// From where.
+    /// The client's address.
     pub client_address: String,
-    /// The name that the client gave itself.
+    /// The client's `application_name`.
     pub application_name: String,
     /// The SQL.
     pub text: TextValue,
-    /// The values of its parameters.
+    /// The query's parameter values.
     pub binds: BindValues,
 }
 
-/// For how long a lake keeps records. It writes this itself whenever it starts: a legal hold that was lifted for an hour shows.
+/// A lake's retention settings. The lake records them at every start, so even a briefly lifted
+/// legal hold is visible.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetentionRule {
-    /// Records go that it has had for so many days; `None`: they stay for ever.
+    /// The number of days after which the lake removes a record, or `None` to keep records
+    /// indefinitely.
     pub days: Option<u32>,
-    /// While there is one, nothing goes. It says why.
+    /// The reason for a legal hold. No records are removed while it is set.
     pub legal_hold: Option<String>,
 }
 
@@ -467,21 +473,24 @@ impl fmt::Display for RetentionRule {
     }
 }
 
-/// The field of a control event's payload that stands for all that is not in it: `bytes`, its length, and `sha256`, in hexadecimal. Only
-/// events that no record has room for are recorded so; the control plane's log has them whole.
+/// The payload field that replaces the omitted content of a control event. It holds `bytes`, the
+/// length, and `sha256`, in hexadecimal.
+///
+/// It is used only for events that are too large for a record. The control plane's log keeps them
+/// in full.
 pub const LEFT_OUT_FIELD: &str = "left_out";
 
 /// An event of the control plane's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlEvent {
-    /// Its number in that log.
+    /// The event's sequence number in that log.
     pub event_seq: u64,
-    /// Its kind, such as `approval_requested`.
+    /// The event's kind, such as `approval_requested`.
     pub kind: String,
-    /// Who caused it.
+    /// The actor that caused the event.
     pub actor: String,
-    /// Its content as JSON, or what [`LEFT_OUT_FIELD`] says.
+    /// The event's content as JSON. See [`LEFT_OUT_FIELD`] for oversized events.
     pub payload: String,
-    /// Its hash in that log's chain.
+    /// The event's hash in that log's chain.
     pub hash: [u8; 32],
 }

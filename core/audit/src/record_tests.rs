@@ -1,4 +1,4 @@
-//! Canonical bytes: exact in both directions, and every byte counts.
+//! Tests that the canonical encoding round-trips exactly and that every byte is significant.
 
 use proptest::prelude::*;
 use writ_model::Timestamp;
@@ -186,7 +186,7 @@ fn records_of_before_there_were_facts_are_read() {
     let Body::Intent(intent) = &record.body else { panic!("{record:?}") };
     assert_eq!((intent.inputs.as_ref(), record.seq), (None, 300));
     assert_eq!(record.to_bytes(), bytes);
-    // What says nothing new is no other value in another version.
+    // The same content under a newer version number is rejected.
     let renamed = [&[2], &bytes[1..]].concat();
     assert!(Record::decode(&renamed).is_err());
 }

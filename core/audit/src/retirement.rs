@@ -1,4 +1,5 @@
-//! The proof of records that went: a rule took them, and what is left still shows that it is whole.
+//! Signed proof that records were removed by a retention rule, so that the remaining records can
+//! still be verified as complete.
 
 use writ_model::Timestamp;
 
@@ -7,21 +8,22 @@ use crate::codec::{DecodeError, Reader, Wire, put_list, take_list};
 use crate::keys::SigningKey;
 use crate::signed::{Canonical, Signed};
 
-/// What the bytes begin with; keeps the signature from standing for anything else.
+/// The domain separation prefix, which prevents the signature from being valid for anything else.
 const CONTEXT: &[u8] = b"writ retirement v1\n";
 
-/// Records that a lake has removed by its rule: all up to one.
+/// A prefix of the lake's records that its retention rule removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retirement {
-    /// Which lake.
+    /// The lake's name.
     pub lake: String,
-    /// The Merkle tree over what went, as [`Frontier::to_bytes`](crate::Frontier::to_bytes) writes it: later roots go on from there.
+    /// The Merkle frontier over the removed records, as written by
+    /// [`Frontier::to_bytes`](crate::Frontier::to_bytes). Later roots are computed from it.
     pub frontier: Vec<u8>,
-    /// Every source's head there, by source name.
+    /// The head of every source at the end of the removed prefix, sorted by source name.
     pub heads: Vec<SourceHead>,
-    /// When they were removed.
+    /// The time of removal.
     pub at: Timestamp,
-    /// By which rule.
+    /// The retention rule that applied.
     pub rule: String,
 }
 
@@ -55,7 +57,7 @@ impl Canonical for Retirement {
 }
 
 impl Retirement {
-    /// Signs it.
+    /// Signs the retirement.
     #[must_use]
     pub fn sign(self, key: &SigningKey) -> SignedRetirement {
         Signed::new(self, key)

@@ -1,64 +1,68 @@
-//! What a database's server says of itself: how many sessions it counted, beside the connections that an edge opened there, and who could log in. What the
-//! server counted and no edge opened went around Writ.
+//! Records of a database server's session count and login roles, used to detect access that
+//! bypasses Writ.
+//!
+//! A session that the server counted but no edge opened did not go through Writ.
 
 use std::fmt;
 
 use writ_model::{DatabaseName, EnvironmentName, Timestamp};
 
-/// The most roles of one record.
+/// The maximum number of roles in one record.
 pub const LOGIN_ROLES_MAX: usize = 10_000;
 
-/// A database of a server, as an edge reaches it.
+/// A database on a server, as an edge connects to it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerDatabase {
-    /// Its name in Writ.
+    /// The database's name in Writ.
     pub database: DatabaseName,
-    /// Its environment.
+    /// The database's environment.
     pub environment: EnvironmentName,
-    /// Which it is: `host:port/name`. Several names in Writ may lead there.
+    /// The address, as `host:port/name`. Several names in Writ may have the same address.
     pub server: String,
 }
 
-/// Two counts of the same thing, read at one moment.
+/// A server's session count and an edge's connection count, read at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerSessions {
-    /// Where.
+    /// The database that the counts refer to.
     pub place: ServerDatabase,
-    /// All sessions that the server counted, by `pg_stat_database`; `None`: it does not count them, or the edge's process ends.
+    /// The total number of sessions according to `pg_stat_database`. `None` if the server does not
+    /// count sessions, or if the edge process is exiting.
     pub counted: Option<u64>,
-    /// When the server last began to count anew, as far as it says.
+    /// The time of the server's last statistics reset, if it reports one.
     pub counted_since: Option<Timestamp>,
-    /// When the process began that opened the connections: each counts its own.
+    /// The start time of the edge process. Each process counts only its own connections.
     pub process_since: Timestamp,
-    /// Connections that it surely opened before the server was asked.
+    /// The number of connections that the process definitely opened before the server's count was
+    /// read.
     pub opened: u64,
-    /// The same with those that the server may have counted or not.
+    /// `opened` plus the connections that the server may or may not have counted yet.
     pub opened_max: u64,
-    /// Whether the process opens no more.
+    /// True if the process will open no more connections.
     pub is_last: bool,
 }
 
 /// A role that can log in at a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoginRole {
-    /// Its name.
+    /// The role's name.
     pub name: String,
-    /// Whether no rule of the server holds it.
+    /// True if the role is a superuser, which bypasses the server's permission checks.
     pub superuser: bool,
-    /// Until when its password is good; `None`: for ever.
+    /// The expiry time of the role's password, or `None` if it never expires.
     pub valid_until: Option<Timestamp>,
 }
 
-/// Who could log in at a server without Writ.
+/// The roles that could log in to a server directly, bypassing Writ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerRoles {
-    /// Where.
+    /// The database that the roles were read from.
     pub place: ServerDatabase,
     /// The role that the edge logs in with.
     pub own: String,
     /// All roles that can log in, or the first [`LOGIN_ROLES_MAX`].
     pub roles: Vec<LoginRole>,
-    /// How many more there are.
+    /// The number of roles omitted from `roles`.
     pub left_out: u64,
 }
 

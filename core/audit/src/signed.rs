@@ -1,35 +1,36 @@
-//! What a lake signs: the canonical bytes of something, which key signed them, and the signature.
+//! The envelope for values that a lake signs: canonical bytes, key id and signature.
 
 use crate::codec::{DecodeError, Reader, Wire, put_blob};
 use crate::keys::{KeyId, PublicKey, SigningKey};
 
-/// What has canonical bytes. They begin with a text of their own, so that a signature stands for nothing else.
+/// A signable value with a canonical encoding. The encoding starts with a prefix unique to the
+/// type, so that a signature is not valid for any other type.
 pub trait Canonical: Sized {
-    /// The canonical bytes: what is signed.
+    /// Returns the canonical bytes, which the signature covers.
     fn to_bytes(&self) -> Vec<u8>;
 
-    /// Reads canonical bytes, and nothing else.
+    /// Decodes canonical bytes, and rejects any other input.
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
 }
 
-/// Something with its signature. Nothing in it is to be trusted before [`Signed::verify`].
+/// A value with its signature. Do not trust the content until [`Signed::verify`] succeeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signed<T> {
-    /// What is signed.
+    /// The signed value.
     pub content: T,
-    /// Which key signed.
+    /// The id of the signing key.
     pub key: KeyId,
     /// The Ed25519 signature over the canonical bytes.
     pub signature: Vec<u8>,
 }
 
-/// Why a signature is not to be trusted.
+/// The reason that signature verification failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
-    /// Signed with a key that was not given.
+    /// The signing key is not one of the trusted keys.
     #[error("it is signed with key {0}, which is not among the trusted keys")]
     UnknownKey(KeyId),
-    /// The signature is not the key's.
+    /// The signature does not match the content and key.
     #[error("its signature is not by key {0}; it was altered")]
     Altered(KeyId),
 }
@@ -42,7 +43,7 @@ impl<T: Canonical> Signed<T> {
         Self { content, key: key.public().id(), signature }
     }
 
-    /// Checks the signature with the trusted keys; returns what was signed.
+    /// Verifies the signature against the trusted `keys`, and returns the content.
     pub fn verify(&self, keys: &[PublicKey]) -> Result<&T, SignatureError> {
         let key = keys
             .iter()
@@ -55,7 +56,7 @@ impl<T: Canonical> Signed<T> {
         }
     }
 
-    /// The whole as bytes, for a file or a message.
+    /// Serializes the content, key id and signature, for a file or a message.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -65,10 +66,10 @@ impl<T: Canonical> Signed<T> {
         out
     }
 
-    /// Reads what [`Signed::to_bytes`] wrote.
+    /// Parses the output of [`Signed::to_bytes`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let content = T::decode(reader.blob("what is signed")?)?;
+        let content = T::decode(reader.blob("signed content")?)?;
         let signed = Self {
             content,
             key: KeyId(Wire::take(&mut reader)?),

@@ -1,12 +1,17 @@
-//! The streams of one source. While one process of an edge takes over from another there are two, and each writes a
-//! chain of its own: nothing of one can pass for the other's, and each chain shows by itself that it is complete (L1, L2).
+//! Names for the record streams of one source.
+//!
+//! During a takeover, two processes of an edge run at once, and each writes its own hash chain. A
+//! record of one stream cannot pass as a record of another, and each chain proves its own
+//! completeness (L1, L2).
 
-/// The most streams of one source, and so the most processes of one edge at once.
+/// The maximum number of numbered streams per source, and therefore of concurrent processes per
+/// edge.
 pub const STREAMS_MAX: u8 = 8;
-/// Stands between a source's name and the number of a stream; no name of a node has it.
+/// The separator between a source's name and a stream number. Node names cannot contain it.
 const MARK: char = '#';
 
-/// The name that records of stream `number` bear as their source: the first stream has the source's own.
+/// Returns the source name used by the records of stream `number`. The first stream uses the
+/// source's own name.
 #[must_use]
 pub fn stream_name(source: &str, number: u8) -> String {
     match number {
@@ -15,16 +20,17 @@ pub fn stream_name(source: &str, number: u8) -> String {
     }
 }
 
-/// The bytes of what tells streams without a number apart.
+/// The length, in bytes, of the random id of an unnumbered stream.
 pub const LONE_ID_BYTES: usize = 8;
 
-/// The name of a stream that is certainly new, where `id` is random: for who cannot ask which numbers its others have by now.
+/// Returns the name of a new, unnumbered stream with the random `id`. Used by a process that cannot
+/// find out which sequence numbers its other streams have reached.
 #[must_use]
 pub fn lone_stream_name(source: &str, id: [u8; LONE_ID_BYTES]) -> String {
     format!("{source}{MARK}{}", hex::encode(id))
 }
 
-/// Whether `said` is the name of a stream without a number, whoever's it is.
+/// Returns true if `said` is the name of an unnumbered stream of any source.
 #[must_use]
 pub fn is_lone_stream(said: &str) -> bool {
     let is_hex = |c: char| matches!(c, '0'..='9' | 'a'..='f');
@@ -32,7 +38,7 @@ pub fn is_lone_stream(said: &str) -> bool {
     id.is_some_and(|id| id.len() == 2 * LONE_ID_BYTES && id.chars().all(is_hex))
 }
 
-/// Whether `said` names a stream of `source`.
+/// Returns true if `said` is the name of a stream of `source`.
 #[must_use]
 pub fn is_stream_of(said: &str, source: &str) -> bool {
     (1..=STREAMS_MAX).any(|number| said == stream_name(source, number))

@@ -1,4 +1,5 @@
-//! The questions, by group. Their numbers are their places here; names stay.
+//! The predefined questions, by group. A question's number is its position in the list; its name is
+//! stable.
 
 use super::{Parameter, Question};
 
@@ -18,9 +19,9 @@ const CHANGED: &str = "What changed";
 const PEOPLE: &str = "People and agents";
 const APPROVED: &str = "Approvals";
 const REFUSED: &str = "What was refused, or failed";
-const RECORD: &str = "The record and its keepers";
+const RECORD: &str = "Audit log and administration";
 
-/// All of them.
+/// All predefined questions.
 pub const QUESTIONS: &[Question] = &[
     Question {
         name: "readers",
@@ -44,7 +45,7 @@ LIMIT {limit}",
     Question {
         name: "unmasked",
         group: SEEN,
-        title: "Who saw sensitive data in clear?",
+        title: "Who saw sensitive data unmasked?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT actor_user, on_behalf_of, database, relation_name, column_name, tag, count(*) AS statements,
@@ -81,7 +82,7 @@ LIMIT {limit}",
     Question {
         name: "exports",
         group: SEEN,
-        title: "What were the largest answers?",
+        title: "Which statements returned the most data?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, Parameter::number("limit", "25")],
         sql: "
 SELECT time, actor_user, on_behalf_of, database, application_name, rows, bytes, statement_text
@@ -97,7 +98,7 @@ LIMIT {limit}",
     Question {
         name: "bulk",
         group: SEEN,
-        title: "Who saw much sensitive data at once?",
+        title: "Who read sensitive data in bulk?",
         parameters: &[Parameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
         sql: "
 WITH answers AS NOT MATERIALIZED (
@@ -231,7 +232,7 @@ LIMIT {limit}",
     Question {
         name: "grants",
         group: CHANGED,
-        title: "Who changed rights and roles inside databases?",
+        title: "Who changed privileges and roles in databases?",
         parameters: &[ENVIRONMENT, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT time, actor_user, on_behalf_of, database, effect, sqlstate, approval_id, statement_text
@@ -308,7 +309,7 @@ LIMIT {limit}",
     Question {
         name: "dormant",
         group: PEOPLE,
-        title: "Who has rights and has not used them?",
+        title: "Who has access and has not used it?",
         parameters: &[Parameter::time("since", "90d"), LIMIT],
         sql: "
 SELECT people.person, people.groups, people.added, used.last
@@ -359,7 +360,7 @@ LIMIT {limit}",
     Question {
         name: "addresses",
         group: PEOPLE,
-        title: "Who came from a new address?",
+        title: "Who connected from a new address?",
         parameters: &[PERSON, SINCE, LIMIT],
         sql: "
 SELECT actor_user, regexp_replace(client_address, ':[0-9]+$', '') AS address, min(time) AS first,
@@ -375,7 +376,7 @@ LIMIT {limit}",
     Question {
         name: "approvals",
         group: APPROVED,
-        title: "What was asked for, and who decided?",
+        title: "What was requested, and who decided?",
         parameters: &[PERSON, DATABASE, SINCE, UNTIL, LIMIT],
         sql: "
 SELECT time, actor_user, database, status, approved_by, denied_by,
@@ -484,7 +485,7 @@ LIMIT {limit}",
     Question {
         name: "gaps",
         group: RECORD,
-        title: "What is missing from the record?",
+        title: "What is missing from the audit log?",
         parameters: &[SINCE, UNTIL, LIMIT],
         sql: "
 SELECT time, source, kind, reason

@@ -1,4 +1,5 @@
-//! Questions that auditors have again and again, each with its SQL: `writ audit ask` shows it beside the answer, to be copied and changed.
+//! Common audit questions and the SQL that answers them. `writ audit ask` prints the SQL with the
+//! result, so that users can copy and adapt it.
 
 mod list;
 
@@ -6,33 +7,34 @@ use std::collections::BTreeMap;
 
 pub use list::QUESTIONS;
 
-/// The parameter that says how many rows are wanted.
+/// The name of the parameter that limits the number of rows.
 pub const LIMIT: &str = "limit";
 
 /// A question, and the SQL that answers it.
 #[derive(Debug, Clone, Copy)]
 pub struct Question {
-    /// What it is asked by, beside its number.
+    /// The name that selects the question. Its number also does.
     pub name: &'static str,
-    /// What it is about.
+    /// The heading that the question is listed under.
     pub group: &'static str,
     /// The question.
     pub title: &'static str,
-    /// What may be said with it.
+    /// The parameters that the question accepts.
     pub parameters: &'static [Parameter],
-    /// `{name}` stands for a parameter. A line with one that has no value is left out.
+    /// The SQL template. `{name}` is a placeholder for a parameter. A line is omitted if one of its
+    /// parameters has no value.
     sql: &'static str,
 }
 
-/// What a question can be narrowed by.
+/// A parameter that narrows a question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Parameter {
-    /// Its name.
+    /// The parameter's name.
     pub name: &'static str,
     kind: Kind,
-    /// Its value where none is said; empty: none.
+    /// The default value, or empty if there is none.
     pub default: &'static str,
-    /// Whether there is no answer without it.
+    /// True if the parameter is required.
     pub is_needed: bool,
 }
 
@@ -69,13 +71,13 @@ impl Parameter {
         Self { default, ..self }
     }
 
-    /// What is said of it, or what it is where nothing is said.
+    /// Returns the last value given for this parameter, or its default.
     fn said<'a>(&self, values: &[(&str, &'a str)]) -> &'a str {
         let said = values.iter().rev().find(|(name, _)| *name == self.name);
         said.map_or(self.default, |(_, value)| *value)
     }
 
-    /// The value as SQL has it.
+    /// Converts `value` to an SQL expression.
     fn sql(&self, value: &str) -> Result<String, Unanswerable> {
         let wrong = |expected| {
             let (name, value) = (self.name, value.to_owned());
@@ -89,56 +91,56 @@ impl Parameter {
             Kind::Number => wrong("a number"),
             Kind::Time => match (ago(value), is_date(value)) {
                 (Some(length), _) => Ok(format!("now() - INTERVAL '{length}'")),
-                // The lake reads no time without seconds.
+                // The lake cannot parse a time without seconds.
                 (None, true) if value.len() == 16 && value.get(13..14) == Some(":") => {
                     Ok(quoted(&format!("{value}:00")))
                 }
                 (None, true) => Ok(quoted(value)),
                 (None, false) => {
-                    wrong("a day such as 2026-07-01, or how long ago: 12h, 30d, 6months")
+                    wrong("a date such as 2026-07-01, or an age such as 12h, 30d or 6months")
                 }
             },
         }
     }
 }
 
-/// Why a question has no SQL.
+/// The reason that the SQL for a question cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswerable {
     /// No question has this name or number.
     #[error("there is no question `{0}`; `writ audit ask` lists them")]
     Unknown(String),
-    /// It needs to know more.
-    #[error("say which {name}: writ audit ask {question} {name}=…")]
+    /// A required parameter is missing.
+    #[error("missing parameter `{name}`; use: writ audit ask {question} {name}=…")]
     Needed {
         /// The question's name.
         question: &'static str,
-        /// What it needs.
+        /// The missing parameter's name.
         name: &'static str,
     },
-    /// It has no such parameter.
-    #[error("`{question}` knows no `{name}`, only {known}")]
+    /// The question has no such parameter.
+    #[error("`{question}` has no parameter `{name}`; valid parameters: {known}")]
     Parameter {
         /// The question's name.
         question: &'static str,
-        /// What was said.
+        /// The name that was given.
         name: String,
-        /// What may be said.
+        /// The valid parameter names.
         known: String,
     },
-    /// The value makes no sense.
-    #[error("{name}={value}: it has to be {expected}")]
+    /// A parameter's value is invalid.
+    #[error("{name}={value}: expected {expected}")]
     Value {
         /// The parameter's name.
         name: &'static str,
-        /// What was said.
+        /// The value that was given.
         value: String,
-        /// What would make sense.
+        /// A description of the valid values.
         expected: &'static str,
     },
 }
 
-/// The question with this name, or with this number in the list, from 1.
+/// Finds a question by name, or by its 1-based number in the list.
 pub fn find(which: &str) -> Result<&'static Question, Unanswerable> {
     let by_number = which.parse::<usize>().ok().and_then(|n| QUESTIONS.get(n.checked_sub(1)?));
     let by_name = || QUESTIONS.iter().find(|question| question.name == which);
@@ -146,7 +148,7 @@ pub fn find(which: &str) -> Result<&'static Question, Unanswerable> {
 }
 
 impl Question {
-    /// The SQL with these values, by the parameters' names.
+    /// Returns the question's SQL for these `(parameter name, value)` pairs.
     pub fn sql(&self, values: &[(&str, &str)]) -> Result<String, Unanswerable> {
         let known = |name: &str| self.parameters.iter().any(|parameter| parameter.name == name);
         if let Some((name, _)) = values.iter().find(|(name, _)| !known(name)) {
@@ -173,7 +175,7 @@ impl Question {
         Ok(lines.join("\n"))
     }
 
-    /// `table=public.customers` says the schema, too.
+    /// Splits `table=public.customers` into a schema and a table, unless a schema was given.
     fn with_schema<'a>(&self, values: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let is_said = values.iter().any(|(name, _)| *name == "schema");
         let split = |(name, value): (&'a str, &'a str)| match value.split_once('.') {
@@ -185,7 +187,7 @@ impl Question {
         values.iter().copied().flat_map(split).collect()
     }
 
-    /// How many rows are wanted with these values, where that is limited.
+    /// Returns the row limit for these values, if the question has one.
     #[must_use]
     pub fn limit(&self, values: &[(&str, &str)]) -> Option<u32> {
         let limit = self.parameters.iter().find(|parameter| parameter.name == LIMIT)?;
@@ -193,7 +195,8 @@ impl Question {
     }
 }
 
-/// The line with values in their places; `None`: it has one without a value. What is in a value is never a place.
+/// Replaces the placeholders in `line`. Returns `None` if one has no value. Braces inside a value
+/// are never expanded.
 fn fill(line: &str, values: &BTreeMap<&str, String>) -> Option<String> {
     let mut parts = line.split('{');
     let mut filled = parts.next().unwrap_or_default().to_owned();
@@ -209,7 +212,7 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// `30d`, `12 hours` as an interval says it.
+/// Converts a duration such as `30d` or `12 hours` to SQL interval syntax.
 fn ago(text: &str) -> Option<String> {
     const UNITS: [(&str, &str); 12] = [
         ("min", "minutes"),
@@ -232,7 +235,7 @@ fn ago(text: &str) -> Option<String> {
     Some(format!("{number} {unit}"))
 }
 
-/// Whether it begins as a day does; the lake reads the rest.
+/// Returns true if `text` starts with `YYYY-MM-DD`. The lake parses the rest.
 fn is_date(text: &str) -> bool {
     let is_like =
         |(at, c): (usize, char)| if matches!(at, 4 | 7) { c == '-' } else { c.is_ascii_digit() };
@@ -285,18 +288,18 @@ mod tests {
         assert!(sql.contains("relation_name = 'it''s'") && !sql.contains("column_name ="), "{sql}");
         assert!(sql.contains("now() - INTERVAL '30 days'"), "{sql}");
         for (values, expected) in [
-            (vec![], "say which table: writ audit ask readers table=…"),
+            (vec![], "missing parameter `table`; use: writ audit ask readers table=…"),
             (
                 vec![("tabel", "x")],
-                "`readers` knows no `tabel`, only table, column, schema, database, since, until, limit",
+                "`readers` has no parameter `tabel`; valid parameters: table, column, schema, database, since, until, limit",
             ),
             (
                 vec![("table", "x"), ("limit", "1; SELECT 2")],
-                "limit=1; SELECT 2: it has to be a number",
+                "limit=1; SELECT 2: expected a number",
             ),
             (
                 vec![("table", "x"), ("since", "' OR 1")],
-                "since=' OR 1: it has to be a day such as 2026-07-01, or how long ago: 12h, 30d, 6months",
+                "since=' OR 1: expected a date such as 2026-07-01, or an age such as 12h, 30d or 6months",
             ),
         ] {
             assert_eq!(
@@ -304,7 +307,7 @@ mod tests {
                 Err(expected.to_owned())
             );
         }
-        // What looks like a place in a value is none, and no line goes or changes with it.
+        // A placeholder inside a value is not expanded, and neither removes nor changes a line.
         let seen = find("seen-by").expect("a question");
         let sql = seen.sql(&[("person", "user:x{until}{limit}")]).expect("SQL");
         assert_eq!(sql.matches("'user:x{until}{limit}'").count(), 4, "{sql}");
