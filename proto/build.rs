@@ -5,13 +5,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files =
         ["config", "edge", "admin", "lake", "cluster"].map(|f| format!("writ/v1/{f}.proto"));
     let descriptors = protox::compile(files, ["."])?;
-    // What is secret is not printed: `src/passwords.rs` says what is in place of it.
+    // Keep secrets out of `Debug` output. `src/passwords.rs` has the redacting implementations.
     let secret = [".writ.v1.PasswordKeys", ".writ.v1.MockSalts"];
     tonic_prost_build::configure()
         .skip_debug(secret)
-        // What is signed must have the same bytes each time that it is made.
+        // Signed messages must encode deterministically.
         .btree_map(".")
-        // Many nodes are sent the same.
+        // Many nodes receive the same bytes, so share them.
         .bytes(".writ.v1.Part.bytes")
         .compile_fds(descriptors)?;
     println!("cargo:rerun-if-changed=otlp");

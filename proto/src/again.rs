@@ -1,5 +1,7 @@
-//! Requests to a control plane of several nodes that are sent again where the one was lost that was asked. Each has an id, by which all nodes
-//! know what was carried out already: it has its effect once.
+//! Idempotent retries of requests to a multi-node control plane.
+//!
+//! If a node fails, the request is resent to another node. Each request has an id that all nodes
+//! use for deduplication, so it takes effect only once.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -13,23 +15,25 @@ use tonic::codegen::{BoxFuture, Service, StdError, http};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Names a request.
+/// The header that carries the request id.
 pub const REQUEST_HEADER: &str = "writ-request";
-/// The longest name, in bytes.
+/// The maximum length of a request id, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 100;
-/// How long a request is sent again: longer than a node waits for a leader, so that one which is cut off from the others is not the only
-/// one that is asked.
+/// The total time for retries. It is longer than a node waits for a leader, so a partitioned node
+/// is not the only one tried.
 const AGAIN_WITHIN: Duration = Duration::from_secs(12);
-/// The pause before that.
+/// The delay between attempts.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// A way to another node than the last.
+/// A function that opens a channel to a different node than the last one.
 type Others = Arc<dyn Fn() -> Option<Channel> + Send + Sync>;
 
-/// A channel for requests that are known as a whole when they are sent.
+/// A channel that retries on other nodes. It buffers the request body, so it does not suit
+/// streaming requests.
 #[derive(Clone)]
 pub struct Again {
-    /// To the node that answered last: one that is cut off from the others is not asked first for ever.
+    /// The channel to the node that responded last, so that a partitioned node is not always tried
+    /// first.
     channel: Arc<Mutex<Channel>>,
     others: Option<Others>,
 }
@@ -41,14 +45,15 @@ impl std::fmt::Debug for Again {
 }
 
 impl From<Channel> for Again {
-    /// There is one node: who asks looks what became of a request that got no answer.
+    /// Wraps a channel to a single node, without retries. If a request gets no response, the caller
+    /// must check its outcome.
     fn from(channel: Channel) -> Self {
         Self { channel: Arc::new(Mutex::new(channel)), others: None }
     }
 }
 
 impl Again {
-    /// Begins at `channel`, and goes on with what `others` gives.
+    /// Creates a channel that tries `channel` first, and then the channels returned by `others`.
     pub fn new(
         channel: Channel,
         others: impl Fn() -> Option<Channel> + Send + Sync + 'static,
@@ -83,35 +88,37 @@ impl Again {
     }
 }
 
-/// What is known of a request that was sent more than once: where one try may have done something, the last error does not say so.
+/// Tracks whether any attempt of a retried request may have taken effect. The last error alone does
+/// not show that.
 #[derive(Debug, Default)]
 pub struct Fate {
     is_unknown: bool,
 }
 
 impl Fate {
-    /// Takes note of an answer that was none.
+    /// Records a failed attempt.
     pub fn note(&mut self, answer: &http::Response<Body>) {
         let status = Status::from_header_map(answer.headers());
         self.is_unknown |= status.is_some_and(|status| status.code() == Code::Unknown);
     }
 
-    /// What to answer in the end, where the last answer was none.
+    /// Returns the final response after all attempts failed: `Unknown` if any may have taken
+    /// effect, otherwise `last`.
     #[must_use]
     pub fn tell(&self, last: http::Response<Body>) -> http::Response<Body> {
         if self.is_unknown { unknown().into_http() } else { last }
     }
 }
 
-/// A node was lost that was asked.
+/// Returns the status for a request whose node failed before it responded.
 #[must_use]
 pub fn unknown() -> Status {
     Status::unknown(
-        "the control plane's node that was asked is gone, and whether this was carried out is not known; look before you try again",
+        "outcome unknown: the connection to the control plane node was lost; check whether the command was applied before retrying",
     )
 }
 
-/// Why a channel has no answer: `Unavailable` where nothing was sent.
+/// Converts a transport error to a status: `Unavailable` if nothing was sent, otherwise `Unknown`.
 #[must_use]
 pub fn no_answer(error: &(dyn std::error::Error + 'static)) -> Status {
     let mut cause = Some(error);
@@ -138,7 +145,7 @@ fn id() -> Result<String, StdError> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Whether another node may have an answer where this one has none.
+/// Returns true if the request should be retried on another node.
 #[must_use]
 pub fn is_lost(response: &http::Response<Body>) -> bool {
     let status = Status::from_header_map(response.headers());

@@ -1,4 +1,7 @@
-//! Wire → model and back. Each field is taken by name, so that a new one breaks the build; what is not known is an error.
+//! Conversions between protobuf messages and model types.
+//!
+//! Every field is destructured by name, so that a new field breaks the build. Unknown values are
+//! errors.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +19,18 @@ use writ_model::{ColumnRef, DurationMs, Principal, Tag};
 
 use crate::v1;
 
-/// Why a message does not convert.
+/// The reason that a message cannot be converted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
-    /// A field holds what is not an identifier.
+    /// A field contains an invalid identifier.
     #[error("{field}: {source}")]
     Id {
         /// The field's name.
         field: &'static str,
-        /// What is wrong with it.
+        /// The parse error.
         source: IdError,
     },
-    /// A field that must be there is not.
+    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
     /// A number or enum value that this version does not know.
@@ -35,20 +38,20 @@ pub enum ConvertError {
     Unknown {
         /// The field's name.
         field: &'static str,
-        /// Its value.
+        /// The field's value.
         value: i64,
     },
-    /// A word that this version does not know.
+    /// A string or byte value that this version cannot parse.
     #[error("{field}: {reason}; the sender may be newer than this process")]
     Word {
         /// The field's name.
         field: &'static str,
-        /// What is wrong with it.
+        /// The reason that the value is invalid.
         reason: String,
     },
 }
 
-/// A sender that is older says nothing.
+/// Parses `target_session_attrs`. Older senders leave it empty.
 fn session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
     if text.is_empty() {
         return Ok(SessionAttrs::Any);
@@ -57,7 +60,7 @@ fn session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
     text.parse().map_err(word)
 }
 
-/// A sender that is older says nothing.
+/// Parses the session label setting. Older senders leave it empty.
 fn label(text: &str) -> Result<Label, ConvertError> {
     if text.is_empty() {
         return Ok(Label::None);
@@ -208,7 +211,8 @@ impl TryFrom<v1::Database> for Database {
                 let v1::ClientCertificate { certificate_file, key_file } = shown;
                 ClientCertificate { certificate_file, key_file }
             }),
-            // E2: a rule that is not understood must not leave the principal with the login's role.
+            // E2: ignoring an unparsable rule would leave the principal with the login's role, so
+            // fail instead.
             roles: roles.iter().map(|rule| role(rule)).collect::<Result<_, _>>()?,
             restricted: restricted.map(restricted_login).transpose()?,
         })

@@ -1,17 +1,20 @@
-//! What the sessions of an edge rest on: principals and tokens. Each edge tells the control plane, so that a revocation goes first to the few
-//! edges that it concerns. Only speed depends on it: every edge gets the configuration that says the same.
+//! Digests of the principals and tokens that an edge's sessions depend on.
+//!
+//! Each edge reports them, so that the control plane can send a revocation to the affected edges
+//! first. This only reduces latency: every edge also receives the revocation in its configuration.
 
-/// The most that one edge names.
+/// The maximum number of digests that one edge reports.
 pub const GROUNDS_MAX: usize = 4_096;
 
-/// What stands for a principal or the id of a token: FNV-1a. Two with the same one cost a message too many.
+/// Returns the FNV-1a hash of a principal or token id. A collision only causes an unnecessary
+/// message.
 #[must_use]
 pub fn digest(ground: &str) -> u32 {
     let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     ground.bytes().fold(0x811c_9dc5, step)
 }
 
-/// Sorted, each once, and no more than [`GROUNDS_MAX`].
+/// Sorts and deduplicates `digests`, and truncates them to [`GROUNDS_MAX`].
 #[must_use]
 pub fn bounded(mut digests: Vec<u32>) -> Vec<u32> {
     digests.sort_unstable();

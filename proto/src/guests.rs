@@ -1,5 +1,8 @@
-//! Connections of who has not proved anything. They hold a file each, whatever they say or do not say, and who answers pings
-//! looks alive: so they are few, and end soon. When there are too many, the oldest gives way, so that nobody keeps others out.
+//! Limits on unauthenticated connections.
+//!
+//! Each one holds a file descriptor, and a client that answers pings looks alive indefinitely. Both
+//! their number and their lifetime are therefore limited. At the limit, the oldest connection is
+//! evicted, so that no client can lock others out.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,16 +18,17 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 use tonic::transport::server::Connected;
 
-/// From when on a guest's time counts.
+/// The point from which an unauthenticated connection's timeout is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Since {
-    /// From when it came.
+    /// From when the connection was accepted.
     Arrival,
-    /// From when it was told something last: for ports where everybody is a guest, and may ask again.
+    /// From the last write to the client. For ports without authentication, where a client may send
+    /// several requests.
     LastAnswer,
 }
 
-/// The guests of one port.
+/// The unauthenticated connections of one port.
 #[derive(Debug)]
 pub struct Guests {
     max: usize,
@@ -36,32 +40,32 @@ pub struct Guests {
 #[derive(Debug, Default)]
 struct Open {
     last: u64,
-    /// The oldest first.
+    /// The connections, oldest first.
     guests: BTreeMap<u64, Entry>,
 }
 
 #[derive(Debug)]
 struct Entry {
     address: SocketAddr,
-    /// Said: it gives way. Dropped: it is no guest any more.
+    /// Sending evicts the connection. Dropping the sender lifts its limits.
     gives_way: oneshot::Sender<()>,
 }
 
 impl Guests {
-    /// At most `max` at one time, each for as long as `lasts`.
+    /// Allows at most `max` connections at a time, each with the timeout `lasts`.
     #[must_use]
     pub fn new(max: usize, lasts: Duration, since: Since) -> Arc<Self> {
         Arc::new(Self { max, lasts, since, open: Mutex::default() })
     }
 
-    /// Takes a connection in.
+    /// Registers a new connection. Evicts the oldest one if the limit is reached.
     pub fn enter<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> Guest<S> {
         let (gives_way, told) = oneshot::channel();
         let mut open = self.open.lock();
         if open.guests.len() >= self.max
             && let Some((_, oldest)) = open.guests.pop_first()
         {
-            // It may have ended by itself.
+            // The connection may already be closed.
             let _ = oldest.gives_way.send(());
         }
         open.last = open.last.wrapping_add(1);
@@ -74,19 +78,20 @@ impl Guests {
         Guest { stream, stay: Stay::Until { until, told, renewed }, _place: Some(place) }
     }
 
-    /// Whether the connection from `address` is one.
+    /// Returns true if the connection from `address` is registered as unauthenticated.
     #[must_use]
     pub fn has(&self, address: SocketAddr) -> bool {
         self.open.lock().guests.values().any(|guest| guest.address == address)
     }
 
-    /// Who is at `address` proved who it is: it stays for as long as it likes, and takes no guest's place.
+    /// Marks the connection from `address` as authenticated. It no longer times out or counts
+    /// against the limit.
     pub fn knows(&self, address: SocketAddr) {
         self.open.lock().guests.retain(|_, guest| guest.address != address);
     }
 }
 
-/// Leaving takes a guest out.
+/// A guard that unregisters a connection when dropped.
 #[derive(Debug)]
 struct Place {
     guests: Arc<Guests>,
@@ -99,14 +104,14 @@ impl Drop for Place {
     }
 }
 
-/// How long a connection may stay.
+/// The remaining lifetime of a connection.
 #[derive(Debug)]
 enum Stay {
     Always,
     Until {
         until: Pin<Box<Sleep>>,
         told: oneshot::Receiver<()>,
-        /// By how much with each answer.
+        /// The timeout to restart after each write, if any.
         renewed: Option<Duration>,
     },
     Over,
@@ -130,7 +135,7 @@ impl Stay {
     }
 }
 
-/// A connection that fails when its time as a guest is up.
+/// A connection whose reads fail if it times out or is evicted while unauthenticated.
 #[derive(Debug)]
 pub struct Guest<S> {
     stream: S,
@@ -139,7 +144,7 @@ pub struct Guest<S> {
 }
 
 impl<S> Guest<S> {
-    /// One that was known before it came in.
+    /// Wraps a connection that is already authenticated.
     pub fn known(stream: S) -> Self {
         Self { stream, stay: Stay::Always, _place: None }
     }
@@ -153,7 +158,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guest<S> {
     ) -> Poll<io::Result<()>> {
         self.stay.poll(cx);
         if matches!(self.stay, Stay::Over) {
-            let text = "the client did not say who it is";
+            let text = "the client did not authenticate in time";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         }
         Pin::new(&mut self.stream).poll_read(cx, buffer)

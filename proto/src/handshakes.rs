@@ -1,5 +1,7 @@
-//! Handshakes that are under way at a port. Nobody keeps others out by saying nothing: when there are too many, the one that
-//! goes on for longest gives way, and an honest client needs two round trips.
+//! Limits on the handshakes in progress on a port.
+//!
+//! At the limit, the oldest handshake is cancelled. A legitimate client needs only two round trips,
+//! so silent clients cannot lock it out.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -7,12 +9,13 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-/// Handshakes at one port at one time: few enough for a process that may open 1,024 files.
+/// The default number of concurrent handshakes per port. It fits in a process limit of 1,024 file
+/// descriptors.
 pub const HANDSHAKES_MAX: usize = 256;
-/// How long a client may take for its handshake.
+/// The handshake timeout.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Those of one port, the oldest first.
+/// The handshakes in progress on one port, oldest first.
 #[derive(Debug)]
 pub struct Handshakes {
     under_way: VecDeque<Weak<Notify>>,
@@ -26,13 +29,14 @@ impl Default for Handshakes {
 }
 
 impl Handshakes {
-    /// For a port that a whole fleet comes to at once: honest clients must not push each other out. At least [`HANDSHAKES_MAX`].
+    /// Allows `room` concurrent handshakes, but at least [`HANDSHAKES_MAX`]. For ports that a whole
+    /// fleet connects to at once, where legitimate clients must not evict each other.
     #[must_use]
     pub fn with_room(room: usize) -> Self {
         Self { under_way: VecDeque::new(), room: room.max(HANDSHAKES_MAX) }
     }
 
-    /// Runs a client's handshake. `None`: it took too long, or it gave way to another one.
+    /// Runs a client's handshake. Returns `None` if it timed out or was evicted.
     pub fn begin<F: Future>(
         &mut self,
         handshake: F,

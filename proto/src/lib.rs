@@ -1,5 +1,5 @@
-//! What crosses a wire between planes: generated messages and services, conversions to the model that fail
-//! closed, the configuration store that edges and lakes keep, and tokens.
+//! The interfaces between planes: generated gRPC messages and services, fail-closed conversions to
+//! the model, the configuration store of edges and lakes, and tokens.
 
 pub mod again;
 pub mod convert;
@@ -26,7 +26,7 @@ pub mod v1 {
     tonic::include_proto!("writ.v1");
 }
 
-/// Generated from `otlp/trace.proto`: what is sent to a collector of traces.
+/// Generated from `otlp/trace.proto`: the messages sent to a trace collector.
 #[allow(missing_docs, clippy::all, unreachable_pub, rust_2018_idioms)]
 pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");

@@ -1,4 +1,4 @@
-//! How clients of an environment prove who they are, between wire and model.
+//! Converts an environment's client authentication settings between protobuf and model types.
 
 use writ_model::login::{CertificateNames, ClientCertificates, Logins, OauthIssuer};
 

@@ -1,4 +1,7 @@
-//! The port for metrics and health of every plane: for whoever reaches it, so nobody there may take files that sessions need.
+//! The HTTP port for metrics and health checks, used by every plane.
+//!
+//! The port has no authentication, so its connections are limited. Otherwise they could use up the
+//! file descriptors that sessions need.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,12 +13,12 @@ use tokio::sync::watch;
 
 use crate::guests::{Guest, Guests, Since};
 
-/// Connections at one time; one more ends the oldest.
+/// The maximum number of concurrent connections. A further connection evicts the oldest.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a client may take for a request, from when it connected or was answered last. What reads metrics less often connects
-/// again.
+/// The request timeout, measured from the connection's start or the last response. A scraper with a
+/// longer interval reconnects.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// The pause after the system has no more sockets for us.
+/// The delay after a failed `accept`, such as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 struct Bounded {
@@ -44,7 +47,7 @@ impl Listener for Bounded {
     }
 }
 
-/// Serves until `stopped`.
+/// Serves `router` until `stopped` becomes true.
 pub async fn serve(
     listener: TcpListener,
     router: axum::Router,
@@ -56,7 +59,7 @@ pub async fn serve(
     let bounded =
         Bounded { listener, guests: Guests::new(CONNECTIONS_MAX, REQUEST_MAX, Since::LastAnswer) };
     if let Err(error) = axum::serve(bounded, router).with_graceful_shutdown(until).await {
-        tracing::error!(%error, "the metrics port ended");
+        tracing::error!(%error, "the metrics server failed");
     }
 }
 
@@ -86,7 +89,7 @@ mod tests {
         let mut answer = String::new();
         honest.read_to_string(&mut answer).await.expect("answered");
         assert!(answer.ends_with("some"), "{answer}");
-        // The first ones gave way; each end is an answer or an error, and comes.
+        // The oldest connections were evicted, so each read ends with a response or an error.
         for mut oldest in hanging.drain(..9) {
             let _ = oldest.read_to_end(&mut Vec::new()).await;
         }

@@ -1,5 +1,8 @@
-//! Messages of the control plane that go to many nodes, or are larger than one may be on the wire: a configuration grows with the
-//! databases of its environment, and a node that could not take it would keep the rights of yesterday.
+//! Splits large control plane messages into chunks, and reassembles them.
+//!
+//! A configuration grows with its environment's databases and can exceed the gRPC message limit. A
+//! node that could not receive it would keep stale permissions. Chunks also let many recipients
+//! share one encoding.
 
 use bytes::Bytes;
 use prost::Message;
@@ -7,14 +10,17 @@ use prost::Message;
 use crate::v1;
 use v1::control_to_edge::Message as Said;
 
-/// The largest message that is sent whole, in bytes. A larger one is encoded once for all that get it.
+/// The size of the largest message that is sent without chunking, in bytes. A larger message is
+/// encoded once for all recipients.
 pub const WHOLE_BYTES_MAX: usize = 64 * 1024;
-/// The largest part of others, in bytes.
+/// The maximum size of a chunk, in bytes.
 pub const PART_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The largest message that a node puts together, in bytes; some 10 million classified columns.
+/// The maximum size of a reassembled message, in bytes. This is about 10 million classified
+/// columns.
 pub const JOINED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// The message as it goes over the wire: itself, or its parts in their order, whose copies share their bytes.
+/// Returns the messages to send: `message` itself, or its chunks in order. Clones of a chunk share
+/// its bytes.
 #[must_use]
 pub fn split(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
     if message.encoded_len() <= WHOLE_BYTES_MAX {
@@ -31,17 +37,17 @@ pub fn split(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
     parts
 }
 
-/// What came so far of a message in parts, over one connection.
+/// The chunks of a message received so far on one connection.
 #[derive(Debug, Default)]
 pub struct Joined(Vec<u8>);
 
 impl Joined {
-    /// The whole message, once its last part is there.
+    /// Adds a chunk. Returns the complete message after its last chunk.
     pub fn add(&mut self, part: &v1::Part) -> Result<Option<v1::ControlToEdge>, String> {
         let bytes = self.0.len().saturating_add(part.bytes.len());
         if bytes > JOINED_BYTES_MAX {
             return Err(format!(
-                "a message of the control plane has more than {JOINED_BYTES_MAX} bytes"
+                "a message from the control plane exceeds {JOINED_BYTES_MAX} bytes"
             ));
         }
         self.0.extend_from_slice(&part.bytes);
@@ -50,9 +56,9 @@ impl Joined {
         }
         let whole = std::mem::take(&mut self.0);
         let message = v1::ControlToEdge::decode(whole.as_slice());
-        let message = message.map_err(|e| format!("a message in parts does not decode: {e}"))?;
+        let message = message.map_err(|e| format!("could not decode a chunked message: {e}"))?;
         match message.message {
-            Some(Said::Part(_)) => Err("a part holds parts".to_owned()),
+            Some(Said::Part(_)) => Err("a chunked message contains a nested chunk".to_owned()),
             _ => Ok(Some(message)),
         }
     }

@@ -1,4 +1,4 @@
-//! What passwords are checked against, between wire and model.
+//! Converts password verifiers between protobuf and model types.
 
 use writ_model::password::{KEY_BYTES, PASSWORDS_MAX, PasswordKeys, Passwords, SALT_BYTES};
 use writ_model::{PrincipalId, Secret};
@@ -6,7 +6,8 @@ use writ_model::{PrincipalId, Secret};
 use crate::convert::ConvertError;
 use crate::v1;
 
-/// What a service's passwords are checked against. What an edge could not hold is an error.
+/// Converts a service's password verifiers from protobuf. Fails if there are too many, or if a salt
+/// or key has the wrong length.
 pub fn from_wire(wire: v1::Passwords) -> Result<(PrincipalId, Passwords), ConvertError> {
     let v1::Passwords { principal, salt: bytes, keys: wire } = wire;
     let field = "passwords.principal";
@@ -19,7 +20,7 @@ pub fn from_wire(wire: v1::Passwords) -> Result<(PrincipalId, Passwords), Conver
     Ok((id, Passwords { salt: salt("passwords.salt", &bytes)?, keys }))
 }
 
-/// The same, to be sent.
+/// Converts a service's password verifiers to protobuf.
 #[must_use]
 pub fn to_wire(principal: &PrincipalId, passwords: &Passwords) -> v1::Passwords {
     let Passwords { salt, keys } = passwords;
@@ -30,7 +31,7 @@ pub fn to_wire(principal: &PrincipalId, passwords: &Passwords) -> v1::Passwords 
     v1::Passwords { principal: principal.to_string(), salt: salt.to_vec(), keys: keys.collect() }
 }
 
-/// The keys of one password.
+/// Converts the keys of one password.
 pub fn keys(wire: v1::PasswordKeys) -> Result<PasswordKeys, ConvertError> {
     let v1::PasswordKeys { stored_key, server_key } = wire;
     Ok(PasswordKeys {
@@ -39,18 +40,18 @@ pub fn keys(wire: v1::PasswordKeys) -> Result<PasswordKeys, ConvertError> {
     })
 }
 
-/// A salt.
+/// Converts a salt, checking its length.
 pub fn salt(field: &'static str, bytes: &[u8]) -> Result<[u8; SALT_BYTES], ConvertError> {
     bytes.try_into().map_err(|_| length(field, bytes, SALT_BYTES))
 }
 
-/// One key.
+/// Converts a key, checking its length.
 pub fn key(field: &'static str, bytes: &[u8]) -> Result<Secret<[u8; KEY_BYTES]>, ConvertError> {
     bytes.try_into().map(Secret::new).map_err(|_| length(field, bytes, KEY_BYTES))
 }
 
 fn length(field: &'static str, bytes: &[u8], expected: usize) -> ConvertError {
-    let reason = format!("it has {} bytes and not {expected}", bytes.len());
+    let reason = format!("got {} bytes, expected {expected}", bytes.len());
     ConvertError::Word { field, reason }
 }
 

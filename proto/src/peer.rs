@@ -1,5 +1,8 @@
-//! Who a peer is: the one URI of ours in its certificate. All nodes have certificates of one CA, and each also serves, so a
-//! host name alone tells nobody apart: TLS to a plane takes the certificates of that plane's role only (C6).
+//! Peer identity, taken from the single `writ://` URI in a certificate.
+//!
+//! One CA signs the certificates of all nodes, and every node is also a server, so a host name does
+//! not identify a peer. A TLS connection to a plane therefore accepts only certificates with that
+//! plane's role (C6).
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,8 +20,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 const SCHEME: &str = "writ://";
 
-/// How long a TLS handshake may take. A process that is stopped, or can only hear, takes connections and says nothing; the time to connect ends
-/// before that.
+/// The TLS handshake timeout. A suspended or half-partitioned process accepts connections but never
+/// responds, and the connect timeout does not cover the handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The plane that a certificate is for.
@@ -33,7 +36,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The word in certificates.
+    /// Returns the role's name in certificate URIs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -44,12 +47,12 @@ impl Role {
     }
 }
 
-/// Who a certificate is for; written as the URI in it.
+/// The identity of a certificate's holder. It displays as the certificate's URI.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its plane.
+    /// The peer's plane.
     pub role: Role,
-    /// Its name there; never empty.
+    /// The peer's name within its plane. Never empty.
     pub name: String,
 }
 
@@ -59,22 +62,22 @@ impl fmt::Display for Peer {
     }
 }
 
-/// Why a certificate does not say who its holder is.
+/// The reason that a certificate does not identify its holder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// Not X.509, or broken.
+    /// The certificate is not valid X.509.
     #[error("the certificate cannot be read; use the one from enrolment")]
     Unreadable,
-    /// No URI of ours, or more than one: two would be two identities.
+    /// The certificate has no `writ://` URI, or more than one.
     #[error("the certificate names {0} Writ identities, not one; use the one from enrolment")]
     Count(usize),
-    /// A URI of ours that this version does not know.
-    #[error("`{0}` is no Writ identity; use the certificate from enrolment")]
+    /// This version cannot parse the `writ://` URI.
+    #[error("`{0}` is not a Writ identity; use the certificate from enrolment")]
     Unknown(String),
 }
 
 impl Peer {
-    /// The identity that a URI names.
+    /// Parses an identity from a URI.
     pub fn parse(uri: &str) -> Result<Self, PeerError> {
         let unknown = || PeerError::Unknown(uri.to_owned());
         let rest = uri.strip_prefix(SCHEME).ok_or_else(unknown)?;
@@ -84,7 +87,7 @@ impl Peer {
         if name.is_empty() { Err(unknown()) } else { Ok(Self { role, name: name.to_owned() }) }
     }
 
-    /// Whose certificate this is. That our CA signed it, TLS has checked.
+    /// Returns the identity in a certificate. TLS must already have verified the CA's signature.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PeerError> {
         let (_, parsed) =
             X509Certificate::from_der(certificate).map_err(|_| PeerError::Unreadable)?;
@@ -104,32 +107,33 @@ impl Peer {
     }
 }
 
-/// The SHA-256 of the public key in a certificate: what a node's name is bound to.
+/// Returns the SHA-256 of a certificate's public key. A node's name is bound to this digest.
 pub fn key_digest(certificate: &CertificateDer<'_>) -> Result<[u8; 32], PeerError> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| PeerError::Unreadable)?;
     Ok(Sha256::digest(&parsed.public_key().subject_public_key.data).into())
 }
 
-/// Why TLS to a peer cannot be set up.
+/// The reason that TLS to a peer cannot be configured.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerTlsError {
-    /// Nothing to check a peer against.
-    #[error("the CA's file holds no certificate; get ca.pem from the control plane")]
+    /// There is no CA certificate to verify the peer against.
+    #[error("the CA file contains no certificate; get ca.pem from the control plane")]
     NoCa,
-    /// Our own certificate, or the address.
+    /// This node's own certificate, or the address, is invalid.
     #[error(transparent)]
     Transport(#[from] tonic::transport::Error),
 }
 
-/// Says whether a peer is enrolled with the key of this SHA-256.
+/// A function that returns true if a peer is enrolled with the key that has this SHA-256.
 pub type Enrolled = Arc<dyn Fn(&Peer, &[u8; 32]) -> bool + Send + Sync>;
 
-/// Who has to answer.
+/// The requirements that a server's certificate must meet.
 #[derive(Clone)]
 pub struct Expected {
     role: Role,
     enrolled: Option<Enrolled>,
-    /// Where it may be; empty: where the connection goes.
+    /// Other host names that the certificate may be valid for. If empty, only the endpoint's host
+    /// is accepted.
     hosts: Vec<ServerName<'static>>,
 }
 
@@ -140,7 +144,8 @@ impl From<Role> for Expected {
 }
 
 impl Expected {
-    /// One that is enrolled: a certificate lasts longer than its node may.
+    /// Requires a peer that is still enrolled, because a certificate can outlive its node's
+    /// enrolment.
     #[must_use]
     pub fn enrolled(role: Role, enrolled: Enrolled) -> Self {
         Self { role, enrolled: Some(enrolled), hosts: Vec::new() }
@@ -150,7 +155,7 @@ impl Expected {
         self.role
     }
 
-    /// The same at any of these URLs.
+    /// Also accepts a certificate for the host of any of these URLs.
     #[must_use]
     pub fn at<'a>(mut self, urls: impl Iterator<Item = &'a str>) -> Self {
         let host = |url: &str| {
@@ -165,7 +170,7 @@ impl Expected {
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Refused> {
         let wanted = self.role.as_str();
         let peer = Peer::of(certificate)
-            .map_err(|_| Refused::Role { found: "nobody that Writ knows".to_owned(), wanted })?;
+            .map_err(|_| Refused::Role { found: "an unknown identity".to_owned(), wanted })?;
         if peer.role != self.role {
             return Err(Refused::Role { found: peer.to_string(), wanted });
         }
@@ -183,8 +188,8 @@ impl fmt::Debug for Expected {
     }
 }
 
-/// TLS of `endpoint`: its peer must be `expected`, with a certificate of the CA in `ca_pem` for the endpoint's host. `own` is
-/// what we show it.
+/// Configures TLS on `endpoint`. The peer must match `expected` and have a certificate for the
+/// endpoint's host from the CA in `ca_pem`. `own` is the client certificate to present.
 pub fn tls(
     endpoint: Endpoint,
     ca_pem: &[u8],
@@ -199,7 +204,8 @@ pub fn tls(
     Ok(endpoint.tls_config_with_verifier(config, verifier(ca_pem, expected)?)?)
 }
 
-/// What takes the certificates of who is `expected` that the CA in `ca_pem` signed, each for its own host names.
+/// Returns a verifier that accepts a certificate if the CA in `ca_pem` signed it, it is valid for
+/// the host name, and it matches `expected`.
 pub fn verifier(
     ca_pem: &[u8],
     expected: impl Into<Expected>,
@@ -213,21 +219,21 @@ pub fn verifier(
     Ok(Arc::new(PeerVerifier { chain, expected: expected.into() }))
 }
 
-/// Checks chain, time and host name as always, then who it is.
+/// A verifier that checks the chain, validity period and host name, and then the peer's identity.
 #[derive(Debug)]
 struct PeerVerifier {
     chain: Arc<WebPkiServerVerifier>,
     expected: Expected,
 }
 
-/// A certificate of our CA that is not good enough.
+/// The reason for rejecting a certificate that Writ's CA signed.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
-        "its certificate is for {found}, and this must be a {wanted}: something else answers there"
+        "the server's certificate is for {found}, but the role {wanted} is required; a different service is listening at this address"
     )]
     Role { found: String, wanted: &'static str },
-    #[error("{0} is not enrolled with this key (any more); see `writ edges list`")]
+    #[error("{0} is not enrolled with this key, or was removed; see `writ edges list`")]
     NotEnrolled(Peer),
 }
 
@@ -327,7 +333,7 @@ mod tests {
             (Role::Lake, "writ://lake/l"),
         ];
         for (role, uri) in all {
-            // TLS does not look at the case of names, so this one is as good as ours.
+            // TLS compares host names case-insensitively, so this name matches.
             let certificate = ca.sign("CP.example", &[uri]);
             for (wanted, _) in all {
                 let taken = ca.takes(wanted, &certificate);

@@ -1,16 +1,19 @@
-//! What the log's events say of where databases are, which only administrators read. The control plane leaves it out where others follow
-//! the log, and the lake where they query it; what is stored and signed stays whole.
+//! Redacts database connection details from events, because only administrators may read them.
+//!
+//! The control plane redacts them when others follow the log, and the lake when others query it.
+//! The stored, signed events are unchanged.
 
 use serde_json::Value;
 
-/// The kind of the events that say it.
+/// The event kind that contains connection details.
 pub const DATABASE_SET: &str = "database_set";
 
-/// What everybody who reads events may know of a database. What is not among these is left out, so that a new field is thought about.
+/// The database fields that every reader of events may see. This is an allowlist, so new fields are
+/// hidden by default.
 const KNOWN_OF_DATABASES: [&str; 6] =
     ["name", "environment", "owner", "tags", "pooling", "session_attrs"];
 
-/// The content of a [`DATABASE_SET`] event without hosts, ports and the sources of credentials.
+/// Returns the payload of a [`DATABASE_SET`] event without hosts, ports and credential sources.
 #[must_use]
 pub fn without_place(payload: &str) -> String {
     let mut payload: Value = serde_json::from_str(payload).unwrap_or_default();

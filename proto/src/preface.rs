@@ -1,6 +1,8 @@
-//! Connections that finish their handshake and then say nothing. A server of HTTP/2 waits for its client's first words without
-//! end, and whoever needs no certificate could take every file that the process may open. When it stops, it waits for their last
-//! words in the same way.
+//! A timeout for clients that complete the handshake and then send nothing.
+//!
+//! An HTTP/2 server waits indefinitely for the client's connection preface, so clients without a
+//! certificate could use up the process's file descriptors. At shutdown, it also waits indefinitely
+//! for clients to close.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,30 +15,32 @@ use tokio::sync::oneshot;
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
-/// How long a client may take for the connection preface.
+/// The timeout for receiving the connection preface.
 pub const PREFACE_MAX: Duration = Duration::from_secs(10);
-/// The length of the preface of HTTP/2 (RFC 9113, section 3.4), in bytes. Silence after it ends by the server's own pings.
+/// The length of the HTTP/2 preface (RFC 9113, section 3.4), in bytes. After it, the server's pings
+/// detect silent clients.
 const PREFACE_BYTES: usize = 24;
 
-/// A connection that fails where its client does not begin in time.
+/// A connection that fails if the client does not send the HTTP/2 preface in time.
 #[derive(Debug)]
 pub struct Prefaced<S> {
     stream: S,
-    /// Until when the rest of the preface has to be there; `None`: it is.
+    /// The deadline and the number of preface bytes still missing, or `None` once the preface is
+    /// complete.
     waiting: Option<(Pin<Box<Sleep>>, usize)>,
-    /// Its sender is dropped when the server waits for nobody any more; `None`: it has none.
+    /// A signal whose sender is dropped when the server stops waiting for clients, if one was set.
     served: Option<oneshot::Receiver<Infallible>>,
     is_cut: bool,
 }
 
 impl<S> Prefaced<S> {
-    /// The client has [`PREFACE_MAX`] from now.
+    /// Wraps `stream`, and gives the client [`PREFACE_MAX`] from now.
     pub fn new(stream: S) -> Self {
         let deadline = Box::pin(tokio::time::sleep(PREFACE_MAX));
         Self { stream, waiting: Some((deadline, PREFACE_BYTES)), served: None, is_cut: false }
     }
 
-    /// The same, which also fails from when `end` returns.
+    /// Also makes the connection fail once `end` completes.
     #[must_use]
     pub fn until(self, end: impl Future<Output = ()> + Send + 'static) -> Self {
         let (mut serving, served) = oneshot::channel();
@@ -51,7 +55,7 @@ impl<S> Prefaced<S> {
 }
 
 impl<S: Unpin> Prefaced<S> {
-    /// The stream, unless it is cut.
+    /// Returns the stream, or an error if the server has stopped.
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         let is_over = |served| Future::poll(Pin::new(served), cx).is_ready();
         self.is_cut = self.is_cut || self.served.as_mut().is_some_and(is_over);
@@ -76,7 +80,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Prefaced<S> {
         if deadline.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the client did not begin to speak HTTP/2",
+                "the client did not send the HTTP/2 preface in time",
             )));
         }
         let before = buffer.filled().len();

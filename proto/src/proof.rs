@@ -1,5 +1,7 @@
-//! Proofs of a key, good for a moment: how a person's machine logs in, and how the control plane's own machine shows that it
-//! is that. No token is a proof and no proof a token (C6).
+//! Short-lived proofs of key possession.
+//!
+//! A user's machine uses one to log in, and a command uses one to show that it runs on a control
+//! plane host. A token is never accepted as a proof, nor a proof as a token (C6).
 
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
@@ -8,26 +10,26 @@ use writ_model::{PrincipalId, Timestamp};
 
 use crate::token::{CLOCK_SKEW_SECONDS_MAX, TOKEN_BYTES_MAX, TokenError};
 
-/// How long a proof is good, in seconds.
+/// The lifetime of a proof, in seconds.
 const VALID_SECONDS: i64 = 60;
 
-/// What is proven.
+/// The operation that a proof authorizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Purpose {
-    /// That a person's machine asks for a session.
+    /// Logging in from a user's machine.
     Login,
-    /// That somebody on the control plane's machine asks for an invitation.
+    /// Creating an invitation from a control plane host.
     ControlPlaneMachine,
-    /// That somebody there makes a backup.
+    /// Making a backup from a control plane host.
     Backup,
-    /// That somebody there lets another node into the control plane.
+    /// Inviting another control plane node from a control plane host.
     NodeInvitation,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Claims {
-    /// Tells proofs from tokens.
+    /// The purpose. This claim distinguishes proofs from tokens.
     proves: Purpose,
     sub: PrincipalId,
     iat: i64,
@@ -48,7 +50,8 @@ pub fn make(
         .map_err(|_| TokenError::Malformed)
 }
 
-/// Checks that one of `keys` signed, just now, that this is `principal`.
+/// Verifies that `proof` is recent, is signed by one of `keys`, and names `principal` and
+/// `purpose`.
 pub fn verify(
     proof: &str,
     purpose: Purpose,

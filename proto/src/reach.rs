@@ -1,4 +1,5 @@
-//! The way to a control plane of several nodes: each of them answers, so whoever is there is taken.
+//! Connection failover for a multi-node control plane. Every node serves requests, so the first one
+//! that accepts is used.
 
 use std::future::Future;
 use std::io;
@@ -14,15 +15,16 @@ use tokio::net::TcpStream;
 use tonic::codegen::{Service, http};
 use tonic::transport::{Channel, Endpoint};
 
-/// How long one node may take to accept a connection, where there are others.
+/// The connect timeout for one node, if there are others to try.
 const TRY_NEXT_AFTER: Duration = Duration::from_secs(1);
 
-/// The URLs in a list: `https://cp-1:7443,https://cp-2:7443`.
+/// Splits a comma-separated list of URLs, such as `https://cp-1:7443,https://cp-2:7443`.
 pub fn urls(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|url| !url.is_empty())
 }
 
-/// Which of several nodes is asked first, the one that answered last, and where there are more than the configuration names.
+/// The node to try first, which is the last one that accepted a connection, and the node URLs
+/// learned at run time.
 #[derive(Debug, Clone, Default)]
 pub struct Places {
     first: Arc<AtomicUsize>,
@@ -30,7 +32,7 @@ pub struct Places {
 }
 
 impl PartialEq for Places {
-    /// It changes nothing of who somebody is.
+    /// Always returns true, because endpoints are not part of a node's identity.
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -39,12 +41,12 @@ impl PartialEq for Places {
 impl Eq for Places {}
 
 impl Places {
-    /// The one that is asked first did not do what it should.
+    /// Prefers the next node, after the current one failed.
     pub fn ask_another(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes note of where all nodes are; whether that is news.
+    /// Records the URLs of all nodes. Returns true if they changed.
     pub fn learn(&self, urls: Vec<String>) -> bool {
         let mut learned = self.learned.lock();
         let is_news = *learned != urls;
@@ -52,7 +54,7 @@ impl Places {
         is_news
     }
 
-    /// The configured URLs, and then the others that are known.
+    /// Returns the configured URLs followed by the other learned ones, separated by commas.
     #[must_use]
     pub fn beside(&self, configured: &str) -> String {
         let learned = self.learned.lock();
@@ -61,7 +63,7 @@ impl Places {
     }
 }
 
-/// A channel to the one place of `endpoint`, or to any of `urls`, where there are more.
+/// Returns a channel to `endpoint`, or to any of `urls` if there are several.
 #[must_use]
 pub fn connect_lazily(endpoint: &Endpoint, urls: &str, preferred: &Places) -> Channel {
     let places: Vec<String> = self::urls(urls).filter_map(authority).collect();
@@ -74,13 +76,13 @@ pub fn connect_lazily(endpoint: &Endpoint, urls: &str, preferred: &Places) -> Ch
     }
 }
 
-/// `host:port` of a URL.
+/// Returns the `host:port` of a URL.
 fn authority(url: &str) -> Option<String> {
     let uri: http::Uri = url.parse().ok()?;
     Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(443)))
 }
 
-/// Connects to the first that accepts.
+/// A connector that tries each address in turn until one accepts.
 #[derive(Debug, Clone)]
 struct AnyOf {
     places: Arc<[String]>,

@@ -1,8 +1,8 @@
-//! The configuration that an edge or a lake holds: signed snapshots and deltas in, one consistent
-//! [`EdgeConfig`] out. Pure: the shell moves the bytes and keeps the file.
+//! The configuration store of an edge or lake. It turns signed snapshots and deltas into one
+//! consistent [`EdgeConfig`], and does no I/O.
 //!
-//! What is signed is the epoch and the root over all resources, so a delta is only accepted where the whole
-//! set after it is exactly what the control plane has (E5).
+//! The signature covers the epoch and the root hash of all resources. A delta is therefore accepted
+//! only if the resulting set is exactly the control plane's (E5).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,59 +16,61 @@ use writ_model::{EnvironmentName, Epoch, EventSeq};
 use crate::convert::ConvertError;
 use crate::v1;
 
-/// Why a configuration is not accepted. The text goes to the control plane and to operators.
+/// The reason that a configuration is rejected. The message is sent to the control plane and shown
+/// to operators.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The bytes are not what they should be.
-    #[error("the configuration does not decode: {0}")]
+    /// The configuration cannot be decoded.
+    #[error("could not decode the configuration: {0}")]
     Decode(String),
-    /// No signature, or one that does not verify.
+    /// The signature is missing or invalid.
     #[error("the configuration's signature does not verify with key {0}")]
     Signature(String),
-    /// It is for somewhere else.
+    /// The configuration is for a different environment.
     #[error("the configuration is for environment {found}, this node serves {expected}")]
     Environment {
-        /// What it is for.
+        /// The configuration's environment.
         found: String,
-        /// What this node serves.
+        /// This node's environment.
         expected: String,
     },
-    /// It is older than what is held (E5).
-    #[error("epoch {found} is older than epoch {held}, which is held already")]
+    /// The configuration is older than the current one (E5).
+    #[error("epoch {found} is older than the current epoch {held}")]
     Older {
         /// The offered epoch.
         found: u64,
-        /// The epoch held.
+        /// The current epoch.
         held: u64,
     },
-    /// The delta does not start from what is held.
-    #[error("the delta starts from epoch {from}, but epoch {held} is held; a snapshot is needed")]
+    /// The delta does not start from the current epoch.
+    #[error("the delta starts from epoch {from}, but the current epoch is {held}; a snapshot is needed")]
     Gap {
-        /// Where the delta starts.
+        /// The epoch that the delta starts from.
         from: u64,
-        /// The epoch held.
+        /// The current epoch.
         held: u64,
     },
-    /// The resources are not those that were signed.
-    #[error("the resources are not those that epoch {0} was signed over")]
+    /// The resources do not match the signed root hash.
+    #[error("the resources do not match the signed root hash of epoch {0}")]
     Root(u64),
-    /// A resource does not convert.
+    /// A resource cannot be converted.
     #[error("resource {key}: {source}")]
     Resource {
         /// The resource's key.
         key: String,
-        /// What is wrong.
+        /// The conversion error.
         source: ConvertError,
     },
 }
 
-/// The SHA-256 over the sorted resources: each key and each resource's own hash, length first.
+/// Returns the root hash of a resource set: the SHA-256 of each length-prefixed key and its
+/// resource's hash, in key order.
 #[must_use]
 pub fn root(resources: &BTreeMap<String, Vec<u8>>) -> [u8; 32] {
     summary(resources.iter().map(|(key, bytes)| (key.as_str(), Sha256::digest(bytes).into())))
 }
 
-/// The same, for who has the hashes already.
+/// Returns the same root hash from precomputed resource hashes.
 #[must_use]
 pub fn summary<'a>(resources: impl Iterator<Item = (&'a str, [u8; 32])>) -> [u8; 32] {
     let mut hash = Sha256::new();
@@ -101,7 +103,7 @@ pub fn sign(
     sign_statement(&statement, key_id, key)
 }
 
-/// Signs what is said of a set.
+/// Signs an epoch statement.
 #[must_use]
 pub fn sign_statement(
     statement: &v1::EpochStatement,
@@ -113,7 +115,7 @@ pub fn sign_statement(
     v1::SignedEpoch { statement, key_id: key_id.to_owned(), signature }
 }
 
-/// What `signed` says, if this 32-byte Ed25519 key signed it.
+/// Verifies `signed` with a 32-byte Ed25519 public key, and decodes its statement.
 fn statement(
     signed: &v1::SignedEpoch,
     key_id: &str,
@@ -129,22 +131,24 @@ fn statement(
         .map_err(|e| StoreError::Decode(e.to_string()))
 }
 
-/// What a node proves to hold.
+/// The configuration version that a node has proved it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Proven {
     /// The epoch.
     pub epoch: Epoch,
-    /// The [`root`] of its set.
+    /// The [`root`] of the resource set.
     pub root: [u8; 32],
-    /// The last event of the log that it was made of, and its hash; `None`: an earlier control plane, which did not say.
+    /// The last log event that the configuration reflects, and its hash. `None` if an earlier
+    /// control plane version signed it.
     pub event: Option<(EventSeq, [u8; 32])>,
 }
 
-/// What `signed` proves; for the control plane, which knows its own signature.
+/// Verifies `signed` and returns the version that it proves. The control plane uses this to check
+/// its own signatures.
 pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<Proven, StoreError> {
     let v1::EpochStatement { epoch, root, event, event_hash, .. } = statement(signed, key_id, key)?;
     let hash = |bytes: Vec<u8>| {
-        bytes.try_into().map_err(|_| StoreError::Decode("a hash in it is none".to_owned()))
+        bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
     };
     let event = match event {
         0 => None,
@@ -153,7 +157,8 @@ pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<Prov
     Ok(Proven { epoch: Epoch(epoch), root: hash(root)?, event })
 }
 
-/// An encoded resource with its SHA-256. A change hashes and copies only what it brings.
+/// An encoded resource with its SHA-256, so that a delta only hashes and copies the resources that
+/// it changes.
 #[derive(Debug)]
 struct Resource {
     bytes: Vec<u8>,
@@ -166,7 +171,8 @@ fn hashed(v1::KeyedResource { key, resource }: v1::KeyedResource) -> (Arc<str>, 
     (key.into(), Arc::new(Resource { digest: Sha256::digest(&resource).into(), bytes: resource }))
 }
 
-/// A verified configuration. Only made by [`ConfigStore::accept_snapshot`] and [`ConfigStore::accept_delta`].
+/// A verified configuration. Its content comes only from [`ConfigStore::accept_snapshot`] and
+/// [`ConfigStore::accept_delta`].
 #[derive(Debug, Clone)]
 pub struct ConfigStore {
     environment: String,
@@ -178,7 +184,8 @@ pub struct ConfigStore {
 }
 
 impl ConfigStore {
-    /// An empty store for `environment` (empty text: for a lake) that trusts one 32-byte Ed25519 key.
+    /// Creates an empty store for `environment` (`None` for a lake) that trusts one 32-byte Ed25519
+    /// key.
     #[must_use]
     pub fn new(environment: Option<&EnvironmentName>, key_id: &str, key: &[u8]) -> Self {
         Self {
@@ -191,25 +198,26 @@ impl ConfigStore {
         }
     }
 
-    /// The epoch held; 0 for none.
+    /// Returns the current epoch, or 0 if the store is empty.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    /// What proves that it is held; `None` where nothing is.
+    /// Returns the signed statement of the current epoch, or `None` if the store is empty.
     #[must_use]
     pub fn signed(&self) -> Option<&v1::SignedEpoch> {
         self.signed.as_ref()
     }
 
-    /// How large what is held is, in bytes.
+    /// Returns the size of the stored configuration, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.resources.iter().map(|(key, resource)| key.len() + resource.bytes.len()).sum()
     }
 
-    /// What to keep on disk as the last known good; `None` where nothing is held.
+    /// Returns a snapshot to save as the last known good configuration, or `None` if the store is
+    /// empty.
     #[must_use]
     pub fn to_snapshot(&self) -> Option<v1::Snapshot> {
         let signed = self.signed.clone()?;
@@ -224,13 +232,13 @@ impl ConfigStore {
         Some(v1::Snapshot { signed: Some(signed), resources })
     }
 
-    /// Takes a whole set, from the wire or from disk. On an error the store is as it was.
+    /// Accepts a full snapshot, from the network or from disk. On error, the store is unchanged.
     pub fn accept_snapshot(&mut self, snapshot: v1::Snapshot) -> Result<EdgeConfig, StoreError> {
         let v1::Snapshot { signed, resources } = snapshot;
         self.accept(signed, resources.into_iter().map(hashed).collect())
     }
 
-    /// Takes a change. On an error the store is as it was.
+    /// Accepts a delta. On error, the store is unchanged.
     pub fn accept_delta(&mut self, delta: v1::Delta) -> Result<EdgeConfig, StoreError> {
         let v1::Delta { from_epoch, signed, upserts, removes } = delta;
         if from_epoch != self.epoch.0 {
@@ -244,7 +252,8 @@ impl ConfigStore {
         self.accept(signed, resources)
     }
 
-    /// Takes a new signature for just what is held. False: `delta` is something else, and nothing changed.
+    /// Accepts a delta that only re-signs the current configuration. For any other delta, returns
+    /// false and changes nothing.
     pub fn renew(&mut self, delta: &v1::Delta) -> bool {
         let v1::Delta { from_epoch, signed: Some(signed), upserts, removes } = delta else {
             return false;
@@ -307,7 +316,7 @@ fn to_config(epoch: Epoch, resources: &Resources) -> Result<EdgeConfig, StoreErr
 
 fn add(config: &mut EdgeConfig, resource: v1::Resource) -> Result<(), ConvertError> {
     use v1::resource::Kind;
-    // A kind from a newer control plane decodes as none: closed, not skipped.
+    // A kind from a newer control plane decodes as `None`. Fail closed instead of skipping it.
     match resource.kind.ok_or(ConvertError::Missing("resource.kind"))? {
         Kind::Principal(wire) => {
             let principal: writ_model::Principal = wire.try_into()?;
@@ -366,7 +375,7 @@ fn node_key(bytes: &[u8]) -> Result<Option<[u8; 32]>, ConvertError> {
         return Ok(None);
     }
     let word = |_| {
-        let reason = format!("it has {} bytes and not 32", bytes.len());
+        let reason = format!("got {} bytes, expected 32", bytes.len());
         ConvertError::Word { field: "node.key", reason }
     };
     bytes.try_into().map(Some).map_err(word)

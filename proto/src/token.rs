@@ -1,5 +1,8 @@
-//! Short-lived signed tokens: what goes as a password to edges and lakes, and as a bearer to the control plane. JWT with
-//! EdDSA, checked offline against the keys and the principals of the current epoch.
+//! Short-lived signed tokens, used as passwords for edges and lakes and as bearer tokens for the
+//! control plane.
+//!
+//! A token is a JWT signed with EdDSA. It is verified offline against the keys and principals of
+//! the current epoch.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -14,21 +17,22 @@ use writ_model::{Actor, EnvironmentName, PrincipalId, Timestamp};
 
 /// The longest token accepted, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 4_096;
-/// How far ahead of ours an issuer's clock may be, in seconds.
+/// The maximum amount by which an issuer's clock may be ahead of this machine's, in seconds.
 pub const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 const ISSUER: &str = "writ";
-/// Of so many tokens the signature is remembered; one more, and all are checked anew.
+/// The capacity of the signature cache. The cache is cleared when it is full.
 const SIGNATURES_MAX: usize = 1_024;
 
-/// What a token opens. To everything else it is nothing, so that no server can use what it is sent elsewhere (C6).
+/// The service that a token is valid for. All others reject it, so a server cannot replay a token
+/// elsewhere (C6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Audience {
-    /// The control plane's interface for people: `control-plane`.
+    /// The control plane's admin API: `control-plane`.
     ControlPlane,
     /// The edges of one environment: `edge/prod`.
     Edge(EnvironmentName),
-    /// The lake's SQL: `lake`.
+    /// The lake's SQL interface: `lake`.
     Lake,
 }
 
@@ -50,7 +54,7 @@ impl FromStr for Audience {
             ("lake", _) => Ok(Self::Lake),
             (_, Some(Ok(environment))) => Ok(Self::Edge(environment)),
             _ => Err(format!(
-                "`{text}` opens nothing; write control-plane, edge/ENVIRONMENT or lake"
+                "invalid audience `{text}`; use control-plane, edge/ENVIRONMENT or lake"
             )),
         }
     }
@@ -69,30 +73,33 @@ impl From<Audience> for String {
     }
 }
 
-/// What a token says.
+/// The claims in a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
-    /// Who signed: always `writ`.
+    /// The issuer, which is always `writ`.
     pub iss: String,
     /// The principal.
     pub sub: PrincipalId,
-    /// What it opens.
+    /// The service that the token is valid for.
     pub aud: Audience,
-    /// When it was issued, in seconds since 1970.
+    /// The issue time, in seconds since the Unix epoch.
     pub iat: i64,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub exp: i64,
     /// The token's own id.
     pub jti: String,
-    /// Who had it issued, where that was somebody else: it ends when theirs do.
+    /// The principal that requested the token, if it is not the subject. Revoking that principal's
+    /// tokens also revokes this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<PrincipalId>,
-    /// How often tokens of these principals had been ended when it was issued.
+    /// The number of times that these principals' tokens had been revoked when this token was
+    /// issued.
     pub generation: u64,
 }
 
 impl Claims {
-    /// A token for `actor`, issued by `by` where that is somebody else.
+    /// Creates the claims of a token for `actor`. `by` is the requester, if that is a different
+    /// principal.
     #[must_use]
     pub fn new(
         actor: &Actor,
@@ -113,7 +120,7 @@ impl Claims {
         }
     }
 
-    /// Who acts with it at this time, if anybody may.
+    /// Returns the token's actor, if the token is valid at `now` and not revoked.
     fn actor(&self, principals: &dyn Principals, now: Timestamp) -> Result<Actor, TokenError> {
         let now = now.seconds();
         if self.exp <= now {
@@ -125,11 +132,11 @@ impl Claims {
         self.acting(principals)
     }
 
-    /// Who acts with it, whatever the time.
+    /// Returns the token's actor if the token is not revoked. Ignores expiry.
     fn acting(&self, principals: &dyn Principals) -> Result<Actor, TokenError> {
         let actor = resolve_actor(principals, &self.sub)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
-        // C6: what was ended stays ended, also where everyone was enabled again.
+        // C6: a revoked token stays revoked, even if its principals are enabled again.
         if self.generation != generation(&actor, by.as_ref()) || principals.is_revoked(&self.jti) {
             return Err(TokenError::Ended);
         }
@@ -141,42 +148,43 @@ fn generation(actor: &Actor, by: Option<&Actor>) -> u64 {
     actor.token_generation().saturating_add(by.map_or(0, Actor::token_generation))
 }
 
-/// Why a token is not accepted.
+/// The reason that a token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It is not a token at all.
+    /// The input is not a token.
     #[error("this is not a Writ token; get one with `writ login`")]
     Malformed,
-    /// Nobody we trust signed it.
+    /// No trusted key signed the token.
     #[error("the token's signature does not verify; get a new one with `writ login`")]
     Signature,
-    /// It opens something else.
+    /// The token is for a different audience.
     #[error(
         "the token is for {found}, not for {asked}; `writ connect` and `writ audit sql` get the right one themselves, and `writ token issue --for {asked}` prints it"
     )]
     Audience {
-        /// What it opens.
+        /// The token's audience.
         found: Audience,
-        /// Where it was shown.
+        /// The service that the token was presented to.
         asked: Audience,
     },
-    /// It has ended.
+    /// The token has expired.
     #[error("the token expired {0} s ago; get a new one with `writ login`")]
     Expired(i64),
-    /// It is from the future.
+    /// The token's issue time is in the future.
     #[error("the token is not valid yet; check this machine's clock")]
     NotYet,
-    /// Its principal, or who issued it, cannot act.
+    /// The token's principal or requester is not allowed to act.
     #[error(transparent)]
     Actor(#[from] ActorError),
-    /// Its principal, or who issued it, was disabled since, or is to be confirmed before it decides.
+    /// The token was revoked, or its principal or requester has since been disabled or become an
+    /// approver who needs confirmation.
     #[error(
-        "the token was ended: it was revoked, or its principal or who issued it was disabled or became an approver since; get a new one (`writ login`; for a program, `writ token issue`)"
+        "the token is no longer valid: it was revoked, or its principal or issuer has since been disabled or become an approver; get a new one (`writ login`; for a program, `writ token issue`)"
     )]
     Ended,
 }
 
-/// Who acts, by a token that was verified. Only [`TokenVerifier::verify`] makes one.
+/// A verified token and its actor. Only [`TokenVerifier::verify`] creates one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedToken {
     claims: Claims,
@@ -184,18 +192,20 @@ pub struct VerifiedToken {
 }
 
 impl VerifiedToken {
-    /// Who it is, with everyone it acts for.
+    /// Returns the principal together with the principals that it acts for.
     #[must_use]
     pub fn actor(&self) -> &Actor {
         &self.actor
     }
 
-    /// Whether it is still good; for what goes on after it was shown.
+    /// Checks that the token is still unexpired and not revoked. For work that continues after
+    /// authentication.
     pub fn holds(&self, principals: &dyn Principals, now: Timestamp) -> Result<(), TokenError> {
         self.claims.actor(principals, now).map(drop)
     }
 
-    /// Whether who has it, and who had it issued, may still act: for a session that it opened, which may outlast its time.
+    /// Checks that the token is not revoked, and that its principal and requester may still act.
+    /// Ignores expiry, because a session may outlive its token.
     pub fn stands(&self, principals: &dyn Principals) -> Result<(), TokenError> {
         self.claims.acting(principals).map(drop)
     }
@@ -206,19 +216,19 @@ impl VerifiedToken {
         &self.claims.jti
     }
 
-    /// Who had it issued, where that was somebody else.
+    /// Returns the principal that requested the token, if it is not the subject.
     #[must_use]
     pub fn issued_by(&self) -> Option<&PrincipalId> {
         self.claims.by.as_ref()
     }
 
-    /// Who it is.
+    /// Returns the token's principal.
     #[must_use]
     pub fn principal(&self) -> &PrincipalId {
         &self.claims.sub
     }
 
-    /// When the token ends.
+    /// Returns the token's expiry time.
     #[must_use]
     pub fn expires_at(&self) -> Timestamp {
         Timestamp(self.claims.exp.saturating_mul(1_000_000))
@@ -233,12 +243,12 @@ pub fn issue(claims: &Claims, key_id: &str, pkcs8: &[u8]) -> Result<String, Toke
         .map_err(|_| TokenError::Malformed)
 }
 
-/// What tokens are checked against: the keys and the principals of one epoch.
+/// A verifier that checks tokens against the keys and principals of one epoch.
 #[derive(Clone, Copy)]
 pub struct TokenVerifier<'a> {
-    /// Who may sign.
+    /// The trusted signing keys.
     pub keys: &'a [TokenKey],
-    /// Who there is.
+    /// The known principals.
     pub principals: &'a dyn Principals,
 }
 
@@ -249,7 +259,8 @@ impl<'a> From<&'a EdgeConfig> for TokenVerifier<'a> {
 }
 
 impl TokenVerifier<'_> {
-    /// Checks form, signature, audience, time, and that its principal may still act with it, in that order.
+    /// Checks the token's format, signature, audience, validity period and revocation status, in
+    /// that order.
     pub fn verify(
         &self,
         token: &str,
@@ -259,7 +270,8 @@ impl TokenVerifier<'_> {
         self.admit(signed_claims(token, self.keys)?.1, asked, now)
     }
 
-    /// The same for who is shown one token again and again: a signature that is among the `known` is not checked twice. All else is.
+    /// Like [`Self::verify`], but skips the signature check for tokens cached in `known`. All other
+    /// checks still run.
     pub fn verify_known(
         &self,
         token: &str,
@@ -284,14 +296,15 @@ impl TokenVerifier<'_> {
     }
 }
 
-/// What tokens say whose signatures were found good, and by which key; by the tokens' SHA-256.
+/// A cache of tokens with verified signatures. It maps a token's SHA-256 to its signing key and
+/// claims.
 #[derive(Debug, Default)]
 pub struct Signatures(Mutex<HashMap<[u8; 32], (TokenKey, Claims)>>);
 
 impl Signatures {
     fn claims(&self, token: &str, keys: &[TokenKey]) -> Result<Claims, TokenError> {
         let digest: [u8; 32] = Sha256::digest(token).into();
-        // C6: a key that was taken away vouches for nothing any more.
+        // C6: ignore a cached entry if its key is no longer trusted.
         if let Some((_, claims)) = self.0.lock().get(&digest).filter(|(key, _)| keys.contains(key))
         {
             return Ok(claims.clone());
@@ -316,7 +329,8 @@ fn signed_claims<'k>(
     let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
     let key_id = header.kid.ok_or(TokenError::Malformed)?;
     let key = keys.iter().find(|k| k.id == key_id).ok_or(TokenError::Signature)?;
-    // The clock is an input here, so the library must not read one; the audience is a type of ours.
+    // Time is an input here, so the library must not read the clock. The audience is checked
+    // separately, as an `Audience`.
     let mut rules = Validation::new(Algorithm::EdDSA);
     rules.validate_exp = false;
     rules.validate_aud = false;
@@ -378,7 +392,7 @@ mod tests {
             issue(&claims, "t1", &self.pkcs8).expect("issued")
         }
 
-        /// Who has seen the token before says the same.
+        /// Verifies a token, and asserts that the cached path gives the same result.
         fn verify(&self, token: &str, now: Timestamp) -> Result<VerifiedToken, TokenError> {
             let (verifier, asked) = (TokenVerifier::from(&self.config), edge("prod"));
             let anew = verifier.verify(token, &asked, now);

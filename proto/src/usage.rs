@@ -1,11 +1,11 @@
-//! What principals used of their budgets, over all processes of all edges: each process counts its own, and everybody keeps what
-//! everybody counted, so that it outlives a restart of any of them (E3).
+//! Budget usage across all edge processes.
 //!
-//! A count of one process only grows within its step. So two tables are put together by the larger of two counts, in whatever order,
-//! and as often as it happens.
+//! Each process counts its own usage, and every participant stores all counts, so that they survive
+//! any restart (E3). A process's count only grows within a time bucket. Tables therefore merge by
+//! taking the maximum, which is idempotent and independent of order.
 //!
-//! A count is its node's word, and a node that was taken over lies. So each says only what it counted itself, nothing that no
-//! statement can tell, and no more than leaves room for the others.
+//! A compromised node can report false counts. Each node may therefore report only its own counts,
+//! values are capped at what a statement can reveal, and each node has a quota of entries.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,23 @@ use writ_model::{Counted, PrincipalId, RuleId, Span, Timestamp, Usage};
 
 use crate::v1;
 
-/// A count of a minute further ahead than this is not believed yet. It is told again until its minute has come here too.
+/// The maximum number of minutes that a count may be in the future. A later count is ignored, and
+/// is resent until this clock catches up.
 const MINUTES_AHEAD_MAX: i64 = 1;
-/// The most counts that are kept of undone changes, and as many of budgets. Further ones are left out; their own process still has them.
+/// The maximum number of stored counts, applied separately to rolled-back changes and to budgets.
+/// Further counts are dropped here, but their own process keeps them.
 const COUNTS_MAX: usize = 65_536;
-/// The most of them that one node has.
+/// The maximum number of those counts per node.
 const COUNTS_OF_NODE_MAX: usize = 16_384;
-/// The most counts in one report. Others follow with the next one.
+/// The maximum number of counts in one report. The rest follow in the next report.
 const COUNTS_TOLD_MAX: usize = 16_384;
-/// The most bits that one undone change counts for at an edge, so also the most that are believed of a minute.
+/// The most bits that an edge charges for one rolled-back change, and therefore the most accepted
+/// for one minute.
 const BITS_MAX: u64 = u32::MAX as u64;
-/// The longest name of a process, in bytes.
+/// The maximum length of a process name, in bytes.
 const PROCESS_BYTES_MAX: usize = 128;
 
-/// What was counted, by the minute in which its step began.
+/// Usage by time bucket, keyed by the bucket's first minute.
 type Steps = BTreeMap<i64, Usage>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +41,8 @@ struct Count {
 }
 
 impl Count {
-    /// Whose room it takes. Budgets leave room for undone changes, which nobody configures.
+    /// Returns the quota that this count uses. Rolled-back changes, which are counted without
+    /// configuration, have a quota separate from budgets.
     fn room(&self) -> (bool, &str) {
         (self.of == Counted::Bits, node_of(&self.process))
     }
@@ -51,22 +55,22 @@ impl Count {
 /// The counts of all processes.
 #[derive(Debug, Default)]
 pub struct UsageTable {
-    /// Each with the number of its last change.
+    /// Each count with the sequence number of its last change.
     counts: BTreeMap<Count, (Usage, u64)>,
-    /// The same by that number.
+    /// An index of the counts by that sequence number.
     changes: BTreeMap<u64, Count>,
-    /// How many there are of each node.
+    /// The number of counts in each node's quotas.
     of_nodes: BTreeMap<(bool, String), usize>,
     last_change: u64,
 }
 
-/// A name for a process, which says whose it is.
+/// Returns a process name, which includes its node's name.
 #[must_use]
 pub fn process_name(node: &str, session: &str) -> String {
     format!("{node}/{session}")
 }
 
-/// The node that a process is of.
+/// Returns the node that a process belongs to.
 fn node_of(process: &str) -> &str {
     process.rsplit_once('/').map_or(process, |(node, _)| node)
 }
@@ -75,7 +79,7 @@ fn minute(now: Timestamp) -> i64 {
     now.seconds().div_euclid(60)
 }
 
-/// One count for the wire.
+/// Converts one count to protobuf.
 #[must_use]
 pub fn wire_count(
     process: &str,
@@ -93,7 +97,7 @@ pub fn wire_count(
     v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes }
 }
 
-/// `None`: it is no count of anybody's.
+/// Converts a count from protobuf. Returns `None` if it is invalid or zero.
 fn from_wire(count: &v1::UsageCount) -> Option<(Count, Usage)> {
     let v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes } = count;
     let budget = |span| {
@@ -124,14 +128,14 @@ fn plus(a: Usage, b: Usage) -> Usage {
 }
 
 impl UsageTable {
-    /// Puts those counts to what is there that `node` made itself. Returns whether anything is new.
+    /// Merges only the counts in `report` that belong to `node`. Returns true if anything changed.
     pub fn add_own(&mut self, node: &str, report: v1::UsageReport, now: Timestamp) -> bool {
         let v1::UsageReport { mut counts } = report;
         counts.retain(|count| node_of(&count.process) == node);
         self.add(&v1::UsageReport { counts }, now)
     }
 
-    /// Puts these counts to what is there. Returns whether anything is new.
+    /// Merges the counts in `report`. Returns true if anything changed.
     pub fn add(&mut self, report: &v1::UsageReport, now: Timestamp) -> bool {
         let now = minute(now);
         self.forget(now);
@@ -172,7 +176,7 @@ impl UsageTable {
         self.counts.insert(count, (larger(before, usage), self.last_change));
     }
 
-    /// Drops what no budget looks at any more.
+    /// Drops the counts that have left their budget's time window.
     fn forget(&mut self, now: i64) {
         let (changes, of_nodes) = (&mut self.changes, &mut self.of_nodes);
         self.counts.retain(|count, (_, change)| {
@@ -188,8 +192,11 @@ impl UsageTable {
         of_nodes.retain(|_, count| *count > 0);
     }
 
-    /// What changed after change number `after`, oldest first, and the number of the last that is said; `None`: nothing. Where a
-    /// process is named, what its node counted, processes before it included.
+    /// Returns the counts changed after sequence number `after`, oldest first, and the last
+    /// sequence number included. Returns `None` if there are none.
+    ///
+    /// If `process` is given, only the counts of its node are returned, including those of the
+    /// node's earlier processes.
     #[must_use]
     pub fn changes(&self, after: u64, process: Option<&str>) -> Option<(v1::UsageReport, u64)> {
         let new = self.changes.range(after.saturating_add(1)..);
@@ -207,7 +214,7 @@ impl UsageTable {
         (!counts.is_empty()).then_some((v1::UsageReport { counts }, last))
     }
 
-    /// Everything, to be kept.
+    /// Returns all counts, for persistence.
     #[must_use]
     pub fn all(&self) -> v1::UsageReport {
         let counts = self.counts.iter().map(|(count, (usage, _))| {
@@ -216,7 +223,7 @@ impl UsageTable {
         v1::UsageReport { counts: counts.collect() }
     }
 
-    /// What all processes but this one counted.
+    /// Returns the summed usage of all processes except `process`.
     #[must_use]
     pub fn elsewhere(&self, process: &str) -> BTreeMap<PrincipalId, BTreeMap<Counted, Steps>> {
         let mut all: BTreeMap<PrincipalId, BTreeMap<Counted, Steps>> = BTreeMap::new();
@@ -327,7 +334,7 @@ mod tests {
         assert!(table.add_own("edge/1", told.clone(), at(100)));
         assert_eq!(elsewhere(&table, ""), [("user:x".to_owned(), 5)]);
         assert!(!table.add_own("lake-1", told, at(100)));
-        // More than any change can tell, and for a time that has not come.
+        // One count exceeds the cap, and the other is in the future.
         table.add(&report(&[(&own, "user:z", 100, 1 << 63), (&own, "user:z", 104, 1)]), at(100));
         assert!(elsewhere(&table, "").contains(&("user:z".to_owned(), BITS_MAX)));
     }

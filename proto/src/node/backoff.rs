@@ -1,16 +1,18 @@
-//! How long a node waits before it connects again. All lose their connection at the same moment when the control plane ends, and must not come
-//! back at the same one.
+//! Exponential backoff with jitter for reconnecting to the control plane.
+//!
+//! When the control plane stops, all nodes disconnect at once. They must not all reconnect at once.
 
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-/// The first wait; doubles up to [`WAIT_MAX`]. Each node waits for a share of its own.
+/// The initial upper bound of the delay. It doubles up to [`WAIT_MAX`], and each node waits a
+/// different fraction of it.
 const WAIT_MIN: Duration = Duration::from_millis(200);
-/// The longest wait.
+/// The maximum delay.
 const WAIT_MAX: Duration = Duration::from_secs(4);
 
-/// The waits of one node.
+/// The backoff state of one node.
 #[derive(Debug)]
 pub struct Backoff {
     name: String,
@@ -19,18 +21,18 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// For the node of this name.
+    /// Creates the backoff for a node. Its `name` seeds the jitter.
     #[must_use]
     pub fn new(name: &str) -> Self {
         Self { name: name.to_owned(), wait: WAIT_MIN, attempt: 0 }
     }
 
-    /// The connection worked: the next wait is a short one.
+    /// Resets the delay after a successful connection.
     pub fn reset(&mut self) {
         self.wait = WAIT_MIN;
     }
 
-    /// How long to wait now.
+    /// Returns the delay before the next attempt.
     pub fn pause(&mut self) -> Duration {
         let pause = share(self.wait, &self.name, self.attempt);
         self.attempt += 1;
@@ -39,7 +41,7 @@ impl Backoff {
     }
 }
 
-/// The part of `wait` that this node waits for.
+/// Returns a pseudorandom fraction of `wait`, derived from the node's name and the attempt.
 fn share(wait: Duration, name: &str, attempt: u64) -> Duration {
     let hash = Sha256::new().chain_update(name).chain_update(attempt.to_be_bytes()).finalize();
     let part = hash.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));

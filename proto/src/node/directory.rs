@@ -1,28 +1,29 @@
-//! Data directories: they hold keys, statements and their values, so only their owner may enter.
+//! Data directories. They contain keys, statements and bind values, so only their owner may access
+//! them.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-/// Only the owner may enter.
+/// The mode that gives access to the owner only.
 const PRIVATE_MODE: u32 = 0o700;
-/// What the group and everyone else may do.
+/// The permission bits of the group and other users.
 const OTHERS: u32 = 0o077;
 
-/// Makes a directory that only its owner may enter, or closes one that others could. What is in it is then closed too,
-/// whatever its own mode says.
+/// Creates a directory that only its owner can access, or restricts an existing one. This also
+/// protects its contents, whatever their own modes.
 pub fn private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(PRIVATE_MODE).create(path)?;
     if fs::metadata(path)?.permissions().mode() & OTHERS == 0 {
         return Ok(());
     }
     match fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE)) {
-        // A volume may belong to somebody else, who lets this user write there: it works, and is worth saying.
+        // A writable volume may belong to another user. That works, so only warn.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             let path = path.display();
             tracing::warn!(
-                "others on this machine can enter {path}, which belongs to another user; run `chmod 700 {path}` as its owner"
+                "other users on this machine can access {path}, which belongs to another user; run `chmod 700 {path}` as its owner"
             );
             Ok(())
         }

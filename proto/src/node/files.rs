@@ -1,4 +1,4 @@
-//! Small files that must be whole or not there: written beside, synced, renamed.
+//! Atomic writes of small files: write a temporary file, sync it, then rename it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -10,7 +10,7 @@ use super::NodeError;
 /// Only the owner may read: these files hold keys.
 const PRIVATE_MODE: u32 = 0o600;
 
-/// The bytes of a file; `None`: there is none.
+/// Reads a file. Returns `None` if it does not exist.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, NodeError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -19,12 +19,12 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, NodeError> {
     }
 }
 
-/// Replaces a file, whole or not at all; only its owner may read it.
+/// Replaces a file atomically. Only its owner can read it.
 pub fn write(path: &Path, bytes: &[u8]) -> Result<(), NodeError> {
     try_write(path, bytes).map_err(|source| NodeError::File { path: path.to_owned(), source })
 }
 
-/// Takes a file away, where it is there.
+/// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), NodeError> {
     match fs::remove_file(path) {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
@@ -37,7 +37,8 @@ pub fn remove(path: &Path) -> Result<(), NodeError> {
 fn try_write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let parent = path.parent().unwrap_or_else(|| Path::new("."));
     fs::create_dir_all(parent)?;
-    // Two processes of one node may write the same file: each beside it, and the last one counts.
+    // Two processes of one node may write the same file. Each uses its own temporary file, and the
+    // last rename wins.
     let beside = path.with_extension(format!("new-{}", std::process::id()));
     let mut file = OpenOptions::new()
         .write(true)

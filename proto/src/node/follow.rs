@@ -1,4 +1,5 @@
-//! Following the control plane's configuration: one task, which reconnects for ever and never goes back (E5).
+//! The task that follows the control plane's configuration. It reconnects indefinitely and never
+//! returns to an older epoch (E5).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,93 +25,100 @@ use crate::v1::edge_service_client::EdgeServiceClient;
 use v1::control_to_edge::Message as FromControl;
 use v1::edge_to_control::Message as ToControl;
 
-/// How often a node tells how it is.
+/// The interval between heartbeats.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// How long after a certificate could not be renewed that is tried again, while it is good.
+/// The delay before retrying a failed renewal of a certificate that is still valid.
 const RENEW_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(5 * 60);
-/// The same for one that has expired: the control plane takes no connection with it.
+/// The delay before retrying the renewal of an expired certificate, which the control plane no
+/// longer accepts.
 const RENEW_EXPIRED_AFTER: DurationMs = DurationMs::from_seconds(10);
-/// Messages waiting to be sent to the control plane.
+/// The maximum number of queued messages to the control plane.
 const OUTGOING_MESSAGES_MAX: usize = 16;
-/// Commands waiting to be carried out by the node.
+/// The maximum number of queued commands for the node.
 const COMMANDS_MAX: usize = 1_024;
 
-/// The largest configuration that is said to a control plane which was restored, in bytes: it is one message.
+/// The size of the largest configuration that a node sends to a restored control plane, in bytes.
+/// It must fit in one message.
 const SAID_BYTES_MAX: usize = GRPC_MESSAGE_BYTES_MAX / 2;
 
-/// Answers waiting to be sent to the control plane; more are dropped, and the control plane gives them up.
+/// The maximum number of queued replies to the control plane. Further replies are dropped, and the
+/// control plane stops waiting for them.
 const ANSWERS_MAX: usize = 16;
 
-/// What the control plane tells a node to do at once.
+/// A command from the control plane that the node executes immediately.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NodeCommand {
     /// End the sessions of this principal and of every agent acting for it.
     EndSessions(PrincipalId),
-    /// End what rests on a principal or a token, ahead of the configuration that says so.
+    /// End the sessions that depend on a principal or token, before the configuration with that
+    /// revocation arrives.
     Revoke(v1::Revocation),
-    /// Say which sessions there are, with [`Answers`].
+    /// List the open sessions, and reply through [`Answers`].
     ListSessions(v1::ListSessions),
-    /// End one session, and say whether it was there, with [`Answers`].
+    /// End one session, and reply through [`Answers`] whether it existed.
     EndSession(v1::EndSession),
-    /// Whether to take new sessions; said at each connection.
+    /// Stop or resume accepting new sessions. Sent on every connection.
     Drain(v1::Drain),
-    /// What principals used of their budgets, as other edges counted it.
+    /// The budget usage that other edges counted.
     Usage(v1::UsageReport),
-    /// The changes that may run now: all of them.
+    /// The complete set of approved changes that may run now.
     Changes(v1::ApprovedChanges),
 }
 
-/// What the node supplies.
+/// The callbacks that the node supplies to the follower.
 #[derive(Clone)]
 pub struct FollowPorts {
-    /// The current time.
+    /// Returns the current time.
     pub clock: Clock,
-    /// Makes a configuration effective, or says why it cannot be: then it is rejected, and the old one stays.
+    /// Applies a configuration. On error, the configuration is rejected and the previous one stays
+    /// in effect.
     pub apply: Arc<dyn Fn(Arc<EdgeConfig>) -> Result<(), String> + Send + Sync>,
-    /// How the node is.
+    /// Returns the node's current status.
     pub heartbeat: Arc<dyn Fn() -> v1::EdgeHeartbeat + Send + Sync>,
 }
 
-/// Takes answers to [`NodeCommand`]s.
+/// A sender for replies to [`NodeCommand`]s.
 #[derive(Debug, Clone)]
 pub struct Answers(mpsc::Sender<ToControl>);
 
 impl Answers {
-    /// Which sessions there are.
+    /// Sends the list of open sessions.
     pub fn sessions(&self, sessions: v1::LiveSessions) {
         self.give(ToControl::LiveSessions(sessions));
     }
 
-    /// Whether the session was there.
+    /// Reports whether the session to end existed.
     pub fn ended(&self, ended: v1::SessionEnded) {
         self.give(ToControl::SessionEnded(ended));
     }
 
-    /// What principals used of their budgets, as this node counted it.
+    /// Sends the budget usage that this node counted.
     pub fn usage(&self, report: v1::UsageReport) {
         self.give(ToControl::Usage(report));
     }
 
     fn give(&self, answer: ToControl) {
         if self.0.try_send(answer).is_err() {
-            tracing::warn!("an answer to the control plane was dropped: too many wait");
+            tracing::warn!("dropped a reply to the control plane: the queue is full");
         }
     }
 }
 
-/// A running follower. Dropping it ends the task.
+/// A handle to the running follower. Dropping it aborts the task.
 pub struct Followed {
-    /// The configuration in force; epoch 0 until there is one, and where the node is out.
+    /// The configuration in effect. Its epoch is 0 until one is loaded, and after the node is
+    /// removed.
     pub config: watch::Receiver<Arc<EdgeConfig>>,
     /// The current certificate.
     pub identity: watch::Receiver<Arc<NodeIdentity>>,
-    /// When the control plane last said that what is in force here is the newest there is.
+    /// The last time that the control plane confirmed that this node's configuration is current.
     pub last_heard: watch::Receiver<Heard>,
-    /// That the node is out of the fleet: it serves nobody until it starts with a new join token.
+    /// Set when the node is removed from the fleet. It then serves no clients until it restarts
+    /// with a new join token.
     pub removed: watch::Receiver<Option<Removal>>,
-    /// Commands, each to be carried out once.
+    /// Commands, each to be executed once.
     pub commands: mpsc::Receiver<NodeCommand>,
-    /// Where answers to commands go.
+    /// The sender for replies to commands.
     pub answers: Answers,
     task: JoinHandle<()>,
 }
@@ -126,9 +134,9 @@ struct Follower {
     ports: FollowPorts,
     store: ConfigStore,
     last_known_good: PathBuf,
-    /// The epoch that is applied, and not on the disk yet: the control plane hears of it once it is.
+    /// The epoch that is applied but not yet on disk. It is acknowledged once it has been written.
     unkept: Option<u64>,
-    /// Whether the control plane was told over this connection what is held here.
+    /// True if this node has sent its configuration to the control plane on the current connection.
     said_all: bool,
     heard: Keeper,
     config: watch::Sender<Arc<EdgeConfig>>,
@@ -140,9 +148,11 @@ struct Follower {
     renew_at: Timestamp,
 }
 
-/// Starts following. A last known good configuration on disk is applied before this returns.
+/// Starts the follower. If a last known good configuration is on disk, it is applied before this
+/// returns.
 ///
-/// `last_heard` starts where it was when the node stopped, or at the moment that configuration was signed: staleness counts from then.
+/// Staleness counts from `last_heard`. It starts at the value saved before the node stopped, or at
+/// the time that the configuration was signed.
 pub fn follow(
     node: NodeConfig,
     identity: NodeIdentity,
@@ -212,7 +222,8 @@ impl Follower {
                 self.last_heard.send_replace(heard);
                 tracing::info!(epoch = %self.store.epoch(), "started from the last known good configuration");
             }
-            // A damaged or forged file is the same as none: closed until the control plane answers.
+            // Treat a damaged or forged file as missing: fail closed until the control plane
+            // responds.
             Err(reason) => {
                 tracing::warn!(%reason, "the last known good configuration is not usable")
             }
@@ -220,32 +231,34 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether this node was not let in again since.
+    /// Returns true if the removal is newer than this node's certificate, so the node was not
+    /// readmitted since.
     fn is_certain(&self, removal: Removal) -> bool {
         removal.event > self.identity.borrow().event
     }
 
-    /// Takes note of what a status says of this node's end, if it says anything.
+    /// Handles the removal notice in `status`, if it has one.
     fn hear_refusal(&self, status: &tonic::Status) {
         if let Some(removal) = Removal::told_by(status) {
             self.leave(removal);
         }
     }
 
-    /// The node is out. It is on the disk before anybody hears it, so that a restart serves nobody either.
+    /// Takes the node out of service. The removal is persisted before it is announced, so that it
+    /// survives a restart.
     fn leave(&self, removal: Removal) {
         if !self.is_certain(removal) {
             let event = removal.event;
             tracing::warn!(
                 event,
-                "the control plane does not know yet, or any more, that this node was let in again"
+                "ignoring a removal that predates this node's certificate; the control plane is lagging or was restored"
             );
             return;
         }
         let kept = removal.keep(&self.node.data_dir);
         for result in [kept, files::remove(&self.last_known_good)] {
             if let Err(error) = result {
-                tracing::error!(%error, "that this node is out cannot be kept: a restart may forget it");
+                tracing::error!(%error, "could not persist this node's removal; a restart may forget it");
             }
         }
         self.announce(removal);
@@ -254,7 +267,7 @@ impl Follower {
     fn announce(&self, removal: Removal) {
         let (name, event, next_step) =
             (&self.node.name, removal.event, removal.next_step(&self.node));
-        tracing::error!(%name, event, "this node serves nobody any more: {removal}; {next_step}");
+        tracing::error!(%name, event, "this node has stopped serving clients: {removal}; {next_step}");
         self.config.send_replace(Arc::default());
         self.removed.send_replace(Some(removal));
     }
@@ -271,16 +284,17 @@ impl Follower {
                 Err(_) if self.is_out() => break,
                 Err(reason) => {
                     self.identity.borrow().places.ask_another();
-                    tracing::warn!(%reason, "not connected to the control plane; going on with what is held");
+                    tracing::warn!(%reason, "not connected to the control plane; continuing with the current configuration");
                 }
             }
             tokio::time::sleep(backoff.pause()).await;
         }
-        // Only a new join token changes that, and it is read at the start. Who watches this task takes its end for a fault.
+        // Only a restart with a new join token readmits the node. Do not return, because the task's
+        // supervisor would treat that as a failure.
         std::future::pending().await
     }
 
-    /// One connection, until it ends: `Ok` where it worked for a while.
+    /// Runs one connection until it ends. Returns `Ok` if it ended normally.
     async fn connected(&mut self) -> Result<(), String> {
         self.renew_if_due().await;
         if self.is_out() {
@@ -306,7 +320,7 @@ impl Follower {
         self.said_all = false;
         let mut beat = tokio::time::interval(HEARTBEAT);
         let mut joined = Joined::default();
-        // What was asked over the last connection, nobody waits for any more.
+        // Discard replies to requests from the previous connection.
         while self.answers.try_recv().is_ok() {}
         loop {
             tokio::select! {
@@ -392,24 +406,27 @@ impl Follower {
         self.confirm(answer, is_newest, send).await
     }
 
-    /// Unless the configuration that says the same was quicker.
+    /// Passes a revocation to the node, unless the configuration that contains it has already
+    /// arrived.
     async fn revoke(&self, revocation: v1::Revocation) {
         if revocation.epoch > self.store.epoch().0 {
             let _ = self.commands.send(NodeCommand::Revoke(revocation)).await;
-            // That configuration comes next, and keeps this thread for a while.
+            // That configuration arrives next and occupies this thread, so let the revocation run
+            // first.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Says what became of an epoch that was offered. `is_newest`: the control plane said that it has no newer one than is held.
+    /// Acknowledges or rejects an offered epoch. `is_newest` is true if the control plane reported
+    /// that this node has the latest epoch.
     async fn confirm(
         &mut self,
         answer: Option<(u64, Result<(), String>)>,
         is_newest: bool,
         send: &mpsc::Sender<v1::EdgeToControl>,
     ) -> Result<(), String> {
-        // E5: a control plane that is heard and not obeyed is as good as silent. What is refused here, or was never sent, does not
-        // keep the old rights in force for longer than the environment's rule says.
+        // E5: contact only counts if the node has the current configuration. A rejected or missing
+        // update must not keep old permissions in effect beyond the environment's staleness limit.
         if is_newest || matches!(answer, Some((_, Ok(())))) {
             let heard = Heard::at((self.ports.clock)());
             self.last_heard.send_replace(heard);
@@ -428,7 +445,8 @@ impl Follower {
         }
     }
 
-    /// The control plane is there, and where; whether its newest epoch is held here.
+    /// Handles a keepalive, and records the control plane's addresses. Returns true if this node
+    /// has the latest epoch.
     async fn hear(
         &mut self,
         v1::Alive { epoch, nodes }: v1::Alive,
@@ -440,7 +458,8 @@ impl Follower {
         Ok(is_newest)
     }
 
-    /// Says what is held here to a control plane whose newest epoch is older: it was restored, and nobody gets more rights by that.
+    /// Sends this node's configuration to a control plane that has an older epoch. That control
+    /// plane was restored from a backup, and the restore must not give anyone more permissions.
     async fn say_known(
         &mut self,
         epoch: u64,
@@ -456,7 +475,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Who comes back and holds the newest one is told just that.
+    /// Applies a delta. A node that reconnects with the latest epoch receives only a new signature.
     fn take_delta(&mut self, delta: v1::Delta) -> Result<(), String> {
         if self.store.renew(&delta) {
             return Ok(());
@@ -464,7 +483,8 @@ impl Follower {
         self.take(|store| store.accept_delta(delta))
     }
 
-    /// Accepts into a copy and applies it; only then is it what is held.
+    /// Verifies an update on a copy of the store and applies it. The store is replaced only if both
+    /// succeed.
     fn take(
         &mut self,
         accept: impl FnOnce(&mut ConfigStore) -> Result<EdgeConfig, StoreError>,
@@ -477,20 +497,21 @@ impl Follower {
         Ok(())
     }
 
-    /// Keeps what is in force, then says so. Where the disk is full, that is tried again at each heartbeat: the connection stays.
+    /// Persists the current configuration, then acknowledges it. If the write fails, as on a full
+    /// disk, the connection stays open and each heartbeat retries it.
     async fn keep(&mut self, send: &mpsc::Sender<v1::EdgeToControl>) -> Result<(), String> {
         let Some(epoch) = self.unkept else { return Ok(()) };
         if let Some(snapshot) = self.store.to_snapshot()
             && let Err(error) = files::write(&self.last_known_good, &snapshot.encode_to_vec())
         {
-            tracing::warn!(epoch, %error, "the configuration is in force and not kept: a restart would begin with an older one");
+            tracing::warn!(epoch, %error, "the configuration is in effect but could not be saved; a restart would load an older one");
             return Ok(());
         }
         self.unkept = None;
         tell(send, ToControl::Ack(v1::EpochAck { epoch })).await
     }
 
-    /// True: there is a new certificate.
+    /// Renews the certificate if that is due. Returns true if there is a new certificate.
     async fn renew_if_due(&mut self) -> bool {
         let now = (self.ports.clock)();
         if now < self.renew_at {

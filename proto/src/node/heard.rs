@@ -1,4 +1,4 @@
-//! How long ago the control plane was heard, whatever the machine's clock is set to meanwhile.
+//! Tracks the time since the last contact with the control plane, even if the system clock changes.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -6,41 +6,45 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use writ_model::{DurationMs, Epoch, Timestamp};
 
-/// How far the control plane's clock may be ahead of this machine's, where the two are compared.
+/// The maximum amount by which the control plane's clock may be ahead of this machine's.
 const CLOCK_AHEAD_MAX: DurationMs = DurationMs::from_seconds(300);
 
-/// How often it is written down at most: so much older than it was may a node find its configuration after a restart.
+/// The minimum interval between writes to disk. After a restart, the configuration may appear older
+/// by this much.
 const KEPT_EVERY: Duration = Duration::from_secs(30);
 
-/// When the control plane last said that what is in force here is the newest there is.
+/// The last time that the control plane confirmed that this node's configuration is current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heard {
-    /// By the clock, at that moment.
+    /// The wall-clock time of the contact.
     pub at: Timestamp,
-    /// By one that nobody sets: a clock that was ahead for a moment would otherwise end staleness for hours (E5).
+    /// The monotonic time of the contact. Without it, a wall clock that was briefly ahead would
+    /// hide staleness for hours (E5).
     since: Instant,
 }
 
 impl Heard {
-    /// Not yet, which is too long ago for anybody.
+    /// Returns the value for no contact yet, which exceeds any staleness limit.
     #[must_use]
     pub fn never() -> Self {
         Self::at(Timestamp::default())
     }
 
-    /// Just now, and the clock says `at`.
+    /// Returns a contact that happened just now, at wall-clock time `at`.
     #[must_use]
     pub fn at(at: Timestamp) -> Self {
         Self { at, since: Instant::now() }
     }
 
-    /// By a configuration on the disk that was signed at `issued_at`. One from the future tells nothing about its age.
+    /// Returns the contact implied by a stored configuration signed at `issued_at`. A time too far
+    /// in the future counts as no contact.
     #[must_use]
     pub fn signed(issued_at: Timestamp, now: Timestamp) -> Self {
         if issued_at > now.plus(CLOCK_AHEAD_MAX) { Self::never() } else { Self::at(issued_at) }
     }
 
-    /// When that was, by a clock that says `now`: the longer of what the two clocks counted since.
+    /// Returns the time of the contact relative to `now`, using whichever of the two clocks shows
+    /// more elapsed time.
     #[must_use]
     pub fn by(&self, now: Timestamp) -> Timestamp {
         let micros = i64::try_from(self.since.elapsed().as_micros()).unwrap_or(i64::MAX);
@@ -48,17 +52,18 @@ impl Heard {
     }
 }
 
-/// The file that outlives the process.
+/// The on-disk form of the last contact.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 struct Row {
-    /// Of which epoch the control plane said that it is the newest.
+    /// The epoch that the control plane confirmed as the latest.
     #[prost(uint64, tag = "1")]
     epoch: u64,
     #[prost(int64, tag = "2")]
     at_micros: i64,
 }
 
-/// Keeps what was heard over a restart: a signature tells only when its configuration was made, which may be days ago (E5).
+/// Persists the last contact across restarts. The signature only shows when a configuration was
+/// created, which may be days ago (E5).
 #[derive(Debug)]
 pub(super) struct Keeper {
     path: PathBuf,
@@ -70,21 +75,23 @@ impl Keeper {
         Self { path, kept: None }
     }
 
-    /// Writes it down, unless that was done lately. Whoever cannot write starts with an older configuration, that is all.
+    /// Writes the contact to disk, unless this epoch was written recently. A failed write only
+    /// makes the configuration appear older after a restart.
     pub(super) fn keep(&mut self, epoch: Epoch, heard: Heard) {
         let lately = |(of, at): &(Epoch, Instant)| *of == epoch && at.elapsed() < KEPT_EVERY;
         if self.kept.as_ref().is_some_and(lately) {
             return;
         }
         let row = Row { epoch: epoch.0, at_micros: heard.at.0 };
-        // Not synced: half a file is none.
+        // No fsync: a partial file is treated as missing.
         if let Err(error) = std::fs::write(&self.path, row.encode_to_vec()) {
-            tracing::debug!(%error, "when the control plane was heard is not kept");
+            tracing::debug!(%error, "could not save the time of the last control plane contact");
         }
         self.kept = Some((epoch, Instant::now()));
     }
 
-    /// When the control plane was last heard to have nothing newer than `epoch`, which was `signed` then.
+    /// Returns the last time that `epoch` was confirmed as the latest. Falls back to `signed`, its
+    /// signing time.
     pub(super) fn since(&self, epoch: Epoch, signed: Timestamp, now: Timestamp) -> Heard {
         let signed = Heard::signed(signed, now);
         let row = std::fs::read(&self.path).ok();

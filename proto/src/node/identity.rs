@@ -1,5 +1,6 @@
-//! A node's certificate: made once with a join token, renewed by itself, kept in one file. Its key stays the same, since the
-//! node's name is bound to it (C6).
+//! A node's certificate: obtained with a join token, renewed automatically, and stored in one file.
+//!
+//! The key never changes, because the node's name is bound to it (C6).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,29 +18,29 @@ use crate::reach::{self, Places};
 use crate::v1;
 use crate::v1::edge_service_client::EdgeServiceClient;
 
-/// How long one connection attempt may take.
+/// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
-/// Keep-alive pings find a dead control plane within this time.
+/// The interval between the keepalive pings that detect a dead control plane.
 const KEEP_ALIVE: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// A node's certificate and key, and what it trusts.
+/// A node's certificate, private key and trust anchors.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// The certificate chain, leaf first, PEM.
     pub certificate_pem: String,
     /// The private key, PEM (PKCS#8).
     pub key_pem: String,
-    /// The CA that signed it and that peers are checked against, PEM.
+    /// The CA that signed the certificate and verifies peers, PEM.
     pub ca_pem: String,
-    /// When the certificate ends.
+    /// The certificate's expiry time.
     pub expires_at: Timestamp,
-    /// The key that signs configurations.
+    /// The id of the key that signs configurations.
     pub config_key_id: String,
-    /// Its 32-byte Ed25519 public key.
+    /// The 32-byte Ed25519 public key that verifies configurations.
     pub config_key: Vec<u8>,
-    /// The event in the control plane's log that gave this certificate; 0: an earlier version, which did not say.
+    /// The control plane event that issued this certificate, or 0 if an earlier version issued it.
     pub event: u64,
-    /// Where the control plane's nodes are.
+    /// The known addresses of the control plane's nodes.
     pub places: Places,
 }
 
@@ -49,28 +50,29 @@ impl std::fmt::Debug for NodeIdentity {
     }
 }
 
-/// The identity file: the certificate message, the key, and the digest of the join token that the configuration had then, each
-/// length-delimited.
+/// Returns the path of the identity file. It contains the certificate message, the key, and the
+/// digest of the join token configured at the time, each length-delimited.
 fn path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("identity.pb")
 }
 
-/// Where the control plane's nodes were when they last said so.
+/// Returns the path of the file with the control plane's last reported addresses.
 fn nodes_path(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("control-plane.json")
 }
 
-/// Takes note of where they are now: the node finds them after a restart too.
+/// Records the control plane's current addresses, and saves them for the next start.
 pub(super) fn learn(config: &NodeConfig, identity: &NodeIdentity, urls: Vec<String>) {
     let text = serde_json::to_vec(&urls).unwrap_or_default();
     if identity.places.learn(urls)
         && let Err(error) = files::write(&nodes_path(config), &text)
     {
-        tracing::warn!(%error, "where the control plane's nodes are is forgotten at the next start");
+        tracing::warn!(%error, "could not save the control plane's addresses; they will be lost on restart");
     }
 }
 
-/// What is remembered of the join token: whether the configuration has another one now. Empty: there is none.
+/// Returns the digest of the configured join token, or an empty vector if there is none. It is used
+/// to detect a new token.
 fn token_digest(config: &NodeConfig) -> Vec<u8> {
     let token = config.join_token.as_ref();
     token.map(|token| Sha256::digest(token.as_bytes()).to_vec()).unwrap_or_default()
@@ -98,7 +100,8 @@ impl NodeIdentity {
         }
     }
 
-    /// What is kept, with the digest of the join token of that time: empty in files of earlier versions.
+    /// Loads the stored identity and its join token digest. The digest is empty in files from
+    /// earlier versions.
     fn load(path: &Path) -> Result<Option<(Self, Vec<u8>)>, NodeError> {
         let Some(bytes) = files::read(path)? else { return Ok(None) };
         let damaged = |e: prost::DecodeError| {
@@ -114,7 +117,7 @@ impl NodeIdentity {
         Ok(Some((Self::new(certificate, key_pem), token)))
     }
 
-    /// Keeps a certificate that was just given.
+    /// Saves a newly issued certificate.
     fn keep(
         config: &NodeConfig,
         certificate: v1::Certificate,
@@ -127,7 +130,7 @@ impl NodeIdentity {
         Ok(Self::new(certificate, key_pem))
     }
 
-    /// A lazily connecting mTLS channel to `url`, where who is `expected` must answer.
+    /// Returns a lazily connecting mTLS channel to `url`. The peer must match `expected`.
     pub fn channel(&self, url: &str, expected: impl Into<Expected>) -> Result<Channel, NodeError> {
         let (expected, places) = (expected.into(), &self.places);
         let urls = match expected.role() {
@@ -137,7 +140,7 @@ impl NodeIdentity {
         connect((&urls, places), self.ca_pem.as_bytes(), expected, Some(self.own()))
     }
 
-    /// The same for requests that go on to another node where one was lost.
+    /// Like `channel`, but retries requests on another node if one fails.
     pub fn channel_again(
         self: &Arc<Self>,
         urls: &str,
@@ -159,14 +162,14 @@ impl NodeIdentity {
         Identity::from_pem(&self.certificate_pem, &self.key_pem)
     }
 
-    /// Whether less than a third of `lifetime` is left at `now`: time to renew.
+    /// Returns the time at which to renew: when a third of the lifetime since `issued_at` remains.
     pub(super) fn renew_at(&self, issued_at: Timestamp) -> Timestamp {
         let lifetime = self.expires_at.0.saturating_sub(issued_at.0);
         Timestamp(self.expires_at.0.saturating_sub(lifetime / 3))
     }
 }
 
-/// A lazily connecting channel to one URL, or to any of several with commas between them.
+/// Returns a lazily connecting channel to one URL, or to any URL in a comma-separated list.
 fn connect(
     (list, places): (&str, &Places),
     ca_pem: &[u8],
@@ -186,7 +189,7 @@ fn connect(
     Ok(reach::connect_lazily(&endpoint, list, places))
 }
 
-/// An error with its causes in one line; transport errors say nothing by themselves.
+/// Formats an error and its causes on one line. A transport error alone has no useful detail.
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -216,8 +219,10 @@ fn refused(config: &NodeConfig, status: &tonic::Status) -> NodeError {
     NodeError::Refused(status.message().to_owned())
 }
 
-/// The identity kept in the data directory, or a new one got with the join token. A join token that the configuration did not
-/// have before counts: somebody gave it because the node needs it.
+/// Loads the identity from the data directory, or enrolls with the join token.
+///
+/// If the configured join token has changed, the node enrolls again, because an operator only
+/// supplies a new token when the node needs one.
 pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeError> {
     let Some((identity, token_then)) = NodeIdentity::load(&path(config))? else {
         let key = KeyPair::generate().map_err(|e| NodeError::Certificate(e.to_string()))?;
@@ -231,9 +236,10 @@ pub async fn enroll_or_load(config: &NodeConfig) -> Result<NodeIdentity, NodeErr
     let key = key_of(&identity)?;
     match enroll(config, &key).await {
         Ok(fresh) => Ok(fresh),
-        // It may be an old one that was used long ago, and a node starts without its control plane.
+        // The token may be old and already used, and a node must be able to start without its
+        // control plane.
         Err(error) => {
-            tracing::warn!(%error, "the join token was not taken; going on with the certificate that is there");
+            tracing::warn!(%error, "could not enroll with the join token; continuing with the existing certificate");
             Ok(identity)
         }
     }
@@ -266,14 +272,15 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
     NodeIdentity::keep(config, certificate, key.serialize_pem())
 }
 
-/// Gets a fresh certificate for the same key, and keeps it.
+/// Obtains and saves a new certificate for the same key.
 pub(super) async fn renew(
     config: &NodeConfig,
     identity: &NodeIdentity,
     now: Timestamp,
 ) -> Result<NodeIdentity, NodeError> {
     let csr_pem = signing_request(config, &key_of(identity)?)?;
-    // No handshake takes an expired certificate. From then on the key alone says who asks: it has signed the request.
+    // TLS rejects an expired certificate. After expiry, the signature on the request is the only
+    // authentication.
     let own = (now < identity.expires_at).then(|| identity.own());
     let ca_pem = identity.ca_pem.as_bytes();
     let urls = identity.places.beside(&config.control_plane);

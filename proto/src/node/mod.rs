@@ -1,5 +1,8 @@
-//! What every node beside the control plane does alike: enrol with a join token, keep its certificate fresh,
-//! follow its configuration, start from the last known good one when the control plane is away, and end when it is removed.
+//! The lifecycle that edges and lakes share.
+//!
+//! A node enrolls with a join token, renews its certificate, and follows its configuration. It
+//! starts from the last known good configuration if the control plane is unreachable, and stops
+//! serving when it is removed.
 
 mod backoff;
 mod directory;
@@ -24,42 +27,42 @@ use writ_model::{EnvironmentName, Timestamp};
 
 use crate::v1;
 
-/// A source of the current time; only composition roots make one that reads a clock.
+/// A source of the current time. Only composition roots create one that reads the system clock.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// Who this node is and where its control plane is.
+/// A node's name and the settings for connecting to its control plane.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
     /// An edge or a lake.
     pub kind: v1::NodeKind,
-    /// The node's name: an edge's id.
+    /// The node's name. For an edge, this is its id.
     pub name: String,
     /// The environment an edge serves; `None` for a lake.
     pub environment: Option<EnvironmentName>,
-    /// Names and addresses that clients reach it under, for its server certificate.
+    /// The host names and addresses that clients connect to, for the node's server certificate.
     pub host_names: Vec<String>,
-    /// `https://host:port` of the control plane; of each of its nodes, with commas between them.
+    /// The control plane's `https://host:port`, or a comma-separated list with one URL per node.
     pub control_plane: String,
     /// The control plane's CA certificate, PEM.
     pub ca_file: PathBuf,
-    /// Needed once, at the first start.
+    /// The join token, needed only at the first start.
     pub join_token: Option<String>,
-    /// Where certificate, key and last known good configuration are kept.
+    /// The directory for the certificate, key and last known good configuration.
     pub data_dir: PathBuf,
 }
 
-/// Why a node cannot start or follow.
+/// The reason that a node cannot start or follow its configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why not.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// There is no certificate and no join token to get one with.
+    /// The node has neither a certificate nor a join token.
     #[error(
         "{0} is not enrolled; give it a join token from `writ join-token` (join_token in its configuration)"
     )]
@@ -67,18 +70,18 @@ pub enum NodeError {
     /// The control plane cannot be reached.
     #[error("the control plane at {url} cannot be reached: {reason}")]
     Unreachable {
-        /// Its address.
+        /// The control plane's address.
         url: String,
-        /// Why not.
+        /// The connection error.
         reason: String,
     },
-    /// The control plane said no.
+    /// The control plane refused the request.
     #[error("the control plane refused: {0}")]
     Refused(String),
-    /// The control plane said that this node is out.
+    /// The control plane reported that this node was removed.
     #[error("{0}")]
     Removed(Removal),
-    /// A key or certificate could not be made or read.
+    /// A key or certificate could not be generated or parsed.
     #[error("certificate: {0}")]
     Certificate(String),
 }

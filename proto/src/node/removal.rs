@@ -1,8 +1,9 @@
-//! How a node learns that it is out of the fleet, and remembers it.
+//! Detects and persists a node's removal from the fleet.
 //!
-//! A refusal alone says little: the certificate has expired, a clock is wrong, or a control-plane node has not caught up with
-//! the log yet. Only the event that removed the node counts, and only where it came after the one that last let it in: a
-//! control plane that is behind, or was restored from a backup, must not close the fleet.
+//! A refused connection does not prove removal: the certificate may have expired, a clock may be
+//! wrong, or a control plane node may be lagging. Only the removal event counts, and only if it is
+//! newer than the event that last admitted the node. A lagging or restored control plane must not
+//! shut down the fleet.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,17 +15,17 @@ use tonic::{Code, Status};
 use super::{NodeConfig, NodeError, files};
 use crate::v1;
 
-/// Where a status has the event, as a [`v1::NodeRemoved`].
+/// The gRPC metadata key that carries a [`v1::NodeRemoved`].
 const METADATA_KEY: &str = "writ-removed-bin";
-/// Where a node keeps it, in its data directory.
+/// The file in the data directory that stores the removal.
 const FILE: &str = "removed.pb";
 
-/// A node's end: it was removed from the fleet, or its name was given to another key.
+/// A notice that a node was removed from the fleet, or that its name was given to another key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Removal {
     /// The event in the control plane's log.
     pub event: u64,
-    /// Whether another node has its name now.
+    /// True if another node now has the name.
     pub replaced: bool,
 }
 
@@ -38,7 +39,7 @@ impl fmt::Display for Removal {
 }
 
 impl Removal {
-    /// The status that tells a node.
+    /// Returns the gRPC status that notifies the node.
     #[must_use]
     pub fn status(self, text: impl Into<String>) -> Status {
         let mut metadata = MetadataMap::new();
@@ -47,7 +48,7 @@ impl Removal {
         Status::with_metadata(Code::PermissionDenied, text, metadata)
     }
 
-    /// What a control plane's status says of this node's end; `None`: nothing.
+    /// Extracts the removal from a control plane's status, if it has one.
     #[must_use]
     pub fn told_by(status: &Status) -> Option<Self> {
         let bytes = status.metadata().get_bin(METADATA_KEY)?.to_bytes().ok()?;
@@ -64,25 +65,27 @@ impl Removal {
         Self { event, replaced }
     }
 
-    /// What was kept in this data directory. A file that cannot be read says nothing: the last known good configuration is gone
-    /// with it, so the node serves nobody until the control plane answers.
+    /// Loads the removal stored in `data_dir`.
+    ///
+    /// An undecodable file is ignored. The last known good configuration was deleted at removal, so
+    /// the node still serves no clients until the control plane responds.
     pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, NodeError> {
         let bytes = files::read(&path(data_dir))?;
         let read = |bytes: Vec<u8>| v1::NodeRemoved::decode(bytes.as_slice()).ok();
         Ok(bytes.and_then(read).map(Self::from_wire))
     }
 
-    /// Keeps it for the next start.
+    /// Saves the removal for the next start.
     pub(super) fn keep(self, data_dir: &Path) -> Result<(), NodeError> {
         files::write(&path(data_dir), &self.to_wire().encode_to_vec())
     }
 
-    /// Forgets what was kept: the node was let in again.
+    /// Deletes the stored removal, after the node was readmitted.
     pub(super) fn forget(data_dir: &Path) -> Result<(), NodeError> {
         files::remove(&path(data_dir))
     }
 
-    /// What an operator does to have the node back.
+    /// Returns instructions for an operator to readmit the node.
     #[must_use]
     pub fn next_step(self, node: &NodeConfig) -> String {
         let kind = match &node.environment {
@@ -91,7 +94,7 @@ impl Removal {
         };
         let first = match self.replaced {
             true => "give it a `name` and a `data_dir` of its own, then",
-            false => "to have it back,",
+            false => "to re-enroll it,",
         };
         format!(
             "{first} put a token from `writ join-token {kind}` into its configuration (join_token) and start it again"
