@@ -18,12 +18,14 @@ use writ_proto::{metrics_port, v1};
 
 use crate::auth::TokenAuthenticator;
 use crate::bucket::Bucket;
-use crate::error::{LakeError, StoreError};
+use crate::error::StoreError;
+use crate::lake_error::LakeError;
 use crate::ingest::Cadence;
 use crate::lake::{LakeStatus, Shared};
 use crate::pg::recorder::{Ends, Recorder};
 use crate::pg::{PgPorts, Usage};
 use crate::retention::Retention;
+pub use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use crate::sql::SqlEngine;
 use crate::sql_host::{Connector, SqlHost, Supervisors};
 use crate::storage::{Lake, StorageConfig};
@@ -33,14 +35,8 @@ use crate::{grpc, listen, metrics, pg, tls};
 /// An error that prevents the lake from starting.
 pub type StartError = LakeError;
 
-/// The directory of tables and checkpoints, relative to the data directory. `writ audit verify`
-/// reads it.
-pub const TABLES_DIRECTORY: &str = "tables";
 /// The directory that only the lake itself may write, relative to the data directory.
 const KEYS_DIRECTORY: &str = "keys";
-/// The checkpoint key file, relative to the data directory. The public key is next to it, with the
-/// extension `.pub`.
-pub const CHECKPOINT_KEY_FILE: &str = "keys/checkpoint.key";
 /// The maximum number of queued commands to end sessions.
 const END_SESSIONS_MAX: usize = 256;
 

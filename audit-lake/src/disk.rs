@@ -7,8 +7,6 @@ use std::path::Path;
 pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024 * 1024;
 /// The free space below which existing spill files must be released, in bytes.
 pub(crate) const SHORT_BYTES: u64 = RESERVE_BYTES / 2;
-/// The error message for a statement that hits either threshold.
-pub(crate) const NEARLY_FULL: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
 
 /// Returns true if the file system of `path` has more than `bytes` free, or if that cannot be
 /// determined.

@@ -9,7 +9,8 @@ use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use writ_audit::{Body, Record};
 
-use crate::error::{LakeError, StoreError};
+use crate::error::StoreError;
+use crate::lake_error::LakeError;
 use crate::kept_file;
 use crate::retention::Retention;
 use crate::sql::SqlEngine;

@@ -4,7 +4,8 @@
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
+use crate::ledger::reach;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
@@ -76,10 +77,6 @@ impl Socket {
     }
 }
 
-/// Returns a `/proc/self/fd` path to `file`, which works even if it is unlinked.
-pub(crate) fn reach(file: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
-}
 
 /// The settings shared by all SQL processes of a lake.
 #[derive(Debug, Clone)]

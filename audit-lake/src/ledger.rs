@@ -10,8 +10,12 @@ use std::os::unix::fs::FileExt;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use crate::launch::reach;
-use crate::runners::RUNNERS_MAX;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+
+/// The maximum number of runners. If more people query at once, they share a runner and are all
+/// affected if it is killed.
+pub(crate) const RUNNERS_MAX: usize = 12;
 
 /// The environment variable that gives a runner its slot and the ledger's path.
 pub(crate) const LEDGER_VARIABLE: &str = "WRIT_LAKE_RUNNER";
@@ -100,4 +104,9 @@ impl Account {
         let places = read(&self.file, what).into_iter().enumerate();
         places.filter(|(place, _)| *place != self.place).map(|(_, has)| has).sum()
     }
+}
+
+/// Returns a `/proc/self/fd` path to `file`, which works even if it is unlinked.
+pub(crate) fn reach(file: &File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }

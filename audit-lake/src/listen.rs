@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::{TcpListener, TcpStream, UnixStream};
 
-use crate::error::LakeError;
+use crate::lake_error::LakeError;
 
 /// The pause after a failed accept, such as when file descriptors run out. An immediate retry would
 /// spin.

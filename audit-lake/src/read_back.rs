@@ -27,10 +27,9 @@ use crate::error::StoreError;
 use crate::grpc::{Shipper, check_source};
 use crate::kept_file;
 use crate::lake::Shared;
+use crate::layout::HEADS;
 use crate::table::{self, DataFile, file_error};
 
-/// The directory, inside the lake's, that holds one log head for each control-plane stream.
-pub(crate) const HEADS: &str = "heads";
 /// The maximum size of a stored log head, in bytes.
 const HEAD_BYTES_MAX: usize = 1_024;
 /// The size at which a reply is full, in bytes of records.

@@ -19,15 +19,13 @@ use tokio_util::sync::CancellationToken;
 use writ_proto::node::private_directory;
 
 use crate::disk::{SHORT_BYTES, has_free};
+use crate::ledger::RUNNERS_MAX;
 use crate::launch::{Launch, Process, Socket};
 use crate::ledger::{Account, LEDGER_VARIABLE, Ledger, OF_AUDITORS, Shared};
 use crate::resident::{self, GROWN_BYTES_MIN, LOOK_EVERY, RESIDENT_BYTES_MAX, Sizes};
 use crate::work::{GRACE, WORKED_MIN};
 use crate::workers::Roster;
 
-/// The maximum number of runners. If more people query at once, they share a runner and are all
-/// affected if it is killed.
-pub(crate) const RUNNERS_MAX: usize = 12;
 /// The total resident size at which the largest runner is killed at once, in bytes. Its statements
 /// are cancelled at a lower limit.
 const CEILING_BYTES: u64 = 750 * 1024 * 1024;

@@ -20,7 +20,8 @@ use futures::stream::{BoxStream, Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::dirty::DIRTY_BYTES_MAX;
-use crate::disk::{NEARLY_FULL, RESERVE_BYTES, has_free};
+use crate::dialect::fault::NEARLY_FULL;
+use crate::disk::{RESERVE_BYTES, has_free};
 use crate::ingest::blocking;
 use crate::remover::Remover;
 

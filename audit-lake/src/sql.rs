@@ -34,6 +34,7 @@ use crate::log::Served;
 use crate::one_snapshot::OneSnapshot;
 use crate::paced::PaceJoins;
 use crate::provider::{Files, Listed, Selection, register_stores};
+use crate::dialect::DATABASE;
 use crate::row::bigint;
 use crate::scope::Scope;
 use crate::shares::{Share, Shares};
@@ -44,8 +45,6 @@ use crate::windows::CountWindows;
 use crate::workers::{Spread, Workers};
 use crate::{bundles, columns, proofs, reading};
 
-/// The database's name as clients see it.
-pub const DATABASE: &str = "writ";
 /// The memory that all queries together may reserve, in bytes. Beyond it they spill or fail. Real
 /// use is twice this, because sorts, joins and windows concatenate their buffers without reserving
 /// memory.
@@ -220,7 +219,7 @@ impl SqlEngine {
             newer.push(self.files(Selection::Derived(Table::Open), columns::schema()));
         }
         // This session is used only for planning.
-        let context = derived::over(&self.runtime, 1, newer)?;
+        let context = crate::derive::over(&self.runtime, 1, newer)?;
         let newer = context.sql(definition).await?;
         let schema = derived::plain(newer.schema().as_arrow());
         let derived = context.read_table(self.files(Selection::Derived(table), schema))?;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use writ_proto::node::private_directory;
 
-use crate::error::LakeError;
+use crate::lake_error::LakeError;
 use crate::launch::{Launch, Socket, SqlProgram};
 use crate::ledger::{Ledger, OF_AUDITORS, SESSIONS_VARIABLE};
 use crate::pg::session::{Runner, SqlSessions, Venue};

@@ -15,7 +15,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use tokio::sync::watch;
 use writ_audit::PublicKey;
 
-use crate::error::LakeError;
+use crate::lake_error::LakeError;
 use crate::follower::Follower;
 use crate::launch::{KEY_VARIABLE, Launch, SqlProgram};
 use crate::ledger::{Account, LEDGER_VARIABLE, SESSIONS_VARIABLE, Shared};

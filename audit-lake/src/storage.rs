@@ -15,7 +15,8 @@ use crate::bundles;
 use crate::calendar::{Calendar, Uptime};
 use crate::checkpoints;
 use crate::derived;
-use crate::error::{LakeError, StoreError};
+use crate::error::StoreError;
+use crate::lake_error::LakeError;
 use crate::hold;
 use crate::ingest::{Cadence, Ingest, WriterParts, blocking, writer};
 use crate::known::Known;
@@ -86,7 +87,7 @@ impl Beside {
     ) -> Self {
         let stop = CancellationToken::new();
         let derive =
-            |clock| tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, stop.clone()));
+            |clock| tokio::spawn(derived::keep_up(Arc::clone(shared), key, clock, crate::derive::derive, stop.clone()));
         let deriving = clock.map(derive);
         let tidying = mirror.map(|it| tokio::spawn(it.keep_up(Arc::clone(shared), stop.clone())));
         Self { tasks: tidying.into_iter().chain(deriving).collect(), stop: stop.drop_guard() }

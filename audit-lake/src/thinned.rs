@@ -17,6 +17,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::future::ready;
 use futures::{StreamExt, TryStreamExt};
 
+use arrow::datatypes::{Schema, SchemaRef};
 use crate::around::Way;
 
 /// The size of the set of seen rows at which it is reset, in bytes.
@@ -68,9 +69,14 @@ impl Way for Thinned {
     }
 }
 
+fn nullable(schema: &Schema) -> SchemaRef {
+    let fields = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
+    Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+}
+
 /// Returns a mask of the rows that were not seen before, and adds them to `known`.
 fn unknown(rows: &RecordBatch, known: &mut Option<Box<dyn GroupValues>>) -> Result<BooleanArray> {
-    let none = || new_group_values(crate::derived::plain(&rows.schema()), &GroupOrdering::None);
+    let none = || new_group_values(nullable(&rows.schema()), &GroupOrdering::None);
     let mut all = known.take().map_or_else(none, Ok)?;
     let (before, mut numbers) = (all.len(), Vec::new());
     all.intern(rows.columns(), &mut numbers)?;

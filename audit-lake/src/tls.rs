@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use writ_proto::node::NodeIdentity;
 
-use crate::error::LakeError;
+use crate::lake_error::LakeError;
 
 /// The ALPN protocol of gRPC.
 const ALPN_H2: &[u8] = b"h2";

@@ -8,7 +8,7 @@ use writ_audit::PublicKey;
 
 use super::Bucket;
 use super::layout::{self, CHECKPOINTS, HEADS, KEY, LOG, RECORDS, SNAPSHOTS};
-use crate::app::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
+use crate::layout::{CHECKPOINT_KEY_FILE, TABLES_DIRECTORY};
 use crate::error::StoreError;
 use crate::table::file_error;
 use crate::verify::{Finding, Progress};

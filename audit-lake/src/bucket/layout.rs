@@ -9,7 +9,7 @@ use crate::error::StoreError;
 use crate::table::{file_error, sync};
 use crate::{bundles, data_files, delta_checkpoints, kept_file, log};
 pub(super) use crate::{
-    checkpoints::DIRECTORY as CHECKPOINTS, read_back::HEADS, snapshots::DIRECTORY as SNAPSHOTS,
+    checkpoints::DIRECTORY as CHECKPOINTS, layout::HEADS, snapshots::DIRECTORY as SNAPSHOTS,
     table::DIRECTORY as RECORDS,
 };
 

@@ -9,9 +9,7 @@
 //! the checkpoint key.
 
 mod merging;
-mod tables;
-#[cfg(test)]
-mod tests;
+pub(crate) mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -35,7 +33,7 @@ use crate::long::Long;
 use crate::table::{DataFile, MERGED_KEPT, file_error, sync};
 use crate::{columns, data_files};
 
-pub(crate) use tables::{Open, Rows, derive, over, plain};
+pub(crate) use tables::{Deriver, Open, Rows, plain};
 
 /// The directory of the derived tables, next to that of the records.
 pub(crate) const DIRECTORY: &str = "derived";
@@ -49,7 +47,7 @@ const STEP_BYTES: u64 = 16 * 1024 * 1024;
 const STEP_BYTES_MIN: u64 = 1024 * 1024;
 /// The size above which the records of open statements and sessions are set aside, instead of being
 /// reread in every step.
-const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
+pub(crate) const OPEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The interval between checks for a due step.
 const STEP_EVERY: Duration = Duration::from_secs(1);
 /// The nice value of a step. Under CPU contention it gets a third of the time of a normal thread.
@@ -309,6 +307,7 @@ pub(crate) fn extend(
     bytes: u64,
     patience: Option<Patience>,
     key: &SigningKey,
+    derive: Deriver,
 ) -> Result<bool, StoreError> {
     let first = files.first().map_or(0, |file| file.first);
     let mut derived = read(lake, key.public()).of(first);
@@ -492,6 +491,7 @@ pub(crate) async fn keep_up(
     lake: Arc<Shared>,
     key: Arc<SigningKey>,
     clock: Clock,
+    derive: Deriver,
     stop: CancellationToken,
 ) {
     let (mut bytes, mut pause, begun) = (STEP_BYTES, STEP_EVERY, clock().0);
@@ -499,7 +499,7 @@ pub(crate) async fn keep_up(
         let (lake, key) = (Arc::clone(&lake), Arc::clone(&key));
         let patience = Patience { begun, now: clock().0 };
         let next = move || {
-            let is_more = extend(&lake.directory, &lake.files(), bytes, Some(patience), &key);
+            let is_more = extend(&lake.directory, &lake.files(), bytes, Some(patience), &key, derive);
             lake.derived(read(&lake.directory, key.public()).end());
             is_more
         };

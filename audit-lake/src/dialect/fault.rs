@@ -8,7 +8,8 @@ use writ_model::sqlstate::{
     NOT_SUPPORTED, SYNTAX_ERROR, SqlState, UNDEFINED_COLUMN, UNDEFINED_FUNCTION,
 };
 
-use crate::disk::NEARLY_FULL;
+/// The error message for a statement that needs more disk space than it may use.
+pub(crate) const NEARLY_FULL: &str = "the lake's disk is nearly full, and the remaining space is reserved for records; query a shorter period or fewer columns, and notify the lake's operator";
 
 pub(crate) const SEVERAL_ROWS: SqlState = SqlState("21000");
 pub(crate) const OUT_OF_RANGE: SqlState = SqlState("22003");

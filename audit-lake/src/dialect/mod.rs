@@ -36,6 +36,9 @@ pub(crate) use syntax::read_only;
 use typing::Typing;
 use values::{Kind, Value, Zone};
 
+/// The database's name as clients see it.
+pub const DATABASE: &str = "writ";
+
 /// Starts a suffix that only distinguishes a column or table from others with the same name.
 pub(crate) const MARK: char = '\u{1f}';
 

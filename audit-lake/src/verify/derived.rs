@@ -13,7 +13,7 @@ use writ_audit::PublicKey;
 
 use super::{Finding, walk};
 use crate::columns;
-use crate::derived::{self, DIRECTORY, Derived, LIST, Open, Part, Rows, Stored, Table};
+use crate::derived::{self, DIRECTORY, Derived, Deriver, LIST, Open, Part, Rows, Stored, Table};
 use crate::log::{Log, sha256};
 use crate::table::DataFile;
 
@@ -24,6 +24,7 @@ pub(crate) fn check(
     lake: &Path,
     (said, keys): (Result<Derived, String>, &[PublicKey]),
     (log, begun): (&Log, u64),
+    derive: Deriver,
     findings: &mut Vec<Finding>,
 ) {
     let mut altered = |name: &str, reason| {
@@ -50,7 +51,7 @@ pub(crate) fn check(
         Err((path, reason)) => return altered(&path, reason),
     };
     for part in &said.parts {
-        if let Err(error) = again.part(part, &mut altered) {
+        if let Err(error) = again.part(part, derive, &mut altered) {
             return altered(LIST, format!("it cannot be compared with the records: {error}"));
         }
     }
@@ -105,6 +106,7 @@ impl<'a> Again<'a> {
     fn part(
         &mut self,
         part: &Part,
+        derive: Deriver,
         altered: &mut impl FnMut(&str, String),
     ) -> Result<(), crate::error::StoreError> {
         // A later verification starts from this file, once the earlier records are deleted.
@@ -118,7 +120,7 @@ impl<'a> Again<'a> {
             let records = self.open.pop().into_iter().collect();
             let open = Open { records, are_aside: self.are_aside };
             let Rows { parts, open, is_aside, .. } =
-                derived::derive(self.lake, &self.files, self.from..*end, open)?;
+                derive(self.lake, &self.files, self.from..*end, open)?;
             self.from = *end;
             let none = RecordBatch::new_empty(open.schema());
             self.open.push(open);

@@ -10,7 +10,7 @@ use writ_audit::ControlEvent;
 use writ_proto::v1;
 
 use super::{Finding, VerifyError, names};
-use crate::{kept_file, read_back};
+use crate::{kept_file, layout};
 
 /// The log heads whose events have not been reached yet.
 #[derive(Default)]
@@ -28,7 +28,7 @@ struct Head {
 
 /// Reads the heads that the lake in `lake` keeps.
 pub(super) fn read(lake: &Path) -> Result<Heads, VerifyError> {
-    let directory = lake.join(read_back::HEADS);
+    let directory = lake.join(layout::HEADS);
     let names = match names(&directory) {
         Ok(names) => names,
         // No control plane has shipped to it yet.

@@ -154,16 +154,13 @@ impl Default for Extent<'_> {
     }
 }
 
-/// Verifies the lake in `lake`, the directory that holds `records/` and `checkpoints/`.
-pub fn verify(lake: &Path, keys: &[PublicKey]) -> Result<Report, VerifyError> {
-    verify_with(lake, keys, Extent::default())
-}
 
 /// Verifies the lake in `lake` with the given options.
-pub fn verify_with(
+pub fn verify_lake(
     lake: &Path,
     keys: &[PublicKey],
     Extent { kept, since, progress }: Extent<'_>,
+    derive: crate::derived::Deriver,
 ) -> Result<Report, VerifyError> {
     if keys.is_empty() {
         return Err(VerifyError::NoKeys);
@@ -198,7 +195,7 @@ pub fn verify_with(
     let from = since.map_or(0, |since| seals.records_at(since));
     let begun = walk::walk(&table, &log, (&seals, heads), (from, progress), &mut report);
     report.skipped = begun - log.begin().frontier.size();
-    derived::check(lake, (said, keys), (&log, begun), &mut report.findings);
+    derived::check(lake, (said, keys), (&log, begun), derive, &mut report.findings);
     report.leftovers.extend(unlisted(&table, &log)?);
     // Commits are sequential, so a file that is being written is newer than the last commit.
     let committed =

@@ -3,12 +3,9 @@
 //! Workers are processes on other machines that read the lake's files and run parts of a plan. They
 //! are only an optimization: the lake itself runs any query that they cannot.
 
-mod ending;
-mod plans;
-mod rest;
+pub(crate) mod plans;
 mod spread;
 mod streams;
-mod worker;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -27,9 +24,8 @@ use writ_model::config::EdgeConfig;
 use writ_proto::node::{Followed, NodeIdentity};
 use writ_proto::peer::{self, Expected, Peer, Role};
 
-use crate::error::LakeError;
+use crate::lake_error::LakeError;
 pub(crate) use spread::Spread;
-pub use worker::{Config, Running, start};
 
 /// The default size of the files that one core scans, in bytes.
 pub const SHARE_BYTES: usize = 16 * 1024 * 1024;

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use writ_audit::{Body, DecisionKind, Framed, RetentionRule};
-use writ_audit_lake::erasure::{Eraser, Selection, Tally};
+use writ_audit_lake::eraser::{Eraser, Tally};
+use writ_audit_lake::erasure::Selection;
 use writ_audit_lake::storage::StorageConfig;
 use writ_audit_lake::verify::{Finding, verify};
 use writ_model::Timestamp;

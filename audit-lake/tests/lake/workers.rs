@@ -11,7 +11,8 @@ use tokio_util::task::AbortOnDropHandle;
 use writ_audit::DecisionKind;
 use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, Config, Ports};
-use writ_audit_lake::workers::{self, Team};
+use writ_audit_lake::worker;
+use writ_audit_lake::workers::{Team};
 use writ_proto::node::NodeConfig;
 use writ_proto::v1;
 
@@ -25,7 +26,7 @@ use crate::sql_port::own_process;
 
 /// A worker, behind a way that is cut when this is dropped: as if its machine were gone.
 struct Worker {
-    running: workers::Running,
+    running: worker::Running,
     address: String,
     _way: AbortOnDropHandle<()>,
 }
@@ -50,8 +51,8 @@ impl Worker {
             join_token,
             data_dir,
         };
-        let config = workers::Config { node, listen, tables: tables.to_owned() };
-        let running = workers::start(config, clock()).await.expect("started");
+        let config = worker::Config { node, listen, tables: tables.to_owned() };
+        let running = worker::start(config, clock()).await.expect("started");
         let (way, behind) = (TcpListener::bind(listen).await.expect("bound"), running.address());
         let address = way.local_addr().expect("an address").to_string();
         let relay = tokio::spawn(async move {

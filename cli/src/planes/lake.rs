@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use writ_audit_lake::app::{self, Config, Ports};
 use writ_audit_lake::bucket::Bucket;
-use writ_audit_lake::erasure::{Eraser, Selection, Tally};
+use writ_audit_lake::eraser::{Eraser, Tally};
+use writ_audit_lake::erasure::Selection;
 use writ_audit_lake::retention::Retention;
 use writ_audit_lake::sql_process;
 pub(crate) use writ_audit_lake::sql_process::prepare as prepare_sql;
-use writ_audit_lake::workers::{self, SHARE_BYTES, Team};
+use writ_audit_lake::worker;
+use writ_audit_lake::workers::{SHARE_BYTES, Team};
 use writ_audit_lake::{Cadence, SqlHost, SqlProgram};
 use writ_evidence::Moment;
 use writ_model::Timestamp;
@@ -95,7 +97,7 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
     let failed = |error: &dyn std::fmt::Display| Failure::no(format!("worker: {error}"));
     sql_process::call_this_process("writ");
     sql_process::limit_memory().map_err(|error| failed(&error))?;
-    let running = workers::start(workers::Config { node, listen, tables }, clock()).await;
+    let running = worker::start(worker::Config { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
     running.when_stuck(begin_anew).map_err(|error| failed(&error))?;
     tracing::info!(address = %running.address(), "the worker serves; a lake that has it in `workers` gives it work");

@@ -11,7 +11,7 @@ use super::{Place, said};
 use crate::dialect::fault::{UNDEFINED_OBJECT, fault, quoted, unsupported};
 use crate::dialect::values::{Kind, Value};
 use crate::dialect::{Change, Parameter};
-use crate::sql::DATABASE;
+use crate::dialect::DATABASE;
 
 /// The maximum number of parameters that the wire protocol allows.
 const PARAMETERS_MAX: usize = u16::MAX as usize;

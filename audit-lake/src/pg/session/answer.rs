@@ -21,7 +21,7 @@ use super::talk::{self, Fetch, OURS, Outline, Question, Reply, Request, Sees};
 use super::turns::{Kept, Turns};
 use crate::asking::Asking;
 use crate::dialect::fault::{DISK_FULL, OUT_OF_MEMORY, fault};
-use crate::disk::NEARLY_FULL;
+use crate::dialect::fault::NEARLY_FULL;
 use crate::resident::{RESIDENT_BYTES_MAX, Sizes, outgrown};
 use crate::runners::{Cause, Lease, Runners};
 

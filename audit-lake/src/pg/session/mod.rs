@@ -44,7 +44,7 @@ use super::auditor::Auditor;
 use crate::dialect::Who;
 use crate::dialect::fault::Fault;
 use crate::listen::Twin;
-use crate::sql::DATABASE;
+use crate::dialect::DATABASE;
 use answer::Asker;
 use client::Client;
 use link::Link;

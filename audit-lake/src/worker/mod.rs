@@ -1,6 +1,9 @@
 //! The worker server. It runs parts of plans for enrolled lakes, over a mounted copy of the lake's
 //! files. Its only state is its certificate.
 
+mod ending;
+mod rest;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,13 +21,13 @@ use tonic::{Request, Status};
 use writ_proto::node::{Clock, Followed, NodeConfig, enroll_or_load, follow, private_directory};
 use writ_proto::peer::Role;
 
-use super::ending::{Ending, UntilEnded};
-use super::plans::Settings;
-use super::rest::Leftovers;
-use super::{Channels, Roster, Team, VERSION, Workers};
+use self::ending::{Ending, UntilEnded};
+use crate::workers::plans::Settings;
+use self::rest::Leftovers;
+use crate::workers::{Channels, Roster, Team, VERSION, Workers};
 use crate::around::Way;
 use crate::auth::TokenAuthenticator;
-use crate::error::LakeError;
+use crate::lake_error::LakeError;
 use crate::shares::Shares;
 use crate::spill::Spill;
 use crate::sql::{self, QUERY_MEMORY_BYTES_MAX};

@@ -3,16 +3,12 @@
 //! Hash chains and Merkle trees cover only their digests, so every proof still holds. The order
 //! distinguishes an erasure from tampering (L2).
 
-mod rewrite;
-
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use writ_audit::{Body, PublicKey, Record, SigningKey};
 use writ_model::{EnvironmentName, PrincipalId, StatementId, Timestamp};
-
-pub use rewrite::{Eraser, Tally};
 
 /// The domain-separation prefix of a signed order.
 const CONTEXT: &[u8] = b"writ erasure v1\n";

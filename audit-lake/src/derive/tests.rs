@@ -8,7 +8,8 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use super::*;
+use super::{derive, over};
+use crate::derived::*;
 use crate::log::{Listed, Log};
 use crate::provider::{Files, Selection, register_stores};
 use crate::row::{Access, Row, bigint};
@@ -170,7 +171,7 @@ impl Lake {
 
     fn extend(&self, records: u64) -> bool {
         let files = self.files().expect("files");
-        extend(self.directory(), &files, records * RECORD_BYTES as u64, None, &key())
+        extend(self.directory(), &files, records * RECORD_BYTES as u64, None, &key(), derive)
             .expect("derived")
     }
 
@@ -183,7 +184,7 @@ impl Lake {
         let log = Log { files, ..Log::default() };
         let keys = [key().public()];
         let said = said(self.directory(), &keys);
-        check_derived(self.directory(), (said, &keys), (&log, 0), &mut findings);
+        check_derived(self.directory(), (said, &keys), (&log, 0), derive, &mut findings);
         findings
     }
 

@@ -10,8 +10,9 @@ use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
 use writ_audit::{Body, Record, apart};
 use writ_model::Timestamp;
 
-use super::{Order, Selection};
-use crate::error::{LakeError, StoreError};
+use crate::erasure::{Order, Selection};
+use crate::error::StoreError;
+use crate::lake_error::LakeError;
 use crate::hold::until_lifted;
 use crate::ingest::blocking;
 use crate::lake::Shared;
