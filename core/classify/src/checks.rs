@@ -1,6 +1,6 @@
-//! Checksums and number plans.
+//! Checksum and format validation for card, account and identity numbers.
 
-/// Whether `digits` (ASCII digits only) passes the Luhn check.
+/// Returns true if `digits` (ASCII digits only) passes the Luhn check.
 pub(crate) fn luhn(digits: &str) -> bool {
     let sum: u32 = digits
         .bytes()
@@ -22,7 +22,8 @@ fn leading(digits: &str, count: usize) -> u32 {
     digits.get(..count).and_then(|d| d.parse().ok()).unwrap_or(0)
 }
 
-/// Whether the first digits and the length are those of a card scheme. Keeps out IMEIs, which pass Luhn too.
+/// Returns true if the prefix and length belong to a card scheme. This excludes IMEIs, which also
+/// pass the Luhn check.
 pub(crate) fn card_scheme(digits: &str) -> bool {
     let (two, three, four) = (leading(digits, 2), leading(digits, 3), leading(digits, 4));
     match digits.len() {
@@ -42,7 +43,7 @@ pub(crate) fn card_scheme(digits: &str) -> bool {
     }
 }
 
-/// The digits of `text` where it is digits with single spaces or dashes between them.
+/// Returns the digits of `text` if it consists of digits separated by single spaces or dashes.
 pub(crate) fn grouped_digits(text: &str) -> Option<String> {
     let plain = text.chars().all(|c| c.is_ascii_digit() || matches!(c, ' ' | '-'));
     let tidy = !text.contains("  ") && !text.contains("--");
@@ -51,17 +52,18 @@ pub(crate) fn grouped_digits(text: &str) -> Option<String> {
     (plain && tidy && ends).then(|| text.chars().filter(char::is_ascii_digit).collect())
 }
 
-/// Whether `text` is a number of a card's length that passes Luhn, of whatever scheme.
+/// Returns true if `text` has the length of a card number and passes the Luhn check, regardless of
+/// scheme.
 pub(crate) fn card_luhn(text: &str) -> bool {
     grouped_digits(text).is_some_and(|d| (12..=19).contains(&d.len()) && luhn(&d))
 }
 
-/// Whether `text` is the number of a payment card.
+/// Returns true if `text` is a valid payment card number.
 pub(crate) fn card(text: &str) -> bool {
     grouped_digits(text).is_some_and(|digits| card_scheme(&digits) && luhn(&digits))
 }
 
-/// Whether `text` has the shape of a card number, valid or not.
+/// Returns true if `text` has the format of a card number, valid or not.
 pub(crate) fn card_shape(text: &str) -> bool {
     grouped_digits(text).is_some_and(|digits| (13..=19).contains(&digits.len()))
 }
@@ -69,13 +71,13 @@ pub(crate) fn card_shape(text: &str) -> bool {
 /// The longest IBAN, in bytes.
 pub(crate) const IBAN_MAX: usize = 34;
 
-/// How long the IBANs of each country are: its two letters, and the length.
+/// The IBAN length of each country, as a two-letter country code followed by the length.
 const IBAN_LENGTHS: &str = "AD24 AE23 AL28 AT20 AZ28 BA20 BE16 BG22 BH22 BI27 BR29 BY28 CH21 CR22 CY28 CZ24 DE22 DJ27 DK18 \
 DO28 EE20 EG29 ES24 FI18 FK18 FO18 FR27 GB22 GE22 GI23 GL18 GR27 GT28 HN28 HR21 HU28 IE22 IL23 IQ23 IS26 IT27 JO30 KW30 \
 KZ20 LB28 LC32 LI21 LT20 LU20 LV21 LY25 MC27 MD24 ME22 MK19 MN20 MR27 MT31 MU30 NI28 NL18 NO15 OM23 PK24 PL28 PS29 PT25 \
 QA29 RO24 RS22 RU33 SA24 SC31 SD18 SE24 SI19 SK24 SM27 SO23 ST25 SV28 TL23 TN24 TR26 UA29 VA22 VG24 XK20 YE30";
 
-/// How long the IBANs of `country` are; `None` where it has none.
+/// Returns the IBAN length of `country`, or `None` if the country is not listed.
 pub(crate) fn iban_length(country: &[u8]) -> Option<usize> {
     IBAN_LENGTHS
         .as_bytes()
@@ -84,7 +86,7 @@ pub(crate) fn iban_length(country: &[u8]) -> Option<usize> {
         .and_then(|entry| std::str::from_utf8(entry.get(2..4)?).ok()?.parse().ok())
 }
 
-/// Whether `compact` (capitals and digits only) passes the check of an IBAN.
+/// Returns true if `compact` (uppercase letters and digits only) has a valid IBAN checksum.
 pub(crate) fn iban_check(compact: &[u8]) -> bool {
     let (Some(head), Some(body)) = (compact.get(..4), compact.get(4..)) else { return false };
     let mut remainder = 0_u32;
@@ -95,12 +97,12 @@ pub(crate) fn iban_check(compact: &[u8]) -> bool {
     remainder == 1
 }
 
-/// Whether `text` is an IBAN with a right checksum; spaces are allowed.
+/// Returns true if `text` is an IBAN with a valid checksum. Spaces are allowed.
 pub(crate) fn iban(text: &str) -> bool {
     let compact: Vec<u8> =
         text.bytes().filter(|b| *b != b' ').map(|b| b.to_ascii_uppercase()).collect();
     let (Some(country), Some(digits)) = (compact.get(..2), compact.get(2..4)) else { return false };
-    // Countries join: of one that is not known, any length may be right.
+    // New countries adopt IBANs, so any legal length is accepted for an unlisted country.
     let length = iban_length(country)
         .map_or((15..=IBAN_MAX).contains(&compact.len()), |known| known == compact.len());
     length
@@ -109,7 +111,8 @@ pub(crate) fn iban(text: &str) -> bool {
         && iban_check(&compact)
 }
 
-/// The sum of `digits` times `weights`; `None` where the lengths differ or something is no digit.
+/// Returns the weighted sum of `digits`, or `None` if the lengths differ or a character is not a
+/// digit.
 fn weighted(digits: &str, weights: &[u32]) -> Option<u32> {
     if digits.len() != weights.len() {
         return None;
@@ -117,7 +120,7 @@ fn weighted(digits: &str, weights: &[u32]) -> Option<u32> {
     digits.chars().zip(weights).map(|(c, w)| c.to_digit(10).map(|d| d * w)).sum()
 }
 
-/// Whether `digits` is a routing number of a bank in the United States.
+/// Returns true if `digits` is a US bank routing number.
 pub(crate) fn aba_routing(digits: &str) -> bool {
     let first = leading(digits, 2);
     let district = (1..=12).contains(&first) || (21..=32).contains(&first);
@@ -125,7 +128,7 @@ pub(crate) fn aba_routing(digits: &str) -> bool {
         && weighted(digits, &[3, 7, 1, 3, 7, 1, 3, 7, 1]).is_some_and(|sum| sum.is_multiple_of(10))
 }
 
-/// Whether `text` is a Chinese resident identity number with a right check character.
+/// Returns true if `text` is a Chinese resident identity number with a valid check character.
 pub(crate) fn resident_identity(text: &str) -> bool {
     const WEIGHTS: [u32; 17] = [7, 9, 10, 5, 8, 4, 2, 1, 6, 3, 7, 9, 10, 5, 8, 4, 2];
     let (Some(body), Some(last)) = (text.get(..17), text.get(17..)) else { return false };
@@ -137,7 +140,7 @@ pub(crate) fn resident_identity(text: &str) -> bool {
         && last.next().is_none()
 }
 
-/// Whether `text` is a Spanish DNI or NIE with its right letter.
+/// Returns true if `text` is a Spanish DNI or NIE with a valid check letter.
 pub(crate) fn dni(text: &str) -> bool {
     let compact: String =
         text.chars().filter(|c| *c != '-' && *c != ' ').collect::<String>().to_uppercase();
@@ -154,7 +157,7 @@ pub(crate) fn dni(text: &str) -> bool {
     expected.is_some() && letter.next() == expected && letter.next().is_none()
 }
 
-/// Whether `text` is a number of the British National Health Service.
+/// Returns true if `text` is a valid British NHS number.
 pub(crate) fn nhs_number(text: &str) -> bool {
     let Some(digits) = grouped_digits(text) else { return false };
     weighted(&digits, &[10, 9, 8, 7, 6, 5, 4, 3, 2, 1]).is_some_and(|sum| sum.is_multiple_of(11))
@@ -164,7 +167,7 @@ fn digits_of(text: &str, count: usize) -> Option<&str> {
     (text.len() == count && text.bytes().all(|b| b.is_ascii_digit())).then_some(text)
 }
 
-/// Whether `text` is a French social security number with its key.
+/// Returns true if `text` is a French social security number with a valid check key.
 pub(crate) fn nir(text: &str) -> bool {
     // Corsica has letters: 2A counts as 19 and 2B as 18.
     let compact: String = text

@@ -1,4 +1,4 @@
-//! The judgement of one column from its own name, type and values.
+//! Classifies a single column by its name, type and sampled values.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +9,25 @@ use crate::{
     ColumnSample, Finding, checks, dates, embedded, encoded, hints, numbers, people, phones, shapes,
 };
 
-/// So much of a value is looked at, in bytes; the rest of a longer one is not read.
+/// The number of bytes of a value that are examined. The rest is ignored.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// A column is of a kind when so many percent of its values are.
+/// The percentage of values that must match for a column to get a category.
 const MOST_PERCENT: usize = 80;
-/// Kinds with a checksum must pass it nearly always: a tenth of random numbers pass by chance.
+/// The percentage of values that must pass a checksum. It is high because 10% of random numbers
+/// pass by chance.
 const CHECKED_PERCENT: usize = 90;
-/// A name and so many fitting values are enough together.
+/// The percentage of values that must match if the column name also suggests the category.
 const NAMED_PERCENT: usize = 30;
-/// Fewer values than this prove no checksum by themselves.
+/// The minimum number of values for a checksum alone to count as evidence.
 const CHECKED_VALUES_MIN: usize = 4;
-/// Where one random number in ten passes, so many different ones that all pass are no chance.
+/// The minimum number of distinct values for a check that 10% of random numbers pass.
 const CHANCE_VALUES_MIN: usize = 8;
-/// Fewer values than this say nothing about words.
+/// The minimum number of values for heuristics based on words.
 const WORDS_VALUES_MIN: usize = 5;
-/// Fewer clean samples of prose than this prove nothing.
+/// The minimum number of clean samples needed to classify free text as harmless.
 pub(crate) const PROSE_SAMPLES_MIN: usize = 20;
 
-/// What one column holds, judged alone.
+/// Classifies one column without considering the rest of its table.
 #[must_use]
 pub fn classify(sample: &ColumnSample) -> Finding {
     match judge(sample) {
@@ -40,11 +41,11 @@ pub fn classify(sample: &ColumnSample) -> Finding {
     }
 }
 
-/// What can be said of a column without its table.
+/// The assessment of a column before its table is considered.
 pub(crate) enum Judged {
     Is(Kind, u8, String),
     Harmless(u8, &'static str),
-    /// Nothing found, and no reason to call it harmless.
+    /// Nothing sensitive was found, but there is no evidence that the column is harmless.
     Unsure(&'static str),
 }
 
@@ -58,7 +59,7 @@ pub(crate) fn finding(
     Finding { column: column.clone(), tag, confidence_percent, reason }
 }
 
-/// The non-empty values, trimmed; the elements of arrays one by one.
+/// Returns the non-empty values, trimmed. Arrays are split into their elements.
 pub(crate) fn values(sample: &ColumnSample) -> Vec<&str> {
     let array = sample.type_category == 'A';
     sample
@@ -75,40 +76,40 @@ pub(crate) fn values(sample: &ColumnSample) -> Vec<&str> {
         .collect()
 }
 
-/// How many percent of `values` pass `test`; 0 where there are none.
+/// Returns the percentage of `values` that pass `test`, or 0 if there are no values.
 pub(crate) fn percent(values: &[&str], test: impl Fn(&str) -> bool) -> usize {
     let passing = values.iter().filter(|v| test(v)).count();
     (passing * 100).checked_div(values.len()).unwrap_or(0)
 }
 
-/// What a type can hold at all.
+/// The kind of data that a column type can hold.
 enum Sort {
     Text,
     Number,
     Date,
     Network,
-    /// Hardware addresses.
+    /// MAC addresses.
     Hardware,
-    /// Points and shapes, on a plane or on the earth.
+    /// Points and shapes, planar or geographic.
     Geometry,
     /// Structured text: JSON, XML, hstore.
     Document,
-    /// Cannot be read, such as bytea, or text search vectors.
+    /// Values that cannot be decoded, such as `bytea` or `tsvector`.
     Blob,
     Nothing,
 }
 
-/// Types of extensions that hold more than their category says.
+/// Extension types that are recognized by name, because their type category is too vague.
 const EXTENSION_TYPES: [&str; 4] = ["citext", "hstore", "geometry", "geography"];
 
-/// The type's own name, without its schema and its size.
+/// Returns the type name without its schema and type modifier.
 pub(crate) fn type_name(sample: &ColumnSample) -> String {
     let name = sample.type_name.trim_start_matches('_').trim_end_matches("[]").to_lowercase();
     let name = name.split('(').next().unwrap_or_default();
     name.rsplit('.').next().unwrap_or_default().trim_matches('"').to_owned()
 }
 
-/// What the column's name says, or that of a type that users made for it.
+/// Returns the category suggested by the column name, or else by the name of its user-defined type.
 fn hint(sample: &ColumnSample) -> Option<Kind> {
     let of_type = || sample.type_name.contains('.').then(|| hints::tag(&type_name(sample)));
     hints::tag(&sample.column.column).or_else(|| of_type().flatten())
@@ -116,7 +117,8 @@ fn hint(sample: &ColumnSample) -> Option<Kind> {
 
 fn sort(sample: &ColumnSample) -> Sort {
     let name = sample.type_name.trim_start_matches('_').trim_end_matches("[]").to_lowercase();
-    // Users name their types as they like; those of extensions are what they are in any schema.
+    // The name of a user-defined type is not reliable. Extension types are recognized in any
+    // schema.
     let name = match type_name(sample) {
         own if EXTENSION_TYPES.contains(&own.as_str()) => own,
         _ if name.contains('.') => String::new(),
@@ -146,13 +148,13 @@ fn sort(sample: &ColumnSample) -> Sort {
     }
 }
 
-/// Whether the values are texts or documents: only those can turn out to hold anything.
+/// Returns true if the column holds text or documents, which can contain any kind of data.
 pub(crate) fn can_be_read(sample: &ColumnSample) -> bool {
     matches!(sort(sample), Sort::Text | Sort::Document)
 }
 
-/// The kind that the column's name says, where it is one that the values cannot show by themselves: names of people, and
-/// numbers that authorities give them.
+/// Returns the category suggested by the column name if it is a personal name or a national ID. The
+/// values alone may not reveal these two.
 pub(crate) fn suggests_a_person(sample: &ColumnSample) -> Option<Kind> {
     hint(sample).filter(|kind| matches!(kind, Kind::Name | Kind::NationalId))
 }
@@ -169,10 +171,10 @@ pub(crate) fn judge(sample: &ColumnSample) -> Judged {
             _ => Judged::Harmless(80, "dates and times"),
         },
         Sort::Network if percent(&values, shapes::network) >= MOST_PERCENT => {
-            Judged::Harmless(80, "networks, not machines")
+            Judged::Harmless(80, "network ranges, not host addresses")
         }
-        Sort::Network => is(Kind::Ip, 90, "the type holds internet addresses"),
-        Sort::Hardware => is(Kind::Mac, 90, "the type holds hardware addresses"),
+        Sort::Network => is(Kind::Ip, 90, "the type holds IP addresses"),
+        Sort::Hardware => is(Kind::Mac, 90, "the type holds MAC addresses"),
         Sort::Geometry => geometry(hint, &sample.type_name, &values),
         Sort::Document => document(hint, &values),
         Sort::Blob => match hint {
@@ -185,13 +187,13 @@ pub(crate) fn judge(sample: &ColumnSample) -> Judged {
             }
             None => hidden(&values)
                 .or_else(|| encoded::embedded(&values))
-                .unwrap_or(Judged::Unsure("the values cannot be read")),
+                .unwrap_or(Judged::Unsure("the values cannot be decoded")),
         },
         // Tokens are often UUIDs, and nothing about them shows it.
         Sort::Nothing if hint == Some(Kind::Key) && sample.type_name == "uuid" => {
             named(Kind::Key, 75)
         }
-        Sort::Nothing => Judged::Harmless(95, "the type cannot hold anything personal"),
+        Sort::Nothing => Judged::Harmless(95, "the type cannot hold personal data"),
     }
 }
 
@@ -200,7 +202,7 @@ fn is(kind: Kind, confidence: u8, reason: &str) -> Judged {
 }
 
 fn named(kind: Kind, confidence: u8) -> Judged {
-    is(kind, confidence, "the column's name says so")
+    is(kind, confidence, "suggested by the column name")
 }
 
 pub(crate) fn valued(kind: Kind, percent: usize, what: &str, hint: Option<Kind>) -> Judged {
@@ -213,8 +215,8 @@ fn text(name: &str, hint: Option<Kind>, values: &[&str]) -> Judged {
     if values.is_empty() {
         return match hint {
             Some(kind) => named(kind, 75),
-            None if hints::harmless(name) => Judged::Harmless(50, "the column's name is harmless"),
-            None => Judged::Unsure("no values to look at"),
+            None if hints::harmless(name) => Judged::Harmless(50, "the column name suggests nothing sensitive"),
+            None => Judged::Unsure("no values were sampled"),
         };
     }
     by_value(hint, values)
@@ -225,25 +227,26 @@ fn text(name: &str, hint: Option<Kind>, values: &[&str]) -> Judged {
         .unwrap_or_else(|| nothing_found(name, values))
 }
 
-/// A kind, what tells its values, how many percent of them it takes, and how to say so.
+/// A value detector: the category, the test, the percentage of values that must pass, and the
+/// wording of the reason.
 type Shape = (Kind, fn(&str) -> bool, usize, &'static str);
 
 const SSNS: &str = "are social security numbers";
 
-/// Kinds that the values show by themselves.
+/// Detects categories that can be recognized from the values alone.
 fn by_value(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
     let most: [Shape; 12] = [
         (Kind::Password, shapes::password_hash, NAMED_PERCENT, "are password hashes"),
         (Kind::Key, shapes::known_key, NAMED_PERCENT, "are keys or tokens"),
         (Kind::Email, shapes::email, NAMED_PERCENT, "are e-mail addresses"),
-        (Kind::Iban, checks::iban, MOST_PERCENT, "are IBANs with the right checksum"),
+        (Kind::Iban, checks::iban, MOST_PERCENT, "are IBANs with a valid checksum"),
         (Kind::NationalId, shapes::ssn, MOST_PERCENT, SSNS),
         (Kind::Phone, shapes::phone, MOST_PERCENT, "are telephone numbers"),
         (Kind::Address, shapes::street, 60, "are postal addresses"),
-        (Kind::Diagnosis, shapes::icd_10, CHECKED_PERCENT, "are codes of diagnoses"),
-        (Kind::Password, shapes::chosen_password, 70, "are passwords in clear"),
-        (Kind::BankAccount, checks::aba_routing, CHECKED_PERCENT, "are routing numbers of banks"),
+        (Kind::Diagnosis, shapes::icd_10, CHECKED_PERCENT, "are diagnosis codes"),
+        (Kind::Password, shapes::chosen_password, 70, "are plaintext passwords"),
+        (Kind::BankAccount, checks::aba_routing, CHECKED_PERCENT, "are bank routing numbers"),
         (Kind::Key, shapes::random_token, CHECKED_PERCENT, "are long random tokens"),
         (Kind::HealthRecord, shapes::blood_group, CHECKED_PERCENT, "are blood groups"),
     ];
@@ -255,7 +258,8 @@ fn by_value(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     }
     for (kind, test, least, what) in most {
         let found = percent(values, test);
-        // A social security number has dashes where nothing else has; the others need proof by number.
+        // The dashes of a social security number are distinctive. The other formats need enough
+        // distinct values.
         let weak = what != SSNS
             && matches!(
                 kind,
@@ -275,7 +279,8 @@ fn by_value(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
         .or_else(|| addresses_of_machines(hint, values))
 }
 
-/// Some clear telephone numbers among values that could all be some: people write them in many ways.
+/// Detects phone numbers in mixed formats: some values are unambiguous, and nearly all are
+/// plausible.
 fn phones(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let clear = percent(values, shapes::phone);
     let possible = percent(values, shapes::phone_ish);
@@ -283,13 +288,15 @@ fn phones(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
         .then(|| valued(Kind::Phone, possible, "are or may be telephone numbers", hint))
 }
 
-/// Numbers that no sign tells, though all are valid in one country's plan.
+/// Detects phone numbers that have no distinctive format but are valid in one country's numbering
+/// plan.
 fn phones_of_a_country(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let found = phones::percent_of_one_country(values, shapes::phone)?;
     Some(valued(Kind::Phone, found, "are valid telephone numbers of one country", hint))
 }
 
-/// Some clear addresses among values that all start with a number.
+/// Detects postal addresses: some values are unambiguous, and nearly all have the form of an
+/// address.
 fn addresses_of_people(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let clear = percent(values, shapes::street);
     let form = percent(values, |v| shapes::street(v) || shapes::number_and_words(v));
@@ -301,24 +308,25 @@ fn cards(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let valid = percent(values, checks::card);
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
     let checked = percent(values, checks::card_luhn);
-    // Rare schemes have numbers of their own; most numbers of a real column are of the common ones.
+    // Rare schemes have their own prefixes, but most numbers in a real column belong to common
+    // schemes.
     let proven = checked >= CHECKED_PERCENT && valid >= 60 && distinct >= CHECKED_VALUES_MIN;
     if proven || (hint == Some(Kind::Card) && valid >= NAMED_PERCENT) {
-        return Some(valued(Kind::Card, checked, "are card numbers with the right checksum", hint));
+        return Some(valued(Kind::Card, checked, "are card numbers with a valid checksum", hint));
     }
     None
 }
 
 fn addresses_of_machines(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let found = percent(values, |v| shapes::ip(v).is_some());
-    // `10.2.14.0` can be a version; versions stay small.
+    // `10.2.14.0` could be a version number. The parts of a version are usually small.
     let large = values.iter().filter_map(|v| shapes::ip(v)).any(|octet| octet > 99);
     let networks = percent(values, shapes::network) >= MOST_PERCENT;
     (found >= CHECKED_PERCENT && !networks && (large || hint == Some(Kind::Ip)))
-        .then(|| valued(Kind::Ip, found, "are internet addresses", hint))
+        .then(|| valued(Kind::Ip, found, "are IP addresses", hint))
 }
 
-/// Kinds that the name says and the values do not contradict.
+/// Detects the category that the column name suggests, unless the values contradict it.
 fn by_name(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let kind = hint?;
     let fits: fn(&str) -> bool = match kind {
@@ -332,13 +340,13 @@ fn by_name(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
         Kind::Ip => |v| shapes::ip(v).is_some(),
         Kind::Mac => shapes::mac,
         Kind::Location => |v| shapes::position(v) || shapes::degrees(v),
-        // Where words are not set apart, a number among letters is a house's.
+        // In scripts without spaces, a number among letters is taken to be a house number.
         Kind::Address => |v| {
             let native = |v: &str| v.chars().any(|c| c.is_alphabetic() && !c.is_ascii());
             let house = |v: &str| native(v) && v.chars().any(char::is_numeric);
             shapes::street(v) || shapes::post_code(v) || v.contains(' ') || house(v)
         },
-        // A flag is called so too in German.
+        // The German `Kennzeichen` means both a license plate and a flag.
         Kind::Vehicle => {
             |v| (4..=24).contains(&v.chars().count()) && v.chars().any(char::is_numeric)
         }
@@ -350,12 +358,12 @@ fn by_name(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let found = percent(values, fits);
     (found >= NAMED_PERCENT).then(|| {
         let confidence = u8::try_from(60 + found / 3).unwrap_or(93);
-        let reason = format!("the column's name says so, and {found} % of the sampled values fit");
+        let reason = format!("suggested by the column name, and {found} % of the sampled values match");
         Judged::Is(kind, confidence, reason)
     })
 }
 
-/// Anything sensitive inside of any value: in prose one find is enough.
+/// Detects sensitive data embedded in text. A single match is enough.
 fn hidden(values: &[&str]) -> Option<Judged> {
     let in_text = |v: &&&str| {
         v.contains(char::is_whitespace) || v.contains(['{', '=', '@']) || v.contains("://")
@@ -365,7 +373,7 @@ fn hidden(values: &[&str]) -> Option<Judged> {
     if found.contains(&Kind::Key) || values.iter().any(|v| shapes::known_key(v)) {
         return Some(is(Kind::Key, 85, "a sampled value contains a password, a key or a token"));
     }
-    // One alone may be the number of a part.
+    // A single match could be a part number.
     let called = values.iter().filter(|v| shapes::phone_within(v)).count();
     let is_personal = found.contains(&Kind::FreeText)
         || called >= WORDS_VALUES_MIN && called * 20 >= values.len();
@@ -373,7 +381,7 @@ fn hidden(values: &[&str]) -> Option<Judged> {
         is(
             Kind::FreeText,
             80,
-            "a sampled value contains an e-mail address, a telephone or an account number",
+            "a sampled value contains an e-mail address, a telephone number or an account number",
         )
     })
 }
@@ -389,7 +397,7 @@ fn names_of_people(name: &str, hint: Option<Kind>, values: &[&str]) -> Option<Ju
         let known = percent(&distinct, people::whole_name);
         let all = distinct.len() > 1 && distinct.iter().all(|v| people::whole_name_form(v));
         return (all && known >= 60)
-            .then(|| valued(Kind::Name, known, "are names that people have", hint));
+            .then(|| valued(Kind::Name, known, "are common personal names", hint));
     }
     let form = percent(&distinct, people::whole_name_form);
     let known = percent(&distinct, people::whole_name);
@@ -402,10 +410,10 @@ fn names_of_people(name: &str, hint: Option<Kind>, values: &[&str]) -> Option<Ju
         return Some(valued(Kind::Name, east_asian, "have the form of a person's name", hint));
     }
     let single = percent(&distinct, people::name_word);
-    (single >= 50).then(|| valued(Kind::Name, single, "are names that people have", hint))
+    (single >= 50).then(|| valued(Kind::Name, single, "are common personal names", hint))
 }
 
-/// Whether these are words from a short list: states, types, plans.
+/// Returns true if the values come from a small set, such as states, types or plans.
 pub(crate) fn from_a_short_list(values: &[&str]) -> bool {
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
     values.len() >= 8 && distinct <= 12 && distinct * 2 <= values.len()
@@ -417,23 +425,23 @@ fn nothing_found(name: &str, values: &[&str]) -> Judged {
     if percent(values, machine) >= MOST_PERCENT {
         return Judged::Harmless(70, "codes, ids, dates or links");
     }
-    // User names are joined by one sign too, though by no more.
+    // User names can also contain one separator, so some values must be clearly machine-generated.
     if percent(values, shapes::joined_words) >= MOST_PERCENT
         && percent(values, shapes::machine_word) >= 20
     {
-        return Judged::Harmless(60, "words that are joined for machines");
+        return Judged::Harmless(60, "machine-readable identifiers");
     }
     if from_a_short_list(values) {
-        return Judged::Harmless(75, "words from a short list");
+        return Judged::Harmless(75, "a small set of repeated values");
     }
     if hints::harmless(name) {
-        return Judged::Harmless(60, "the column's name is harmless and its values show nothing");
+        return Judged::Harmless(60, "neither the column name nor the values suggest anything sensitive");
     }
     let prose = hints::prose(name) || percent(values, |v| v.split_whitespace().count() >= 4) >= 50;
     if prose && values.len() >= PROSE_SAMPLES_MIN {
-        return Judged::Harmless(55, "text without anything personal in the sampled values");
+        return Judged::Harmless(55, "text with no personal data in the sampled values");
     }
-    Judged::Unsure("words that could be anything")
+    Judged::Unsure("unrecognized text")
 }
 
 fn number(hint: Option<Kind>, values: &[&str]) -> Judged {
@@ -455,7 +463,7 @@ fn number(hint: Option<Kind>, values: &[&str]) -> Judged {
         Some(kind @ (Kind::Password | Kind::Special | Kind::HealthRecord)) => named(kind, 70),
         Some(Kind::Location) if fits(shapes::degrees) => named(Kind::Location, 85),
         Some(Kind::Address) if fits(shapes::post_code) => named(Kind::Address, 70),
-        _ => Judged::Harmless(85, "numbers without a meaning for people"),
+        _ => Judged::Harmless(85, "numbers with no sign of personal data"),
     }
 }
 
@@ -463,11 +471,11 @@ fn geometry(hint: Option<Kind>, type_name: &str, values: &[&str]) -> Judged {
     let found = percent(values, shapes::position);
     match hint {
         Some(Kind::Location) => named(Kind::Location, 85),
-        _ if type_name != "point" => is(Kind::Location, 80, "the type holds places on the earth"),
+        _ if type_name != "point" => is(Kind::Location, 80, "the type holds geographic locations"),
         _ if found >= MOST_PERCENT => {
-            valued(Kind::Location, found, "can be places on the earth", hint)
+            valued(Kind::Location, found, "could be geographic coordinates", hint)
         }
-        _ => Judged::Harmless(60, "points, though not of the earth"),
+        _ => Judged::Harmless(60, "points that are not geographic coordinates"),
     }
 }
 
@@ -476,17 +484,17 @@ fn document(hint: Option<Kind>, values: &[&str]) -> Judged {
         return named(kind, 70);
     }
     if values.is_empty() {
-        return Judged::Unsure("no values to look at");
+        return Judged::Unsure("no values were sampled");
     }
     let keys = |v: &&&str| {
         v.split('"').skip(1).step_by(2).any(|k| hints::tag(k).is_some_and(Kind::is_about_people))
     };
     let found = hidden(values).or_else(|| encoded::embedded(values));
     if found.is_none() && values.iter().filter(keys).count() > 0 {
-        return is(Kind::FreeText, 70, "a key in a sampled document names something personal");
+        return is(Kind::FreeText, 70, "a key in a sampled document suggests personal data");
     }
     found.unwrap_or(Judged::Harmless(
         50,
-        "documents without anything personal in the sampled values",
+        "documents with no personal data in the sampled values",
     ))
 }

@@ -1,5 +1,5 @@
-//! Finds the categories that depend on a column's table. A `gender` is personal beside a name and not beside a shoe size, and a
-//! `bonus` is compensation beside a salary.
+//! Detects categories that depend on the rest of the table. A `gender` column is personal data next
+//! to a name but not next to a shoe size. A `bonus` column is compensation next to a salary.
 
 use std::collections::BTreeSet;
 
@@ -24,20 +24,20 @@ const CONDITIONS: &str = "abortion addiction alcoholism alzheimer anorexia anxie
     burnout cancer chemotherapy covid dementia depression diabetes dialysis epilepsy flu hepatitis hiv hypertension infertility \
     influenza ivf leukemia leukaemia migraine miscarriage obesity oncology parkinson pneumonia pregnancy pregnant psychiatric \
     psychotherapy ptsd radiotherapy rehab schizophrenia sclerosis surgery tuberculosis tumor tumour";
-/// Words for codes that businesses give to their own records and things.
+/// Words in the names of business identifiers, such as order numbers.
 const BUSINESS_CODES: &str = "order invoice sku ean upc isbn gtin tracking shipment ticket product item batch lot serial \
     transaction booking reference ref coupon voucher customer user account employee member loyalty uuid guid hash checksum \
     version time timestamp date at";
-/// The fewest digits of a number that an authority gives to a person.
+/// The minimum number of digits in a government-issued identity number.
 const CODE_DIGITS_MIN: usize = 7;
 /// Fewer values than this may have the same length by chance.
 const CODE_VALUES_MIN: usize = 5;
-/// The shortest token that could open a session, in bytes.
+/// The minimum length of a session token, in bytes.
 const TOKEN_BYTES_MIN: usize = 20;
 
-/// What the other columns of a table were found to hold.
+/// The categories detected in a table's columns.
 pub(crate) struct Table {
-    /// Whether any of them is about people.
+    /// True if any column holds personal data.
     pub(crate) is_personal: bool,
     pub(crate) kinds: BTreeSet<Kind>,
 }
@@ -50,7 +50,8 @@ fn ends_with_any(words: &[String], list: &str) -> bool {
     has_any(words.last().map(std::slice::from_ref).unwrap_or_default(), list)
 }
 
-/// Returns the category of a column in which nothing was found on its own, and the reason.
+/// Returns the category and reason for a column in which nothing was detected without the table's
+/// context.
 pub(crate) fn category(sample: &ColumnSample, table: &Table) -> Option<(Kind, &'static str)> {
     let (name, relation) =
         (hints::words(&sample.column.column), hints::words(&sample.column.relation));
@@ -60,11 +61,11 @@ pub(crate) fn category(sample: &ColumnSample, table: &Table) -> Option<(Kind, &'
     let is_amount = sample.type_category == 'N' && !ends_with_any(&name, "id year");
     let of_cards = table.kinds.contains(&Kind::Card) || has_any(&relation, CARD);
     if has_any(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
-        Some((Kind::Nationality, "the column's name says so"))
+        Some((Kind::Nationality, "suggested by the column name"))
     } else if of_people && (has_any(&name, GENDER) || percent(&values, is_word) >= 80) {
         Some((Kind::Gender, "a gender in a table of people"))
     } else if is_amount && has_any(&name, COMPENSATION) && is_about_pay(sample, table) {
-        Some((Kind::Salary, "compensation in a table of pay or of employees"))
+        Some((Kind::Salary, "compensation in a payroll or employee table"))
     } else if has_any(&name, EXPIRY) && (has_any(&name, CARD) || of_cards) && !is_store_card(sample)
     {
         Some((Kind::CardExpiry, "the expiry date of a payment card"))
@@ -73,7 +74,7 @@ pub(crate) fn category(sample: &ColumnSample, table: &Table) -> Option<(Kind, &'
     } else if is_condition(sample, &name, &values) {
         Some((Kind::Diagnosis, "the name or the values are health conditions"))
     } else if table.is_personal && is_unknown_code(sample, &name, &values) {
-        Some((Kind::Unclassified, "unknown codes of one length, and the table has personal data"))
+        Some((Kind::Unclassified, "unrecognized fixed-length codes, and the table has personal data"))
     } else {
         None
     }

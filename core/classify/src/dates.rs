@@ -1,4 +1,4 @@
-//! Dates as text, and whether a column of them looks like birthdays.
+//! Recognizes dates in text, and columns whose dates are distributed like birth dates.
 
 use crate::pattern::pattern;
 
@@ -6,27 +6,27 @@ pattern!(ISO, r"^(\d{4})-\d{2}-\d{2}([ T]00:00(:00(\.0+)?)?([+-]\d{2}(:?\d{2})?|
 pattern!(YEAR_LAST, r"^\d{1,2}[./-]\d{1,2}[./-](\d{4})$");
 pattern!(MOMENT, r"^\d{4}-\d{2}-\d{2}[ T]\d{2}:\d{2}");
 
-/// The earliest year that a person in a database is born in.
+/// The earliest plausible birth year.
 const BIRTH_YEAR_MIN: i32 = 1900;
-/// Birthdays spread over at least so many years; business dates hardly do.
+/// The minimum range of a column of birth dates, in years. Business dates rarely span as many.
 const BIRTH_SPREAD_YEARS_MIN: i32 = 20;
-/// Half of all birthdays are before this year; the dates of a business in use are not.
+/// The latest median year of a column of birth dates. Business dates are more recent.
 const BIRTH_MEDIAN_YEAR_MAX: i32 = 2002;
-/// Fewer dates than this say nothing about how they are spread.
+/// The minimum number of dates needed to assess their distribution.
 const DATES_MIN: usize = 8;
 
-/// The year of a date without a time of day.
+/// Returns the year of `text` if it is a date without a time of day.
 pub(crate) fn year(text: &str) -> Option<i32> {
     let found = ISO.groups(text).next().or_else(|| YEAR_LAST.groups(text).next())?;
     found.get(1)?.as_str().parse().ok()
 }
 
-/// Whether `text` is a date or a moment.
+/// Returns true if `text` is a date or a timestamp.
 pub(crate) fn is_date(text: &str) -> bool {
     year(text).is_some() || MOMENT.matches(text)
 }
 
-/// Whether these dates are spread as birthdays are.
+/// Returns true if the dates are distributed like birth dates.
 pub(crate) fn look_like_birthdays(values: &[&str]) -> bool {
     let mut years: Vec<i32> = values.iter().filter_map(|v| year(v)).collect();
     years.sort_unstable();

@@ -1,6 +1,6 @@
-//! The digits of a number, without its separators.
+//! Digit sequences without separators, and checksums over them.
 
-/// The longest number that is looked at, in digits.
+/// The maximum number of digits.
 const DIGITS_MAX: usize = 19;
 
 /// Up to nineteen digits.
@@ -11,7 +11,7 @@ pub(crate) struct Digits {
 }
 
 impl Digits {
-    /// The digits of `text`, where it is digits with single separators between them.
+    /// Parses `text` if it consists of digits with single separators between them.
     pub(crate) fn of(text: &str) -> Option<Self> {
         let mut digits = Self { values: [0; DIGITS_MAX], count: 0 };
         let mut separated = true;
@@ -29,7 +29,7 @@ impl Digits {
         (!separated).then_some(digits)
     }
 
-    /// With zeros before it until it has `count` digits: a column of numbers does not keep them.
+    /// Pads with leading zeros to `count` digits. Numeric columns drop leading zeros.
     pub(crate) fn padded(self, count: usize) -> Self {
         let missing = count.saturating_sub(self.count).min(DIGITS_MAX - self.count);
         let mut padded = Self { values: [0; DIGITS_MAX], count: self.count + missing };
@@ -43,28 +43,28 @@ impl Digits {
         self.values.get(..self.count).unwrap_or_default()
     }
 
-    /// All of them, where there are just `N`.
+    /// Returns the digits if there are exactly `N`.
     pub(crate) fn exactly<const N: usize>(&self) -> Option<&[u8; N]> {
         self.as_slice().try_into().ok()
     }
 
-    /// The number that `count` digits from `start` on make; 0 where there are not so many.
+    /// Returns the number formed by `count` digits at `start`, or 0 if there are too few.
     pub(crate) fn number(&self, start: usize, count: usize) -> u64 {
         number(self.as_slice().get(start..start + count).unwrap_or_default())
     }
 }
 
-/// The number that `digits` make.
+/// Returns the number formed by `digits`.
 pub(crate) fn number(digits: &[u8]) -> u64 {
     digits.iter().fold(0, |n, d| n * 10 + u64::from(*d))
 }
 
-/// The sum of the digits times the weights, of as many as there are weights.
+/// Returns the weighted sum of the digits. Digits without a weight are ignored.
 pub(crate) fn weighted(digits: &[u8], weights: &[u32]) -> u32 {
     digits.iter().zip(weights).map(|(digit, weight)| u32::from(*digit) * weight).sum()
 }
 
-/// Whether the digits pass the Luhn check.
+/// Returns true if the digits pass the Luhn check.
 pub(crate) fn luhn(digits: &[u8]) -> bool {
     let sum: u32 = digits
         .iter()
@@ -79,7 +79,7 @@ pub(crate) fn luhn(digits: &[u8]) -> bool {
     !digits.is_empty() && sum.is_multiple_of(10)
 }
 
-/// Whether the last digit is the check digit of ISO 7064, modulus 11,10.
+/// Returns true if the last digit is the ISO 7064 MOD 11,10 check digit.
 pub(crate) fn iso_7064(digits: &[u8]) -> bool {
     let Some((check, body)) = digits.split_last() else { return false };
     let product = body.iter().fold(10, |product, digit| {
@@ -89,7 +89,7 @@ pub(crate) fn iso_7064(digits: &[u8]) -> bool {
     (11 - product) % 10 == u32::from(*check)
 }
 
-/// Whether `month` and `day` are those of some date.
+/// Returns true if `month` and `day` are in range.
 pub(crate) fn dated(month: u64, day: u64) -> bool {
     (1..=12).contains(&month) && (1..=31).contains(&day)
 }

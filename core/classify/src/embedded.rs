@@ -1,4 +1,5 @@
-//! What is hidden inside of text: one find in any sample is enough, since text says anything to anyone.
+//! Detects sensitive data embedded in free text. Because free text can hold anything, one match in
+//! any sample is enough.
 
 use std::sync::LazyLock;
 
@@ -7,13 +8,13 @@ use crate::tags::Kind;
 
 static SCANNER: LazyLock<Scanner> = LazyLock::new(Scanner::new);
 
-/// What `text` contains that should not be seen, the worst first.
+/// Returns the most sensitive category found in `text`.
 pub(crate) fn find(text: &str) -> Option<Kind> {
     let mut worst = None;
     for found in SCANNER.find(text.as_bytes()) {
         match found.kind {
             Kind::Key | Kind::Password => return Some(Kind::Key),
-            // An address of a machine alone makes no text personal: logs are full of them.
+            // An IP or MAC address alone does not make text personal. Logs are full of them.
             Kind::Ip | Kind::Mac => {}
             _ => worst = Some(Kind::FreeText),
         }

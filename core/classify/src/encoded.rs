@@ -9,9 +9,9 @@ use crate::column::{Judged, percent};
 use crate::embedded;
 use crate::tags::Kind;
 
-/// Shorter words decode by chance.
+/// The minimum length of an encoded value, in bytes. Shorter words can decode by chance.
 const ENCODED_BYTES_MIN: usize = 8;
-/// A column is encoded text when so many percent of its values are.
+/// The percentage of values that must decode to text for a column to count as encoded.
 const ENCODED_PERCENT: usize = 80;
 
 /// Returns a verdict if the values are encoded.

@@ -1,4 +1,4 @@
-//! What a column's name says.
+//! Infers categories from column and table names.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use crate::phrases::Phrases;
 use crate::tags::Kind;
 use crate::world;
 
-/// The words of a name: `shippingAddress_2` → `shipping`, `address`, `2`.
+/// Splits a name into words: `shippingAddress_2` → `shipping`, `address`, `2`.
 pub(crate) fn words(name: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word = String::new();
@@ -28,12 +28,13 @@ pub(crate) fn words(name: &str) -> Vec<String> {
     words
 }
 
-/// Signs above and below letters in the scripts of India and Thailand, which are no letters themselves.
+/// Returns true for characters of Indic scripts and Thai, including combining marks that are not
+/// alphabetic.
 fn is_mark(c: char) -> bool {
     matches!(c, '\u{900}'..='\u{963}' | '\u{981}'..='\u{dff}' | '\u{e31}'..='\u{e4e}')
 }
 
-/// A last word that says the column is about the thing, and does not hold it.
+/// Final words that mark a column as metadata about a value, as in `email_verified`.
 const ABOUT: [&str; 36] = [
     "at",
     "on",
@@ -73,7 +74,7 @@ const ABOUT: [&str; 36] = [
     "limit",
 ];
 
-/// Names of columns that hold nothing personal, whatever stands beside them.
+/// Final words of column names that suggest no personal data.
 const HARMLESS: [&str; 68] = [
     "id",
     "uuid",
@@ -145,7 +146,7 @@ const HARMLESS: [&str; 68] = [
     "tag",
 ];
 
-/// Names of columns that people write sentences in.
+/// Final words of the names of free-text columns.
 const PROSE: [&str; 20] = [
     "note",
     "notes",
@@ -169,7 +170,7 @@ const PROSE: [&str; 20] = [
     "details",
 ];
 
-/// Words that are names of a tag wherever they stand, as one run of words joined by `_`.
+/// Phrases that indicate a category anywhere in a column name. Words are joined by `_`.
 const PHRASES: [(&str, Kind); 100] = [
     ("email", Kind::Email),
     ("e_mail", Kind::Email),
@@ -273,7 +274,7 @@ const PHRASES: [(&str, Kind); 100] = [
     ("medication", Kind::Medication),
 ];
 
-/// More of them: secrets and health.
+/// Phrases for secrets and health data.
 const MORE_PHRASES: [(&str, Kind); 26] = [
     ("password_hash", Kind::Password),
     ("password_digest", Kind::Password),
@@ -303,7 +304,7 @@ const MORE_PHRASES: [(&str, Kind); 26] = [
     ("medical_history", Kind::HealthRecord),
 ];
 
-/// More of them: numbers of identities, accounts, machines and places, in many languages.
+/// Phrases in many languages for identity numbers, accounts, network addresses and locations.
 const NUMBER_PHRASES: [(&str, Kind); 92] = [
     ("contact_number", Kind::Phone),
     ("contact_no", Kind::Phone),
@@ -399,13 +400,13 @@ const NUMBER_PHRASES: [(&str, Kind); 92] = [
     ("insurance_member_id", Kind::HealthRecord),
 ];
 
-/// Words that turn a card or an address into something else.
+/// Words that make a card or an address non-personal, as in `gift_card`.
 const OTHER_THINGS: [&str; 15] = [
     "loyalty", "gift", "sim", "graphics", "business", "web", "wallet", "contract", "memory",
     "last4", "masked", "model", "brand", "public", "os",
 ];
 
-/// `_first_second_`, without accents.
+/// Joins words as `_first_second_` and removes accents.
 fn joined<W: AsRef<str>>(words: &[W]) -> String {
     let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
     format!("_{}_", words.join("_")).chars().fold(String::new(), |mut all, c| {
@@ -417,7 +418,7 @@ fn joined<W: AsRef<str>>(words: &[W]) -> String {
     })
 }
 
-/// What a column's name says it holds.
+/// Returns the category that a column name suggests.
 pub(crate) fn tag(name: &str) -> Option<Kind> {
     let words = words(name);
     let last = words.iter().rfind(|w| w.parse::<u32>().is_err())?;
@@ -427,38 +428,38 @@ pub(crate) fn tag(name: &str) -> Option<Kind> {
     static KNOWN: LazyLock<Phrases> = LazyLock::new(|| {
         Phrases::new([&PHRASES[..], &MORE_PHRASES, &NUMBER_PHRASES].concat(), |_| true)
     });
-    // Without its stroke it would be a longitude.
+    // With accents removed, these words for pay would read as `lon` (longitude).
     let pay = |word: &String| matches!(word.as_str(), "løn" | "lön");
     let words: Vec<&str> = words.iter().map(|w| if pay(w) { "lohn" } else { w }).collect();
     let joined = joined(&words);
-    // The longest phrase says most: `ip_address` is no street.
+    // The longest phrase wins: `ip_address` is not a postal address.
     let here = KNOWN.longest(&joined);
     let (phrase, kind) =
         here.into_iter().chain(world::tag(&joined)).max_by_key(|(phrase, _)| phrase.len())?;
-    // `tax_id` is one; `address_id` only says which one.
+    // `tax_id` holds the value itself, but `address_id` only refers to an address.
     let says_about =
         ABOUT.contains(&last.as_str()) && phrase.rsplit('_').next().is_some_and(|end| end != last);
     (!says_about).then_some(kind)
 }
 
-/// Whether a table is named after what people earn.
+/// Returns true if the table name suggests payroll data.
 pub(crate) fn pay(table: &str) -> bool {
     tag(table) == Some(Kind::Salary) || world::is_pay_slip(&joined(&words(table)))
 }
 
-/// Whether the name says that the column holds nothing personal.
+/// Returns true if the name suggests that the column holds no personal data.
 pub(crate) fn harmless(name: &str) -> bool {
     words(name)
         .last()
         .is_some_and(|w| HARMLESS.contains(&w.as_str()) || ABOUT.contains(&w.as_str()))
 }
 
-/// Whether the name says that people write sentences here.
+/// Returns true if the name suggests free text.
 pub(crate) fn prose(name: &str) -> bool {
     words(name).last().is_some_and(|w| PROSE.contains(&w.as_str()))
 }
 
-/// Whether the name says that the column holds names of other things than people.
+/// Returns true if the name suggests that the column holds names of places, companies or things.
 pub(crate) fn not_people(name: &str) -> bool {
     const THINGS: [&str; 23] = [
         "city",
@@ -488,7 +489,7 @@ pub(crate) fn not_people(name: &str) -> bool {
     words(name).iter().any(|w| THINGS.contains(&w.as_str()))
 }
 
-/// Whether a table is named after people.
+/// Returns true if the table name suggests that its rows are people.
 pub(crate) fn people(table: &str) -> bool {
     const ABROAD: &str = " adherents adherent utilisateurs salaries patients clientes usuarios empleados socios alumnos pacientes \
         funcionarios clienti utenti dipendenti soci kunden kunde mitarbeiter benutzer personen patienten mitglieder klanten \

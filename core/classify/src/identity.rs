@@ -1,6 +1,7 @@
-//! Identity numbers of people, country by country: each with its own form and check digits.
+//! National identity numbers, each with its own format and check digits.
 //!
-//! A tenth or less of random numbers pass one of these checks, so a whole column that does is no chance.
+//! At most 10% of random numbers pass one of these checks, so a whole column is unlikely to pass by
+//! chance.
 
 mod europe;
 mod letters;
@@ -8,19 +9,21 @@ mod world;
 
 use crate::digits::Digits;
 
-/// How an identity number is told from any other number.
+/// The test that distinguishes an identity number from other numbers.
 pub(crate) enum Test {
-    /// By its digits, whatever separates them; also in a column of numbers, padded to so many digits.
+    /// Checks the given number of digits and ignores separators. Values of numeric columns are
+    /// padded with zeros.
     Digits(usize, fn(&Digits) -> bool),
-    /// By its text: letters, or separators that say what it is.
+    /// Checks the text, whose letters or separators are distinctive.
     Text(fn(&str) -> bool),
-    /// By its digits where they are grouped, or the column's name says so: others use the same check.
+    /// Checks the digits only if they are grouped or the column name suggests an identity number,
+    /// because other numbers use the same checksum.
     Grouped(usize, fn(&Digits) -> bool),
 }
 
-/// An identity number that some country gives to people.
+/// One country's scheme of personal identity numbers.
 pub(crate) struct Scheme {
-    /// Whose it is and what it is called there.
+    /// The country and the local name of the number.
     pub(crate) name: &'static str,
     test: Test,
 }
@@ -38,7 +41,8 @@ impl Scheme {
         Self { name, test: Test::Text(test) }
     }
 
-    /// Whether `text` is such a number. `named`: the column's name says that it holds identity numbers.
+    /// Returns true if `text` is valid in this scheme. `named` is true if the column name suggests
+    /// identity numbers.
     pub(crate) fn fits(&self, text: &str, named: bool) -> bool {
         match self.test {
             Test::Digits(count, test) => Digits::of(text)
@@ -52,7 +56,8 @@ impl Scheme {
         }
     }
 
-    /// Whether the number `text` is one, with the zeros before it that a number does not keep.
+    /// Returns true if `text`, a value of a numeric column, is valid once its leading zeros are
+    /// restored.
     pub(crate) fn fits_number(&self, text: &str, named: bool) -> bool {
         let (count, test) = match self.test {
             Test::Digits(count, test) => (count, test),
@@ -60,19 +65,20 @@ impl Scheme {
             _ => return false,
         };
         let plain = text.bytes().all(|b| b.is_ascii_digit());
-        // More zeros than two were no number of anyone.
+        // At most two leading zeros are plausible.
         plain
             && (count.saturating_sub(2)..=count).contains(&text.len())
             && Digits::of(text).is_some_and(|digits| test(&digits.padded(count)))
     }
 }
 
-/// All schemes.
+/// Returns all schemes.
 pub(crate) fn schemes() -> impl Iterator<Item = &'static Scheme> {
     letters::SCHEMES.iter().chain(&europe::SCHEMES).chain(&world::SCHEMES)
 }
 
-/// Whether `text`, found in other text, is one by its letters or separators; digits alone could be anything.
+/// Returns true if `text`, taken from free text, is an identity number with distinctive letters or
+/// separators. Digits alone are too ambiguous.
 pub(crate) fn in_text(text: &str) -> bool {
     // The shortest has nine characters, seven of them digits but for the Italian one.
     if text.len() < 9 {

@@ -1,4 +1,4 @@
-//! Foreign keys: both ends hold the same values, so what is found at one holds at the other.
+//! Propagates classifications along foreign keys, whose two ends hold the same values.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,14 @@ use writ_model::{Catalog, ColumnRef, Relation, Tag};
 
 use crate::tags::Kind;
 
-/// From this confidence on, in percent, a column that was found harmless is not screened.
+/// The confidence, in percent, at or above which a harmless column is not screened.
 const SURE_PERCENT: u8 = 70;
 
-/// Carries findings over foreign keys, in both directions, to columns that were taken for harmless. Doubt is left as it
-/// is: what is `unclassified` is masked, and what is uncertain is screened, and neither may end by a key that somebody
-/// makes.
+/// Propagates tags along foreign keys, in both directions, to columns that were classified as
+/// harmless with high confidence.
+///
+/// Uncertain columns are unchanged: `unclassified` columns stay masked, and low-confidence columns
+/// stay screened. Creating a foreign key must not remove either protection.
 pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
     let pairs: Vec<(ColumnRef, ColumnRef)> =
         catalog.behind().keys.iter().flat_map(|key| ends(key, catalog)).collect();
@@ -26,8 +28,8 @@ pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
             let (Some(&here), Some(&there)) = (places.get(here), places.get(there)) else {
                 continue;
             };
-            settled |= carry(findings, here, there, "it is referred to by");
-            settled |= carry(findings, there, here, "it refers to");
+            settled |= carry(findings, here, there, "it is referenced by");
+            settled |= carry(findings, there, here, "it references");
         }
         if !settled {
             return;
@@ -35,7 +37,7 @@ pub fn follow_keys(findings: &mut [ColumnClassification], catalog: &Catalog) {
     }
 }
 
-/// The columns of a foreign key and those that they refer to.
+/// Returns the pairs of referencing and referenced columns of a foreign key.
 fn ends(key: &Key, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRef)> {
     let tables = (catalog.relation_by_oid(key.relation), catalog.relation_by_oid(key.referenced));
     let (KeyKind::Foreign, (Some(from), Some(to))) = (key.kind, tables) else { return Vec::new() };
@@ -51,7 +53,8 @@ fn ends(key: &Key, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRef)> {
     numbers.filter_map(|(a, b)| Some((named(from, *a)?, named(to, *b)?))).collect()
 }
 
-/// Gives the finding at `from` to the column at `to`, where nothing is there. Whether it did.
+/// Copies the tag at `from` to the column at `to` if that column is harmless with high confidence.
+/// Returns true if it did.
 fn carry(findings: &mut [ColumnClassification], from: usize, to: usize, how: &str) -> bool {
     let certain = |tag: &Tag| tag.as_str() != Kind::Unclassified.as_str();
     let Some(source) = findings.get(from).filter(|f| f.tag.as_ref().is_some_and(certain)).cloned()

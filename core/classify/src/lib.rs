@@ -1,9 +1,10 @@
-//! Says what a column holds, with no configuration: from its name, its type and sampled values.
+//! Classifies columns by their name, type and sampled values, without configuration.
 //!
-//! Columns are judged, not cells. One value of sixteen digits that passes a checksum is chance; a column where nine in
-//! ten do is a card column. Names alone are not believed where the values say otherwise.
+//! The unit of classification is the column, not the value. One 16-digit value can pass a checksum
+//! by chance, but a column in which 90% pass holds card numbers. A column name is not trusted if
+//! the values contradict it.
 //!
-//! [`Scanner`] finds single values inside of text, fast enough for results that stream through.
+//! [`Scanner`] finds individual sensitive values in text. It is fast enough for streaming results.
 
 mod checks;
 mod column;
@@ -36,10 +37,10 @@ pub use tags::Kind;
 
 use writ_model::{ColumnRef, Tag};
 
-/// What is known of one column.
+/// The metadata and sampled values of one column.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ColumnSample {
-    /// Which column.
+    /// The sampled column.
     pub column: ColumnRef,
     /// The type's name, such as `text` or `int4`.
     pub type_name: String,
@@ -47,19 +48,19 @@ pub struct ColumnSample {
     pub type_category: char,
     /// Sampled values as text, without the NULLs.
     pub values: Vec<String>,
-    /// The part of the rows that is NULL, 0 to 1.
+    /// The fraction of rows that are NULL, from 0 to 1.
     pub null_fraction: f32,
 }
 
-/// What one column holds.
+/// The classification of one column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Which column.
+    /// The classified column.
     pub column: ColumnRef,
-    /// What it holds; `None`: looked at, and found harmless.
+    /// The detected category, or `None` if the column was examined and found harmless.
     pub tag: Option<Tag>,
-    /// 0 to 100.
+    /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
-    /// Why, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }

@@ -1,5 +1,5 @@
-//! Columns whose values check digits or a strict form tell: identity numbers, codes of banks, addresses of machines,
-//! positions.
+//! Detects columns with check digits or a strict format: identity numbers, bank codes, MAC
+//! addresses and coordinates.
 
 use std::collections::BTreeSet;
 
@@ -7,20 +7,22 @@ use crate::column::{Judged, percent, valued};
 use crate::tags::Kind;
 use crate::{checks, identity, shapes};
 
-/// A column is of a kind with its own form when so many percent of its values have it.
+/// The percentage of values that must have a distinctive format.
 const FORM_PERCENT: usize = 80;
-/// Kinds that only a check digit tells must pass it nearly always: a tenth of random numbers pass by chance.
+/// The percentage of values that must pass a checksum. It is high because 10% of random numbers
+/// pass by chance.
 const CHECKED_PERCENT: usize = 90;
-/// One in eleven numbers of books ends in X, and all others pass the check of health numbers: so many must pass.
+/// The percentage of values that must pass the NHS checksum. ISBN-10 codes also pass it, except for
+/// the one in eleven that ends in X.
 const HEALTH_PERCENT: usize = 97;
-/// Where one random number in ten passes, so many different ones that all pass are no chance.
+/// The minimum number of distinct values for a check that 10% of random numbers pass.
 const CHANCE_VALUES_MIN: usize = 8;
 
 fn distinct(values: &[&str]) -> usize {
     values.iter().collect::<BTreeSet<_>>().len()
 }
 
-/// Identity numbers: the scheme that most values fit.
+/// Detects identity numbers in a text column, using the scheme that matches the most values.
 pub(crate) fn identities(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let named = hint == Some(Kind::NationalId);
     let least = if named { FORM_PERCENT } else { CHECKED_PERCENT };
@@ -31,7 +33,7 @@ pub(crate) fn identities(hint: Option<Kind>, values: &[&str]) -> Option<Judged> 
         .map(|(scheme, found)| told(scheme, found, hint))
 }
 
-/// The same in a column of numbers, which does not keep zeros at the start.
+/// Detects identity numbers in a numeric column, which drops leading zeros.
 pub(crate) fn identity_numbers(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let named = hint == Some(Kind::NationalId);
     if !named && distinct(values) < CHANCE_VALUES_MIN {
@@ -57,19 +59,19 @@ fn best(
         .max_by_key(|(_, found)| *found)
 }
 
-/// Whether any of the first values fit: most schemes can be left out at once.
+/// Returns true if any of the first values match. This rules out most schemes cheaply.
 fn possible(values: &[&str], fits: impl Fn(&str) -> bool) -> bool {
     const FIRST: usize = 10;
     values.iter().take(FIRST).any(|v| fits(v))
 }
 
-/// Kinds with a strict form of their own.
+/// Detects categories that have a distinctive format.
 pub(crate) fn forms(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     let different = distinct(values);
     let proven = |kind| hint == Some(kind) || different >= CHANCE_VALUES_MIN;
     let found = percent(values, shapes::mac);
     if found >= FORM_PERCENT {
-        return Some(valued(Kind::Mac, found, "are hardware addresses", hint));
+        return Some(valued(Kind::Mac, found, "are MAC addresses", hint));
     }
     let found = percent(values, shapes::position);
     if found >= FORM_PERCENT && (hint == Some(Kind::Location) || different >= CHANCE_VALUES_MIN) {
@@ -81,5 +83,5 @@ pub(crate) fn forms(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
     }
     let found = percent(values, shapes::bic);
     (found >= CHECKED_PERCENT && proven(Kind::BankAccount))
-        .then(|| valued(Kind::BankAccount, found, "are codes of banks", hint))
+        .then(|| valued(Kind::BankAccount, found, "are bank identifier codes", hint))
 }

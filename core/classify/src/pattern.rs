@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
 
-/// A pattern that is compiled on first use. One that did not compile would match nothing; a test compiles them all.
+/// A regular expression that is compiled on first use. An invalid pattern matches nothing, so a
+/// test checks that all patterns compile.
 pub(crate) struct Pattern {
     #[cfg_attr(not(test), expect(dead_code, reason = "named by the test that compiles them all"))]
     source: &'static str,
@@ -34,7 +35,7 @@ impl Pattern {
         self.compiled.as_ref().into_iter().flat_map(move |r| r.captures_iter(text))
     }
 
-    /// The source, where it does not compile.
+    /// Returns the source of the pattern if it does not compile.
     #[cfg(test)]
     pub(crate) fn broken(&self) -> Option<&'static str> {
         self.compiled.is_none().then_some(self.source)

@@ -1,4 +1,4 @@
-//! Names of people: frequent given and family names of many languages.
+//! Recognizes personal names, using common given and family names from many languages.
 
 use std::ops::Range;
 
@@ -74,7 +74,7 @@ fn listed(list: &str, word: &str) -> bool {
     word.len() >= 2 && list.contains(&format!(" {} ", word.to_lowercase()))
 }
 
-/// Whether `word` is a name, of either sort.
+/// Returns true if `word` is a known given or family name.
 pub(crate) fn name_word(word: &str) -> bool {
     let word = word.trim_matches(['.', ',']);
     word.chars().next().is_some_and(char::is_uppercase)
@@ -84,8 +84,10 @@ pub(crate) fn name_word(word: &str) -> bool {
             || word.split('-').all(|part| listed(FAMILY, part)))
 }
 
-/// The places in prose of what reads like the name of a person: capitalised words in a row that begin with a known given
-/// name or end with a known family name; and a text that is one known name.
+/// Returns the byte ranges of likely personal names in `text`.
+///
+/// A name is a run of capitalized words that starts with a known given name or ends with a known
+/// family name. A single known name counts only if it is the whole text.
 #[must_use]
 pub fn names_of_people(text: &str) -> Vec<Range<usize>> {
     let is_part = |c: char| c.is_alphabetic() || matches!(c, '\'' | '-' | '’');
@@ -119,7 +121,8 @@ pub fn names_of_people(text: &str) -> Vec<Range<usize>> {
     runs.into_iter().filter_map(named).collect()
 }
 
-/// Whether `value` has the form of a person's whole name: two to four capitalised words, maybe with titles.
+/// Returns true if `value` has the form of a full name: two to five capitalized words, titles or
+/// particles.
 pub(crate) fn whole_name_form(value: &str) -> bool {
     let words: Vec<&str> = value.split([' ', ',']).filter(|w| !w.is_empty()).collect();
     (2..=5).contains(&words.len())
@@ -144,15 +147,15 @@ pub(crate) fn whole_name_form(value: &str) -> bool {
         })
 }
 
-/// Whether `value` has that form and contains a known name.
+/// Returns true if `value` has the form of a full name and contains a known name.
 pub(crate) fn whole_name(value: &str) -> bool {
     whole_name_form(value) && value.split([' ', ',']).any(name_word)
 }
 
-/// Family names that most Chinese people have.
+/// The most common Chinese family names.
 const HAN_FAMILY: &str = "王李张刘陈杨黄赵周吴徐孙朱马胡郭林何高梁郑罗宋谢唐韩曹许邓萧冯曾程蔡彭潘袁于董余苏叶吕魏蒋田杜丁沈姜范江傅钟卢汪戴崔任陆廖姚方金邱夏谭韦贾邹石熊孟秦阎薛侯雷白龙段郝孔邵史毛常万顾赖武康贺严尹钱施牛洪龚張劉陳楊黃趙吳孫馬鄭羅謝許鄧";
 
-/// Whether `value` is a name in Chinese or Japanese characters.
+/// Returns true if `value` has the form of a name in Chinese, Japanese or Korean script.
 pub(crate) fn east_asian_name(value: &str) -> bool {
     let written = |c: char| matches!(c, '\u{3040}'..='\u{30ff}' | '\u{3400}'..='\u{9fff}' | '\u{ac00}'..='\u{d7a3}' | '々');
     let parts: Vec<usize> = value.split([' ', '\u{3000}']).map(|p| p.chars().count()).collect();
@@ -168,7 +171,7 @@ pub(crate) fn east_asian_name(value: &str) -> bool {
     }
 }
 
-/// Whether `value` has the form of one name.
+/// Returns true if `value` has the form of a single name.
 pub(crate) fn single_name_form(value: &str) -> bool {
     value.chars().next().is_some_and(char::is_alphabetic)
         && value.chars().count() <= 40

@@ -1,30 +1,32 @@
-//! Telephone numbers by the numbering plans of all countries, as libphonenumber keeps them.
+//! Validates phone numbers against libphonenumber's national numbering plans.
 
 use std::collections::BTreeSet;
 
 use phonenumber::metadata::{DATABASE, Descriptor, Metadata};
 
-/// A column is of one country when so many percent of its values are valid there.
+/// The percentage of values that must be valid in one country.
 const VALID_PERCENT: usize = 90;
-/// Of the first values so many have to be.
+/// The percentage of the first [`FIRST_VALUES`] values that must be valid.
 const FIRST_PERCENT: usize = 75;
-/// By so many percent points fewer of other numbers with the same beginning must be valid, or the plan proves nothing.
+/// The margin, in percentage points, by which the values must beat altered numbers with the same
+/// first digit. A plan that accepts both is not evidence.
 const CHANCE_POINTS: usize = 25;
-/// So many values are tried for each country before the rest.
+/// The number of values that are tested against each country before the rest.
 const FIRST_VALUES: usize = 8;
-/// So many values are tried at all.
+/// The maximum number of values tested.
 const VALUES_MAX: usize = 60;
-/// Fewer different values prove nothing.
+/// The minimum number of distinct values.
 const VALUES_MIN: usize = 20;
-/// Numbers of mobile telephones have so many digits where no zero stands before them.
+/// The minimum number of digits in a mobile number that lacks its leading zero.
 const BARE_DIGITS_MIN: usize = 11;
-/// Values that start in fewer ways may be counted up, as order numbers are.
+/// The minimum number of distinct prefixes. Values with fewer may be sequential, like order
+/// numbers.
 const BEGINNINGS_MIN: usize = 10;
-/// So many digits are a beginning.
+/// The length of a prefix, in digits.
 const BEGINNING_DIGITS: usize = 5;
 
-/// How many percent of `values` are telephone numbers, where those that `clear` does not tell are valid in one country;
-/// `None` where that proves nothing.
+/// Returns the percentage of `values` that are phone numbers, or `None` if the evidence is
+/// insufficient. Values that `clear` does not accept must be valid in one and the same country.
 pub(crate) fn percent_of_one_country(values: &[&str], clear: fn(&str) -> bool) -> Option<usize> {
     let tried: Vec<&str> = values.iter().copied().take(VALUES_MAX).collect();
     let (dialled, clear): (Vec<&str>, Vec<&str>) = tried.iter().partition(|v| !clear(v));
@@ -46,7 +48,8 @@ pub(crate) fn percent_of_one_country(values: &[&str], clear: fn(&str) -> bool) -
     Some((found * dialled.len() + 100 * clear.len()) / tried.len())
 }
 
-/// Whether `text` can be a number as it is dialled inside of a country: cheap, to spare the plans.
+/// Returns true if `text` could be a national phone number. This is a cheap filter before the
+/// numbering plans are checked.
 fn possible(text: &str) -> bool {
     text.len() <= 25
         && text.bytes().all(|b| b.is_ascii_digit() || b" ()+".contains(&b))
@@ -57,7 +60,8 @@ fn digits(text: &str) -> impl Iterator<Item = char> {
     text.chars().filter(char::is_ascii_digit)
 }
 
-/// A number of the same form with other digits but the first: all customers may have one that starts with 2.
+/// Returns a control number with the same format and first digit, but different other digits. The
+/// first digit is kept because all customer numbers may share it.
 fn other(text: &str) -> String {
     let first = text.find(|c: char| c.is_ascii_digit());
     let turned = |(at, c): (usize, char)| match c.to_digit(10) {
@@ -67,12 +71,13 @@ fn other(text: &str) -> String {
     text.char_indices().filter_map(turned).collect()
 }
 
-/// How many percent of `values` are valid in a country's plan.
+/// Returns the percentage of `values` that are valid in `plan`.
 fn percent(plan: &Metadata, values: &[&str]) -> usize {
     values.iter().filter(|text| is_valid(plan, text)).count() * 100 / values.len().max(1)
 }
 
-/// Whether `text` is a number of people's telephones, as it is dialled or with its country's code.
+/// Returns true if `text` is a mobile or fixed-line number in national format, or a mobile number
+/// with its country code.
 fn is_valid(plan: &Metadata, text: &str) -> bool {
     let dialled: String = digits(text).collect();
     let abroad = dialled.strip_prefix(&plan.country_code().to_string());
@@ -85,7 +90,8 @@ fn is_valid(plan: &Metadata, text: &str) -> bool {
             Some(number) => {
                 fits(descriptors.mobile(), number) || fits(descriptors.fixed_line(), number)
             }
-            // Mobile telephones may do without; of shorter numbers there are too many others, such as seconds.
+            // Mobile numbers may omit the zero. Shorter ones are too easily confused with Unix
+            // timestamps and the like.
             None => dialled.len() >= BARE_DIGITS_MIN && fits(descriptors.mobile(), &dialled),
         },
         _ => fits(descriptors.mobile(), &dialled) || fits(descriptors.fixed_line(), &dialled),

@@ -4,14 +4,15 @@ use aho_corasick::AhoCorasick;
 
 use crate::tags::Kind;
 
-/// A list of phrases, each with what it indicates.
+/// A searchable list of phrases, each with the category that it indicates.
 pub(crate) struct Phrases {
     phrases: Vec<(&'static str, Kind)>,
     searcher: AhoCorasick,
 }
 
 impl Phrases {
-    /// `is_word` tells whether a phrase has to stand between underscores, or may be part of a longer word.
+    /// Builds the searcher. A phrase for which `is_word` returns true matches only between
+    /// underscores. Other phrases also match inside a word.
     pub(crate) fn new(phrases: Vec<(&'static str, Kind)>, is_word: fn(&str) -> bool) -> Self {
         let pattern = |(phrase, _): &(&str, Kind)| match is_word(phrase) {
             true => format!("_{phrase}_"),
@@ -21,7 +22,7 @@ impl Phrases {
         Self { phrases, searcher }
     }
 
-    /// Returns the longest phrase in `joined`; of several, the first in the list.
+    /// Returns the longest phrase in `joined`. Ties go to the phrase listed first.
     pub(crate) fn longest(&self, joined: &str) -> Option<(&'static str, Kind)> {
         let places = self.searcher.find_overlapping_iter(joined).map(|m| m.pattern().as_usize());
         let found = places.filter_map(|place| Some((place, *self.phrases.get(place)?)));

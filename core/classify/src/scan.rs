@@ -1,7 +1,8 @@
-//! Finds sensitive values inside of bytes: the second layer for free text and for columns that nothing is known of.
+//! Finds sensitive values in bytes. This is the second layer of protection, for free text and
+//! unclassified columns.
 //!
-//! One pass over the text: nearly all bytes are stepped over by a table, and only a byte that can belong to something
-//! (`@`, a digit, `$`, …) or the start of a known token makes it look closer. Nothing is allocated while looking.
+//! The scanner makes one pass and does not allocate. It skips most bytes with a lookup table, and
+//! runs a detector only at a trigger byte (`@`, a digit, `$`, …) or a known token prefix.
 
 mod mail;
 mod network;
@@ -15,34 +16,34 @@ use aho_corasick::{AhoCorasick, MatchKind, packed};
 use crate::tags::Kind;
 use crate::tokens::{self, PLAIN};
 
-/// One find.
+/// A sensitive value found in text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// What it is.
+    /// The category of the value.
     pub kind: Kind,
-    /// Which bytes of the text it takes.
+    /// The byte range of the value.
     pub range: Range<usize>,
 }
 
-/// Finds sensitive values in text. Made once, used for all texts, by many threads.
+/// A scanner for sensitive values in text. Build it once and share it between threads.
 #[derive(Debug)]
 pub struct Scanner {
     literals: Literals,
 }
 
-/// The search for the starts of tokens: with vector instructions where the machine has them.
+/// The searcher for token prefixes. It uses SIMD where available.
 #[derive(Debug)]
 enum Literals {
     Vectors(packed::Searcher),
     Automaton(AhoCorasick),
-    /// Neither could be built: each byte is tried.
+    /// The fallback if neither searcher could be built: every position is tested.
     None,
 }
 
-/// Starts of secrets that no sign among the triggers tells, and that are no tokens of a service.
+/// Prefixes of secrets that contain no trigger byte and are not a specific service's tokens.
 const OTHERS: [&str; 5] = ["eyJ", "{SSHA", "earer ", "assword is ", "assword was "];
 
-/// All literals, in the order of their numbers.
+/// Returns all literals in index order.
 fn literals() -> impl Iterator<Item = &'static str> {
     OTHERS.into_iter().chain(PLAIN.iter().map(|token| token.prefix))
 }
@@ -54,7 +55,7 @@ impl Default for Scanner {
 }
 
 impl Scanner {
-    /// A scanner for all kinds.
+    /// Creates a scanner for all categories.
     #[must_use]
     pub fn new() -> Self {
         let vectors = packed::Config::new()
@@ -72,13 +73,13 @@ impl Scanner {
         Self { literals }
     }
 
-    /// What `text` contains, from its start to its end; finds do not overlap.
+    /// Returns the non-overlapping matches in `text`, in order.
     #[must_use]
     pub fn find<'a>(&'a self, text: &'a [u8]) -> Finds<'a> {
         Finds { scanner: self, text, at: 0, literal: Next::Unknown, floor: 0 }
     }
 
-    /// The next literal from `from` on: where it starts, and its number.
+    /// Returns the offset and index of the first literal at or after `from`.
     fn literal(&self, text: &[u8], from: usize) -> Option<(usize, usize)> {
         match &self.literals {
             Literals::Vectors(searcher) => searcher
@@ -96,7 +97,7 @@ impl Scanner {
     }
 }
 
-/// What is known of the next literal.
+/// The cached result of the search for the next literal.
 #[derive(Debug, Clone, Copy)]
 enum Next {
     Unknown,
@@ -104,19 +105,19 @@ enum Next {
     None,
 }
 
-/// The finds in one text.
+/// An iterator over the matches in one text.
 #[derive(Debug)]
 pub struct Finds<'a> {
     scanner: &'a Scanner,
     text: &'a [u8],
-    /// The next byte to look at.
+    /// The offset of the next byte to examine.
     at: usize,
     literal: Next,
-    /// Where the last find ended: the next one starts there or later.
+    /// The end of the previous match. The next match cannot start before it.
     floor: usize,
 }
 
-/// What a byte can be part of.
+/// The class of a byte, which selects the detectors to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trigger {
     Nothing,
@@ -155,15 +156,16 @@ fn trigger(byte: u8) -> Trigger {
     TRIGGERS.get(usize::from(byte)).copied().unwrap_or(Trigger::Nothing)
 }
 
-/// How many bytes are stepped over at once.
+/// The number of bytes tested at once.
 const STEP_BYTES: usize = 8;
 
-/// The same byte in all places of a word.
+/// Returns a word in which every byte is `byte`.
 const fn all(byte: u8) -> u64 {
     u64::from_ne_bytes([byte; STEP_BYTES])
 }
 
-/// The high bit of each byte of `word` that is from `$` to `@`, or `_`: all triggers are, and few letters of prose.
+/// Sets the high bit of each byte of `word` that is in `$`..=`@` or is `_`. This covers all trigger
+/// bytes and little ordinary text.
 fn possible(word: u64) -> u64 {
     let low = word & all(0x7f);
     let from_dollar = low + all(0x80 - b'$');
@@ -172,7 +174,7 @@ fn possible(word: u64) -> u64 {
     ((from_dollar & !beyond_at) | !no_underscore) & !word & all(0x80)
 }
 
-/// Where the first byte is, from `from` on, that can be part of something.
+/// Returns the offset of the first trigger byte at or after `from`.
 fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
     while let Some(step) = text.get(at..).and_then(|rest| rest.first_chunk::<STEP_BYTES>()) {
@@ -190,9 +192,9 @@ fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
     rest.iter().position(|b| trigger(*b) != Trigger::Nothing).map(|place| at + place)
 }
 
-/// What a closer look at one place says.
+/// The result of running the detectors at one position.
 enum Look {
-    /// Nothing; go on at this byte.
+    /// No match. Scanning resumes at this offset.
     On(usize),
     Found(Kind, Range<usize>),
 }
@@ -273,17 +275,19 @@ impl Finds<'_> {
     }
 }
 
-/// The byte before `at`, where there is one.
+/// Returns the byte before `at`, if any.
 fn before(text: &[u8], at: usize) -> Option<u8> {
     text.get(at.checked_sub(1)?).copied()
 }
 
-/// Whether `byte` can be part of a word that a number belongs to. Many scripts write nothing between their words and a number.
+/// Returns true if `byte` is an ASCII word character. Other scripts are excluded because many put
+/// no space between a word and a number.
 fn is_word(byte: Option<u8>) -> bool {
     byte.is_some_and(|b| b.is_ascii_alphanumeric() || b == b'_')
 }
 
-/// Whether a word that starts with one of `words`, in whatever case, starts in the last `distance` bytes before `at`.
+/// Returns true if a word in the `distance` bytes before `at` starts with one of `words`, ignoring
+/// case.
 fn near(text: &[u8], at: usize, distance: usize, words: &[&str]) -> bool {
     let first = at.saturating_sub(distance);
     let ahead = text.get(first..at).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What one value looks like, taken as a whole.
+//! Predicates that test the format of a whole value.
 
 use std::net::IpAddr;
 
@@ -98,9 +98,9 @@ pattern!(
 pattern!(ICD_10, r"^[A-TV-Z]\d[0-9A-Z]\.[0-9A-Z]{1,4}$");
 pattern!(BLOOD_GROUP, r"^(A|B|AB|O|0)[ ]?(\+|-|−|pos|neg|Rh\+|Rh-)$");
 
-/// Mixed tokens without a known prefix are taken for keys from this length on; shorter ones are public ids.
+/// The minimum length of a key without a known prefix. Shorter tokens are treated as public IDs.
 const TOKEN_CHARS_MIN: usize = 32;
-/// Longer ones are data, not keys.
+/// The maximum length of a key. Longer values are treated as data.
 const TOKEN_CHARS_MAX: usize = 512;
 
 pub(crate) fn email(v: &str) -> bool {
@@ -111,12 +111,12 @@ fn digit_count(v: &str) -> usize {
     v.chars().filter(char::is_ascii_digit).count()
 }
 
-/// Text with a number in it that is written as people write those of their own country.
+/// Returns true if `v` is text that contains a phone number in national format.
 pub(crate) fn phone_within(v: &str) -> bool {
     v.contains(char::is_alphabetic) && PHONE_WITHIN.matches(v)
 }
 
-/// A telephone number that cannot be much else.
+/// Returns true if `v` is unambiguously a phone number.
 pub(crate) fn phone(v: &str) -> bool {
     let digits = digit_count(v);
     (8..=21).contains(&digits)
@@ -127,12 +127,12 @@ pub(crate) fn phone(v: &str) -> bool {
             || (PHONE_NATIONAL.matches(v) && (8..=13).contains(&digits)))
 }
 
-/// What a column that is named like a telephone number may hold.
+/// Returns true if `v` is plausible in a column whose name suggests phone numbers.
 pub(crate) fn phone_ish(v: &str) -> bool {
     phone(v) || (PHONE_ISH.matches(v) && (6..=21).contains(&digit_count(v)))
 }
 
-/// A social security number that can have been given out, with its dashes.
+/// Returns true if `v` is a US social security number, with dashes, that could have been issued.
 pub(crate) fn ssn(v: &str) -> bool {
     let mut parts = v.split('-');
     let (area, group, serial) = (parts.next(), parts.next(), parts.next());
@@ -142,14 +142,14 @@ pub(crate) fn ssn(v: &str) -> bool {
         && serial != Some("0000")
 }
 
-/// What a column that is named like an identity number may hold.
+/// Returns true if `v` is plausible in a column whose name suggests identity numbers.
 pub(crate) fn national_id_ish(v: &str) -> bool {
     ssn(v)
         || ((5..=20).contains(&v.chars().count()) && digit_count(v) >= 4 && !v.contains('.'))
         || identity::schemes().any(|scheme| scheme.fits(v, true))
 }
 
-/// An internet address; `None` where it is none, otherwise its largest octet (255 for IPv6).
+/// Returns the largest octet of an IP address (255 for IPv6), or `None` if `v` is not an address.
 pub(crate) fn ip(v: &str) -> Option<u8> {
     let address = v.split_once('/').map_or(v, |(address, _)| address);
     match address.parse::<IpAddr>().ok()? {
@@ -158,12 +158,12 @@ pub(crate) fn ip(v: &str) -> Option<u8> {
     }
 }
 
-/// The hardware address of a machine.
+/// Returns true if `v` is a MAC address.
 pub(crate) fn mac(v: &str) -> bool {
     MAC.matches(v)
 }
 
-/// A pair of latitude and longitude, in whatever order.
+/// Returns true if `v` is a latitude and a longitude, in either order.
 pub(crate) fn position(v: &str) -> bool {
     let part = |text: &str| text.parse::<f64>().is_ok_and(|degrees| degrees.abs() <= 180.0);
     POSITION.groups(v).any(|g| {
@@ -171,12 +171,12 @@ pub(crate) fn position(v: &str) -> bool {
     })
 }
 
-/// Degrees with their fractions.
+/// Returns true if `v` is a coordinate in decimal degrees.
 pub(crate) fn degrees(v: &str) -> bool {
     v.contains('.') && v.parse::<f64>().is_ok_and(|degrees| degrees.abs() <= 180.0)
 }
 
-/// The two letters of the countries that have banks, with spaces between them.
+/// The country codes that can occur in a BIC, separated by spaces.
 const COUNTRIES: &str = " AD AE AF AG AI AL AM AO AR AT AU AW AZ BA BB BD BE BF BG BH BI BJ BM BN BO BR BS BT BW BY BZ CA \
 CD CF CG CH CI CL CM CN CO CR CU CV CW CY CZ DE DJ DK DM DO DZ EC EE EG ER ES ET FI FJ FK FO FR GA GB GD GE GG GH GI GL GM \
 GN GP GQ GR GT GU GW GY HK HN HR HT HU ID IE IL IM IN IQ IR IS IT JE JM JO JP KE KG KH KI KM KN KP KR KW KY KZ LA LB LC LI \
@@ -184,13 +184,13 @@ LK LR LS LT LU LV LY MA MC MD ME MG MK ML MM MN MO MR MS MT MU MV MW MX MY MZ NA
 PH PK PL PM PR PS PT PW PY QA RE RO RS RU RW SA SB SC SD SE SG SI SK SL SM SN SO SR SS ST SV SY SZ TC TD TG TH TJ TL TM TN \
 TO TR TT TV TW TZ UA UG US UY UZ VA VC VE VG VN VU WS XK YE ZA ZM ZW ";
 
-/// The code of a bank.
+/// Returns true if `v` is a bank identifier code (BIC).
 pub(crate) fn bic(v: &str) -> bool {
     BIC.groups(v)
         .any(|g| g.get(1).is_some_and(|m| COUNTRIES.contains(&format!(" {} ", m.as_str()))))
 }
 
-/// A network rather than one machine.
+/// Returns true if `v` is a network range rather than a host address.
 pub(crate) fn network(v: &str) -> bool {
     v.split_once('/').is_some_and(|(_, bits)| bits != "32" && bits != "128")
 }
@@ -199,7 +199,8 @@ pub(crate) fn password_hash(v: &str) -> bool {
     PASSWORD_HASH.matches(v)
 }
 
-/// A token that says by its shape that it opens something: known prefixes, JWT, PEM.
+/// Returns true if `v` is a credential in a known format: a prefixed token, a JWT or a PEM private
+/// key.
 pub(crate) fn known_key(v: &str) -> bool {
     tokens::is_token(v)
         || ACCOUNT_KEY.matches(v)
@@ -207,7 +208,8 @@ pub(crate) fn known_key(v: &str) -> bool {
         || (v.contains("-----BEGIN ") && v.contains("PRIVATE KEY"))
 }
 
-/// A long mixed token: not a UUID, not a hash, no words.
+/// Returns true if `v` is a long token of mixed characters that is not a UUID, a hash or a list of
+/// words.
 pub(crate) fn random_token(v: &str) -> bool {
     let digest = v.ends_with('=') && matches!(v.len(), 24 | 28 | 44 | 64 | 88);
     let has = |test: fn(&char) -> bool| v.chars().filter(test).count() >= 3;
@@ -239,12 +241,12 @@ pub(crate) fn street(v: &str) -> bool {
             && POST_CODE_TAIL.matches(v))
 }
 
-/// The form of a street address, though nothing in it says street.
+/// Returns true if `v` has the form of a street address, even without a word for "street".
 pub(crate) fn number_and_words(v: &str) -> bool {
     NUMBER_AND_WORDS.matches(v)
 }
 
-/// A password in clear: what people are made to choose, with a character that no code has.
+/// Returns true if `v` resembles a plaintext password: mixed case, a digit and a special character.
 pub(crate) fn chosen_password(v: &str) -> bool {
     (8..=40).contains(&v.chars().count())
         && !v.contains(char::is_whitespace)
@@ -278,17 +280,19 @@ pattern!(
 
 pattern!(JOINED_WORDS, r"^[a-z]+([_-][a-z]+)+$");
 
-/// Small words joined by dashes or underscores.
+/// Returns true if `v` consists of lowercase words joined by dashes or underscores.
 pub(crate) fn joined_words(v: &str) -> bool {
     JOINED_WORDS.matches(v)
 }
 
-/// A path, a file, a domain, a media type, a locale, a code of a country, or words that are joined for machines.
+/// Returns true if `v` is a path, file name, domain, media type, locale, country code or similar
+/// identifier.
 pub(crate) fn machine_word(v: &str) -> bool {
     MACHINE_WORD.matches(v)
 }
 
-/// One token with a digit in it: an order number, a code, an id, a hash.
+/// Returns true if `v` is a single token that contains a digit, such as an order number, ID or
+/// hash.
 pub(crate) fn code(v: &str) -> bool {
     !v.contains(char::is_whitespace) && v.chars().any(|c| c.is_ascii_digit())
 }

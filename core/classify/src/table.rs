@@ -1,4 +1,5 @@
-//! The judgement of a table's columns together: beside personal data, doubt closes.
+//! Classifies the columns of a table together. In a table with personal data, uncertain columns
+//! fail closed.
 
 use writ_model::ColumnRef;
 
@@ -9,13 +10,14 @@ use crate::context::{self, Table};
 use crate::tags::Kind;
 use crate::{ColumnSample, Finding, dates, hints, people};
 
-/// Fewer values than this say little of those to come.
+/// The minimum number of values for a sample to be representative.
 const JUDGED_VALUES_MIN: usize = 100;
-/// The most confidence in what so few values do not show, in percent: below what counts as sure.
+/// The maximum confidence, in percent, for a small sample. It is below the threshold at which
+/// screening stops.
 const FEW_VALUES_PERCENT: u8 = 60;
 
-/// What each of a table's columns holds. A column that cannot be judged is `unclassified` where the table has personal
-/// data, and harmless elsewhere.
+/// Classifies each column of a table. An uncertain column is `unclassified` if the table has
+/// personal data, and harmless otherwise.
 #[must_use]
 pub fn classify_table(samples: &[ColumnSample]) -> Vec<Finding> {
     let judged: Vec<(&ColumnSample, Judged)> = samples.iter().map(|s| (s, judge(s))).collect();
@@ -45,7 +47,7 @@ fn decide(sample: &ColumnSample, judged: Judged, personal: bool) -> Finding {
     let name_says = if few { suggests_a_person(sample) } else { None };
     match judged {
         Judged::Is(Kind::Location, ..) if !personal && is_shared(sample) => {
-            let reason = "places that many rows share, and nobody's".to_owned();
+            let reason = "locations shared by many rows, in a table without personal data".to_owned();
             finding(column, None, 70, reason)
         }
         Judged::Is(kind, confidence, reason) => finding(column, Some(kind), confidence, reason),
@@ -54,20 +56,20 @@ fn decide(sample: &ColumnSample, judged: Judged, personal: bool) -> Finding {
             finding(column, Some(Kind::Name), 75, reason)
         }
         Judged::Harmless(..) | Judged::Unsure(_) if name_says.is_some() => {
-            let reason = "the column's name says so, and few values say otherwise".to_owned();
+            let reason = "suggested by the column name, with too few values to rule it out".to_owned();
             finding(column, name_says, FEW_VALUES_PERCENT, reason)
         }
         Judged::Harmless(..) if is_pay(sample) => {
-            let reason = "an amount in a table of pay".to_owned();
+            let reason = "an amount in a payroll table".to_owned();
             finding(column, Some(Kind::Salary), 70, reason)
         }
         Judged::Harmless(..) if personal && birthdays(sample) => {
-            let reason = "dates spread like birthdays, beside personal data".to_owned();
+            let reason = "dates distributed like birth dates, and the table has personal data".to_owned();
             finding(column, Some(Kind::BirthDate), 65, reason)
         }
         Judged::Harmless(confidence, reason) if few => {
             let confidence = confidence.min(FEW_VALUES_PERCENT);
-            finding(column, None, confidence, format!("{reason}, in few values"))
+            finding(column, None, confidence, format!("{reason} (small sample)"))
         }
         Judged::Harmless(confidence, reason) => {
             finding(column, None, confidence, reason.to_owned())
@@ -75,10 +77,10 @@ fn decide(sample: &ColumnSample, judged: Judged, personal: bool) -> Finding {
         Judged::Unsure(_)
             if personal && hints::words(&column.column).iter().any(|w| w == "city") =>
         {
-            finding(column, Some(Kind::Address), 60, "a city beside personal data".to_owned())
+            finding(column, Some(Kind::Address), 60, "a city, and the table has personal data".to_owned())
         }
         Judged::Unsure(_) if is_bookkeeping(sample) => {
-            let reason = "what a migration tool notes for itself".to_owned();
+            let reason = "metadata of a migration tool".to_owned();
             finding(column, None, FEW_VALUES_PERCENT, reason)
         }
         Judged::Unsure(reason) if personal => {
@@ -89,7 +91,7 @@ fn decide(sample: &ColumnSample, judged: Judged, personal: bool) -> Finding {
     }
 }
 
-/// Whether few places stand in many rows: where goods lie, not where people are.
+/// Returns true if many rows share few locations, which suggests warehouses rather than people.
 fn is_shared(sample: &ColumnSample) -> bool {
     const SHARED_ROWS_MIN: usize = 4;
     let values = values(sample);
@@ -97,7 +99,7 @@ fn is_shared(sample: &ColumnSample) -> bool {
     values.len() >= JUDGED_VALUES_MIN && distinct * SHARED_ROWS_MIN <= values.len()
 }
 
-/// `name` in other languages: that of things too.
+/// Translations of `name`. They can also refer to things.
 const NAME_ABROAD: [&str; 12] = [
     "nom",
     "nombre",
@@ -113,7 +115,8 @@ const NAME_ABROAD: [&str; 12] = [
     "название",
 ];
 
-/// Whether this is the plain `name` column of a table of people, and many values do not say otherwise.
+/// Returns true if this is the `name` column of a table of people, unless a large sample
+/// contradicts it.
 fn names_a_person(sample: &ColumnSample) -> bool {
     let words = hints::words(&sample.column.column);
     let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "name" | "first" | "last") || NAME_ABROAD.contains(&only.as_str()));
@@ -126,8 +129,8 @@ fn names_a_person(sample: &ColumnSample) -> bool {
                 >= 50)
 }
 
-/// Whether this is an amount in a table that is named after what people earn. Whole numbers are years and keys there as well, unless all are
-/// larger than years and the column is not called after a key.
+/// Returns true if this is an amount in a payroll table. Integers could be years or keys, so they
+/// count only if over 90% exceed any year and the column name does not suggest a key.
 fn is_pay(sample: &ColumnSample) -> bool {
     const YEARS_END: u64 = 2_100;
     let amounts = || {
@@ -145,7 +148,8 @@ fn is_pay(sample: &ColumnSample) -> bool {
     is_amount && hints::pay(&sample.column.relation)
 }
 
-/// Whether a table is what a migration tool notes for itself. It looks its own rows up by these texts.
+/// Returns true if the column is migration metadata. The migration tool looks up its rows by these
+/// values.
 fn is_bookkeeping(sample: &ColumnSample) -> bool {
     const COLUMNS: [(&str, &[&str]); 5] = [
         ("projects", &["project", "uri"]),

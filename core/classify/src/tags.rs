@@ -1,6 +1,6 @@
-//! The tags that are given.
+//! The categories of sensitive data and their tags.
 
-/// What a column can be found to hold.
+/// A category of sensitive data that the classifier can detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// E-mail addresses.
@@ -15,33 +15,33 @@ pub enum Kind {
     BirthDate,
     /// Identity, tax, passport and driving licence numbers.
     NationalId,
-    /// Internet addresses.
+    /// IP addresses.
     Ip,
-    /// Hardware addresses.
+    /// MAC addresses.
     Mac,
     /// Geographic positions.
     Location,
-    /// What people earn.
+    /// Salaries and other compensation.
     Salary,
-    /// Number plates of vehicles.
+    /// Vehicle license plates.
     Vehicle,
-    /// Religion, ethnicity, orientation: what the law calls special.
+    /// Special categories of personal data: religion, ethnicity and sexual orientation.
     Special,
     /// Gender or sex.
     Gender,
     /// Nationality or citizenship.
     Nationality,
-    /// Text with something personal in it.
+    /// Free text that contains personal data.
     FreeText,
-    /// Numbers of payment cards.
+    /// Payment card numbers.
     Card,
     /// Expiry dates of payment cards.
     CardExpiry,
     /// International bank account numbers.
     Iban,
-    /// Other numbers of accounts, and codes of banks.
+    /// Other account numbers and bank codes.
     BankAccount,
-    /// Passwords, and hashes of them.
+    /// Passwords and password hashes.
     Password,
     /// Keys, tokens and credentials.
     Key,
@@ -49,14 +49,14 @@ pub enum Kind {
     Diagnosis,
     /// Medication.
     Medication,
-    /// Numbers of patients, and what else is about their health.
+    /// Patient numbers and other health data.
     HealthRecord,
-    /// Could not be decoded, or could not be judged and stands beside personal data.
+    /// Values that cannot be decoded, or uncertain values in a table with personal data.
     Unclassified,
 }
 
 impl Kind {
-    /// The tag, such as `pii.email`.
+    /// Returns the tag, such as `pii.email`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -88,7 +88,8 @@ impl Kind {
         }
     }
 
-    /// Whether a table with such a column is about people, so that its doubtful columns are closed.
+    /// Returns true if a column of this category marks its table as personal. Uncertain columns of
+    /// such a table become `unclassified`.
     pub(crate) fn is_about_people(self) -> bool {
         !matches!(
             self,

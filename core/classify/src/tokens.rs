@@ -1,15 +1,15 @@
-//! Keys and tokens that can be told by how they start: the forms that their services publish.
+//! Recognizes API keys and tokens by the prefixes and formats that their services publish.
 
-/// What the rest of a token is made of.
+/// The characters allowed after a token's prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
     /// Letters and digits.
     Plain,
     /// Letters, digits, `-` and `_`.
     Url,
-    /// The same and dots.
+    /// Letters, digits, `-`, `_`, `.` and `~`.
     Dotted,
-    /// Capitals and digits.
+    /// Uppercase letters and digits.
     Capitals,
     /// Hexadecimal digits.
     Hex,
@@ -32,7 +32,7 @@ impl Tail {
     }
 }
 
-/// One form of token: how it starts, how long the rest is at least, in bytes, and what it is made of.
+/// A token format: its prefix, and the minimum length in bytes and alphabet of the remainder.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Token {
     pub(crate) prefix: &'static str,
@@ -44,9 +44,9 @@ const fn token(prefix: &'static str, tail_min: usize, tail: Tail) -> Token {
     Token { prefix, tail_min, tail }
 }
 
-// None is the start of another, but for the shorter one standing later.
+// If one prefix starts with another, the shorter one must be listed later.
 
-/// Forms whose start ends in a dash.
+/// Formats whose prefix ends in a dash.
 pub(crate) const DASHED: [Token; 17] = [
     token("GOCSPX-", 20, Tail::Url),
     token("glpat-", 20, Tail::Url),
@@ -66,7 +66,7 @@ pub(crate) const DASHED: [Token; 17] = [
     token("NRAK-", 20, Tail::Capitals),
     token("AGE-SECRET-KEY-", 40, Tail::Capitals),
 ];
-/// Forms whose start ends in an underscore.
+/// Formats whose prefix ends in an underscore.
 pub(crate) const UNDERSCORED: [Token; 24] = [
     token("ghp_", 30, Tail::Plain),
     token("gho_", 30, Tail::Plain),
@@ -93,20 +93,20 @@ pub(crate) const UNDERSCORED: [Token; 24] = [
     token("lin_api_", 28, Tail::Plain),
     token("sntrys_", 30, Tail::Base64),
 ];
-/// Forms that are assigned.
+/// Formats whose prefix ends in `=`.
 pub(crate) const ASSIGNED: [Token; 3] = [
     token("AccountKey=", 40, Tail::Base64),
     token("SharedAccessKey=", 40, Tail::Base64),
     token("SharedAccessSignature=", 20, Tail::Dotted),
 ];
-/// Forms whose start ends in a dot.
+/// Formats whose prefix ends in a dot.
 pub(crate) const DOTTED: [Token; 4] = [
     token("ya29.", 20, Tail::Dotted),
     token("SG.", 40, Tail::Dotted),
     token("hvs.", 20, Tail::Dotted),
     token("hvb.", 20, Tail::Dotted),
 ];
-/// Forms without such a sign.
+/// Formats whose prefix does not end in a trigger byte.
 pub(crate) const PLAIN: [Token; 5] = [
     token("AKIA", 16, Tail::Capitals),
     token("ASIA", 16, Tail::Capitals),
@@ -115,33 +115,35 @@ pub(crate) const PLAIN: [Token; 5] = [
     token("dapi", 32, Tail::Hex),
 ];
 
-/// All forms.
+/// Returns all formats.
 fn forms() -> impl Iterator<Item = &'static Token> {
     DASHED.iter().chain(&UNDERSCORED).chain(&ASSIGNED).chain(&DOTTED).chain(&PLAIN)
 }
 
-/// Keys of Twilio: too short a start to be looked for in text.
+/// Twilio keys. The prefix is too short to search for in free text.
 const TWILIO: Token = token("SK", 32, Tail::Hex);
 
 impl Token {
-    /// Where the token that starts at `start` of `text` ends; `None` where there is none.
+    /// Returns the end offset of the token at `start`, or `None` if there is no token of this
+    /// format.
     pub(crate) fn end(&self, text: &[u8], start: usize) -> Option<usize> {
         let body = text.get(start..)?.strip_prefix(self.prefix.as_bytes())?;
         let length = body.iter().position(|b| !self.tail.has(*b)).unwrap_or(body.len());
         let tail = body.get(..length)?;
-        // Words joined by dashes are no key; so many capitals are no word.
+        // Words joined by dashes are not a key. A run of this many uppercase letters is not a word.
         let drawn = self.tail == Tail::Capitals || varied(tail);
         (length >= self.tail_min && drawn).then_some(start + self.prefix.len() + length)
     }
 }
 
-/// The token whose start ends with the sign at `at`, among `forms`: where it starts and ends.
+/// Returns the start and end of a token in one of `forms` whose prefix ends with the separator at
+/// `at`.
 pub(crate) fn around(text: &[u8], at: usize, forms: &[Token]) -> Option<(usize, usize)> {
     let sign_before = text.get(at.checked_sub(1)?)?;
     forms.iter().find_map(|form| {
         let prefix = form.prefix.as_bytes();
         let start = (at + 1).checked_sub(prefix.len())?;
-        // Nearly all are told by one byte.
+        // One byte rules out nearly all formats.
         if prefix.get(prefix.len().checked_sub(2)?) != Some(sign_before) {
             return None;
         }
@@ -149,19 +151,20 @@ pub(crate) fn around(text: &[u8], at: usize, forms: &[Token]) -> Option<(usize, 
     })
 }
 
-/// Whether this is no word: it has a digit, or both capitals and small letters.
+/// Returns true if `tail` has a digit or mixed case, and so is unlikely to be a word.
 fn varied(tail: &[u8]) -> bool {
     tail.iter().any(u8::is_ascii_digit)
         || (tail.iter().any(u8::is_ascii_uppercase) && tail.iter().any(u8::is_ascii_lowercase))
 }
 
-/// Whether the whole of `text` is such a token.
+/// Returns true if the whole of `text` is a token in a known format.
 pub(crate) fn is_token(text: &str) -> bool {
     forms().chain([&TWILIO]).any(|token| token.end(text.as_bytes(), 0) == Some(text.len()))
         || azure_secret(text)
 }
 
-/// Whether `text` is the secret of an Azure application: three characters, a digit, `Q~`, and the rest.
+/// Returns true if `text` is an Azure application secret: three characters, a digit, `Q~` and the
+/// remainder.
 fn azure_secret(text: &str) -> bool {
     (37..=44).contains(&text.len())
         && text.get(4..6) == Some("Q~")
@@ -169,9 +172,10 @@ fn azure_secret(text: &str) -> bool {
         && text.bytes().all(|b| Tail::Dotted.has(b))
 }
 
-/// Where the JSON web token that starts at `start` ends: three parts, the first two of them JSON objects.
+/// Returns the end offset of the JSON Web Token at `start`. It must have three parts and start with
+/// an encoded JSON object.
 pub(crate) fn jwt_end(text: &[u8], start: usize) -> Option<usize> {
-    /// The shortest one is longer than this, in bytes.
+    /// The minimum length of a JWT, in bytes.
     const BYTES_MIN: usize = 30;
     let body = text.get(start..)?;
     let length = body.iter().position(|b| !Tail::Dotted.has(*b)).unwrap_or(body.len());

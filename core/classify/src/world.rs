@@ -1,11 +1,13 @@
-//! What columns of people are called around the world. Latin letters stand without their accents.
+//! Column names that indicate personal data, in many languages. Latin letters are listed without
+//! accents.
 
 use std::sync::LazyLock;
 
 use crate::phrases::Phrases;
 use crate::tags::Kind;
 
-/// Words by what they say, as one run of words joined by `_`. Those in scripts without blanks are found inside of longer ones.
+/// Phrases by category, with words joined by `_`. Phrases in scripts without spaces also match
+/// inside longer words.
 const WORDS: [(Kind, &str); 15] = [
     (
         Kind::Name,
@@ -135,7 +137,7 @@ const WORDS: [(Kind, &str); 15] = [
     ),
 ];
 
-/// How long words end that say the same: Germanic and Finnish names are put together.
+/// Endings of compound words, which are common in Germanic languages and Finnish.
 const ENDINGS: [(&str, Kind); 14] = [
     ("adresse", Kind::Address),
     ("adress", Kind::Address),
@@ -153,7 +155,7 @@ const ENDINGS: [(&str, Kind); 14] = [
     ("geburtsdatum", Kind::BirthDate),
 ];
 
-/// Short words that say it only as the whole name.
+/// Short words that match only as the whole column name.
 const ALONE: [(&str, Kind); 9] = [
     ("_ho_", Kind::Name),
     ("_luong_", Kind::Salary),
@@ -163,11 +165,11 @@ const ALONE: [(&str, Kind); 9] = [
     ("_plate_", Kind::Vehicle),
     ("_login_", Kind::Name),
     ("_konto_", Kind::BankAccount),
-    // French. Machines have diagnostics too, and more words to say which.
+    // French for "diagnosis". Longer names usually refer to machine diagnostics.
     ("_diagnostic_", Kind::Diagnosis),
 ];
 
-/// What says month by month what somebody earns.
+/// Words for payslips.
 const PAY_SLIPS: &str = "payslip payslips pay_slip pay_slips paystub paystubs pay_stub pay_stubs paycheck paychecks pay_run pay_runs payrun payruns \
     compensation compensations bulletin_paie bulletins_paie bulletin_de_paie bulletins_de_paie fiche_paie fiches_paie fiche_de_paie \
     fiches_de_paie lohnabrechnung lohnabrechnungen gehaltsabrechnung gehaltsabrechnungen entgeltabrechnung entgeltabrechnungen lohnzettel \
@@ -177,20 +179,22 @@ const PAY_SLIPS: &str = "payslip payslips pay_slip pay_slips paystub paystubs pa
     vyplatni_pasky vyplatna_paska vyplatne_pasky berjegyzek stat_de_plata state_de_plata maas_bordrosu maas_bordrolari slip_gaji bang_luong \
     расчетный_лист расчетные_листы расчетные_листки зарплатная_ведомость 賃金台帳 工资单 工資單 薪资单 薪資單";
 
-/// Whether a table of this name has them. `joined`: `_first_second_`, without accents.
+/// Returns true if a table name refers to payslips. `joined` has the form `_first_second_`, without
+/// accents.
 pub(crate) fn is_pay_slip(joined: &str) -> bool {
     PAY_SLIPS.split_whitespace().any(|phrase| joined.contains(&format!("_{phrase}_")))
 }
 
-/// What has a name without being anybody.
+/// Words for products and companies, which also have names.
 const THINGS: &str = " produkt produkte produkty produktu producto productos produit produits prodotto prodotti produto produtos artikel \
     articulo article articolo artigo termek urun barang san_pham tovar товар товара товару продукт продукта стока προιον προϊόν προϊόντος \
     المنتج منتج محصول כמותר מוצר उत्पाद สินค้า firma firmy empresa entreprise azienda bedrijf компания компании организация الشركة חברה ";
 
-/// The scripts that are written without blanks begin here, but for those of India.
+/// The first code point of the scripts that are treated as having no spaces. Indic scripts come
+/// before it.
 const WITHOUT_BLANKS: char = '\u{0e00}';
 
-/// A letter without its accent.
+/// Returns `letter` without its accent, or an empty string if it has no mapping.
 pub(crate) fn plain(letter: char) -> &'static str {
     match letter {
         'à' | 'á' | 'â' | 'ã' | 'ä' | 'å' | 'ā' | 'ă' | 'ą' => "a",
@@ -220,7 +224,8 @@ fn is_word(phrase: &str) -> bool {
     !phrase.starts_with(|first| first >= WITHOUT_BLANKS)
 }
 
-/// What the words of a column's name say, and the phrase that says it. `joined`: `_first_second_`, without accents.
+/// Returns the phrase that matches a column name, and its category. `joined` has the form
+/// `_first_second_`, without accents.
 pub(crate) fn tag(joined: &str) -> Option<(&'static str, Kind)> {
     static KNOWN: LazyLock<Phrases> = LazyLock::new(|| {
         let of_kind = |(kind, phrases): &(Kind, &'static str)| {

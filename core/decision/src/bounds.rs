@@ -1,14 +1,14 @@
-//! What a running limit or a read-only session refuses beforehand: statements that could not be held to it.
+//! Rejects statements for which a row limit or a read-only session could not be enforced.
 
 use writ_model::facts::SessionEffect;
 use writ_model::{Denial, Limits, OpaqueReason, StatementFacts, StatementKind};
 
-/// The rule that a read-only session names.
+/// The rule ID reported for a denial in a read-only session.
 const READ_ONLY_RULE: &str = "read-only-session";
-/// The rule that a bound on changed rows names.
+/// The rule ID reported when a limit on affected rows cannot be enforced.
 const BOUND_RULE: &str = "bounded-changes";
 
-/// Why a statement is refused whatever else policy says; and the rule's name.
+/// Returns the rule ID and denial if the statement must be rejected regardless of other policies.
 pub(crate) fn refusal(
     facts: &StatementFacts,
     limits: &Limits,
@@ -20,23 +20,23 @@ pub(crate) fn refusal(
     let uncounted = limits.rows_affected_max.is_some() && facts.uncounted_changes;
     uncounted.then(|| {
         let denial = Denial {
-            reason: "policy bounds the rows that a statement changes, and the server does not count them here".into(),
-            next_step: "send the INSERT, UPDATE, DELETE or MERGE as a statement of its own, not inside WITH, \
-                        COPY or EXPLAIN ANALYZE; DELETE instead of TRUNCATE"
+            reason: "policy limits the number of rows that a statement may change, but the server reports no row count for this statement".into(),
+            next_step: "send the INSERT, UPDATE, DELETE or MERGE as a separate statement, not inside WITH, COPY or EXPLAIN ANALYZE; use DELETE instead of TRUNCATE"
                 .into(),
         };
         (BOUND_RULE, denial)
     })
 }
 
-/// The server is told to be read-only too; here nothing gets as far as to tell it otherwise.
+/// Checks a statement in a read-only session. The server session is also read-only, and this check
+/// keeps the client from changing that.
 fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
     let denial =
         |reason: String, next_step: &str| Some(Denial { reason, next_step: next_step.to_owned() });
     if facts.session.contains(&SessionEffect::ReadWrite) {
         return denial(
-            "this session is read-only by policy, and cannot be made anything else".into(),
-            "leave READ WRITE and settings of read-only transactions alone",
+            "this session is read-only by policy and cannot be made read-write".into(),
+            "do not use READ WRITE or change the read-only transaction settings",
         );
     }
     if let Some(why) = facts.opaque.first() {
@@ -46,19 +46,19 @@ fn read_only_refusal(facts: &StatementFacts) -> Option<Denial> {
         };
         return denial(
             format!(
-                "this session is read-only by policy, and whether {what} changes anything is not known"
+                "this session is read-only by policy, and Writ cannot verify that {what} makes no changes"
             ),
-            "leave it out; only what is known to read runs here",
+            "remove it; this session runs only statements that are known to be read-only",
         );
     }
     let changes = |kind: &&StatementKind| kind.changes() || **kind == StatementKind::SetRole;
     if let Some(kind) = facts.kinds.iter().find(changes) {
         return denial(
-            format!("this session is read-only by policy: {} is not for it", kind.as_str()),
+            format!("this session is read-only by policy: {} is not allowed", kind.as_str()),
             "connect as a principal that may write, or ask a policy author",
         );
     }
-    // COMMIT PREPARED makes another session's changes.
+    // COMMIT PREPARED commits another session's changes.
     let finishes_other = facts.kinds.contains(&StatementKind::Transaction)
         && facts.session.contains(&SessionEffect::Definitions);
     if !facts.writes.is_empty() || finishes_other {

@@ -1,4 +1,4 @@
-//! What a database contains, and what is known of its columns.
+//! A database's catalog together with the classification of its columns.
 
 use std::collections::HashMap;
 
@@ -8,20 +8,20 @@ use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
 use crate::former::FormerNames;
 use crate::sensitivity::{KnownColumns, of_work};
 
-/// A database as everybody knows it.
+/// The committed state of a database, which all sessions share.
 #[derive(Debug, Clone, Copy)]
 pub struct Contents<'a> {
-    /// What it contains.
+    /// The catalog.
     pub catalog: &'a Catalog,
-    /// What is known of its columns.
+    /// The column classifications.
     pub known: &'a KnownColumns,
-    /// Those that hold something sensitive, or may.
+    /// The columns that hold, or may hold, sensitive data.
     pub sensitive: &'a Sensitive,
-    /// Names that meant something else until a moment ago.
+    /// Recently renamed or dropped relations and columns.
     pub former: &'a FormerNames,
 }
 
-/// Sensitive columns, as a list for policy and as a map for whoever looks one up.
+/// The sensitive columns of a database, as a list for policy evaluation and as a map for lookups.
 #[derive(Debug, Clone, Default)]
 pub struct Sensitive {
     list: Vec<ColumnSensitivity>,
@@ -29,7 +29,7 @@ pub struct Sensitive {
 }
 
 impl Sensitive {
-    /// All columns of the list.
+    /// Builds the index from a list of columns.
     #[must_use]
     pub fn new(list: Vec<ColumnSensitivity>) -> Self {
         let mut tags: HashMap<ColumnRef, Vec<Tag>> = HashMap::with_capacity(list.len());
@@ -39,25 +39,25 @@ impl Sensitive {
         Self { list, tags }
     }
 
-    /// All of them, as they were given.
+    /// Returns all entries in their original order.
     #[must_use]
     pub fn list(&self) -> &[ColumnSensitivity] {
         &self.list
     }
 
-    /// The tag that a column is recorded with.
+    /// Returns the tag that audit records use for a column.
     #[must_use]
     pub fn tag(&self, column: &ColumnRef) -> Option<&Tag> {
         self.tags(column).last()
     }
 
-    /// All that a column holds.
+    /// Returns all tags of a column.
     #[must_use]
     pub fn tags(&self, column: &ColumnRef) -> &[Tag] {
         self.tags.get(column).map_or(&[], Vec::as_slice)
     }
 
-    /// Those that a text with these facts uses.
+    /// Returns the sensitive columns that a statement reads or writes.
     #[must_use]
     pub fn used(&self, facts: &StatementFacts) -> Vec<ColumnSensitivity> {
         let mut used = Vec::new();
@@ -76,8 +76,10 @@ impl Sensitive {
     }
 }
 
-/// What an actor sees masked of these columns. Who has something hidden is not told of the server's work either, unless policy
-/// permits that to see all the same (E3).
+/// Returns the masks that apply to a principal on the `sensitive` columns.
+///
+/// If any data is masked, server activity statistics are masked too, unless policy explicitly
+/// permits them. They would otherwise be a side channel (E3).
 pub fn masks(
     policies: &Policies,
     subject: &Subject<'_>,

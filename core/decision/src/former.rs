@@ -1,32 +1,34 @@
-//! Names that meant another relation, or another column, until a moment ago.
+//! Tracks names that recently referred to another relation or column.
 //!
-//! An edge looks each second whether the database is as it was, and decides by its names until then. So nothing that is masked
-//! may take a name over under which others see something else: whoever reads that name meanwhile would get it (E3). New names
-//! are no trouble: nobody knows them yet.
+//! An edge polls for catalog changes once a second, and resolves names with its cached catalog in
+//! between. A masked column must therefore not take over the name of an unmasked one: a session
+//! that read that name in the meantime would get the data unmasked (E3). Names that were never in
+//! use are safe, because no cached catalog has them.
 
 use writ_model::{Catalog, ColumnRef, DurationMs, Relation, Tag, Timestamp};
 use writ_policy::ColumnSensitivity;
 
 use crate::contents::Contents;
 
-/// How long a name may still be read as what it was: no edge decides by an older catalog.
+/// The time for which an old name may still be resolved. No edge decides with an older catalog.
 pub const REMEMBERED: DurationMs = DurationMs::from_seconds(30);
 
-/// A relation as it was called.
+/// A relation as it was before it was renamed, altered or dropped.
 #[derive(Debug, Clone)]
 struct Former {
     relation: Relation,
     sensitive: Vec<ColumnSensitivity>,
-    /// When it was no longer so.
+    /// The time at which the change was detected.
     until: Timestamp,
 }
 
-/// Relations that had names which they have no more.
+/// The previous names of recently renamed, altered or dropped relations.
 #[derive(Debug, Clone, Default)]
 pub struct FormerNames(Vec<Former>);
 
 impl FormerNames {
-    /// What went, or got other names, between `before` and `now`, and what did so shortly before that.
+    /// Returns the relations that were dropped or renamed, or lost a column name, between `before`
+    /// and `now`. Earlier entries are kept until they expire.
     #[must_use]
     pub fn after(before: Contents<'_>, now: &Catalog, at: Timestamp) -> Self {
         let is_recent = |former: &&Former| at.since(former.until) <= REMEMBERED;
@@ -46,7 +48,7 @@ impl FormerNames {
     }
 }
 
-/// Whether all columns of `before` are in `now` under the same names.
+/// Returns true if every column of `before` is in `now` with the same name and number.
 fn has_columns_of(now: &Relation, before: &Relation) -> bool {
     now.columns.len() >= before.columns.len()
         && before.columns.iter().all(|column| {
@@ -62,8 +64,8 @@ fn tags_of(sensitive: &[ColumnSensitivity], relation: &Relation) -> Vec<ColumnSe
 }
 
 impl Contents<'_> {
-    /// Whether somebody may still read `column`, which has `tag`, as something that is open to them: another relation, or
-    /// another column, goes by the name or did until a moment ago.
+    /// Returns true if a session could still read `column` without the mask for `tag`. That happens
+    /// if its name refers, or recently referred, to another relation or column.
     pub(crate) fn is_read_as_another(
         &self,
         oid: u32,
@@ -77,7 +79,8 @@ impl Contents<'_> {
             let same = holder.oid == oid && known.is_none_or(|known| known.number == number);
             let hides = match known {
                 Some(_) => sensitive.iter().any(|s| s.column == *name && s.tag == *tag),
-                // With something masked in it, its columns are read one by one, and this one is none of them.
+                // A relation with masked columns is read through an explicit column list, which
+                // omits this column.
                 None => !sensitive.is_empty(),
             };
             !same && !hides

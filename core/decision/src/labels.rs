@@ -1,4 +1,5 @@
-//! Databases whose `application_name` says who a connection is for: it says so whatever the client calls itself later.
+//! Keeps the principal's label in `application_name` when a client changes that setting, on
+//! databases that use labels.
 
 use writ_model::label::APPLICATION_NAME;
 use writ_model::{Denial, StatementFacts};
@@ -6,17 +7,18 @@ use writ_sql::Analysis;
 
 use crate::question::Question;
 
-/// The rule that a change of a labelled name names.
+/// The rule ID reported when a change of `application_name` is denied.
 pub(crate) const LABEL_RULE: &str = "labelled-application-name";
 
-/// Whether a text that is sent in other words is so for its label alone: it reads nothing that could be masked.
+/// Returns true if a statement would be rewritten only to add the label, because it reads nothing
+/// that could be masked.
 #[must_use]
 pub fn is_label_only(facts: &StatementFacts) -> bool {
     facts.settings.contains(APPLICATION_NAME) && facts.reads.is_empty() && facts.executes.is_empty()
 }
 
 impl Question<'_> {
-    /// The text to send, with the label in front of each name that it gives the connection.
+    /// Returns the SQL to send, with the label prefixed to each `application_name` that it sets.
     pub(crate) fn labelled(
         &self,
         analysis: &Analysis,
@@ -28,12 +30,12 @@ impl Question<'_> {
         };
         let refused = |why: String| {
             Denial {
-            reason: format!("application_name says here who the connection is for: {why}"),
-            next_step: "give the name at the start of the connection, or by SET application_name = 'a name' as a statement of its own".into(),
+            reason: format!("application_name identifies the principal on this database: {why}"),
+            next_step: "set the name when connecting, or run SET application_name = 'a name' as a separate statement".into(),
         }
         };
         if rewritten.is_some() || !is_label_only(analysis.facts()) {
-            return Err(refused("it is set beside what reads rows".into()));
+            return Err(refused("it cannot be set in a query that also reads rows".into()));
         }
         let text = analysis.labelled(self.catalog, self.names, label);
         text.map_err(|why| refused(why.detail().to_owned()))

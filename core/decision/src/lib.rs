@@ -1,8 +1,9 @@
-//! One decision on one text. In: text, catalog, principal, policies, environment. Out: the verdict, the text to run, and the facts
-//! that policy was asked about.
+//! Decides one SQL query. The inputs are the SQL, catalog, principal, policies and environment. The
+//! outputs are the verdict, the SQL to run, and the statement facts on which policy was evaluated.
 //!
-//! The edge's gate is a cache in front of it. Pure: whoever replays, plans or explains decisions asks [`Question::decide`] too, or
-//! [`Asker::decide`] where only the facts of a record are left.
+//! The crate is pure, and the edge's gate is a cache in front of it. Code that replays, plans or
+//! explains decisions also calls [`Question::decide`], or [`Asker::decide`] if only the facts in an
+//! audit record are available.
 
 mod bounds;
 mod contents;

@@ -1,5 +1,8 @@
-//! Which columns people meant when they said what a name holds. A name may go over to another column, and what was said stays
-//! with the first one: a word that `note` is harmless opens nothing that is renamed to `note` later.
+//! Binds classification overrides to the columns for which they were made.
+//!
+//! An override names a column, but the name can later move to another column. The override stays
+//! with the original column. For example, marking `note` as harmless does not unmask a column that
+//! is later renamed to `note`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,7 @@ use writ_model::{Catalog, ColumnRef};
 
 use crate::sensitivity::{name_of, place_of};
 
-/// The columns that names stood for when somebody first spoke of them, as far back as this edge remembers.
+/// The column that each overridden name referred to when this edge first saw the override.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Meant(BTreeMap<ColumnRef, SourceColumn>);
 
@@ -20,14 +23,16 @@ impl FromIterator<(ColumnRef, SourceColumn)> for Meant {
 }
 
 impl Meant {
-    /// All of them, to be kept.
+    /// Returns all bindings, so that they can be persisted.
     pub fn iter(&self) -> impl Iterator<Item = (&ColumnRef, &SourceColumn)> {
         self.0.iter()
     }
 
-    /// What is known of columns, with what people said under the names that the columns they meant have in `now`. A table that was
-    /// made anew is the one that was meant; a column that was dropped from it and added again is another one, which nobody has called
-    /// harmless until somebody has said that it holds something.
+    /// Returns `known` with each override moved to the name that its column has in `now`.
+    ///
+    /// A recreated table counts as the same table. A column that was dropped and added again counts
+    /// as a new column. A "harmless" override does not apply to it until an override has first
+    /// given it a tag.
     pub fn follow(
         &mut self,
         known: &[ColumnClassification],
@@ -54,7 +59,8 @@ impl Meant {
             if let Some(place) = if called.is_some() { before } else { here.or(before) } {
                 meant.insert(entry.column.clone(), place);
             }
-            // What has the name now may hold the same: that costs a mask at most.
+            // The column that now has the name may hold the same data. At worst it is masked
+            // needlessly.
             if called.is_none() || entry.tag.is_some() {
                 all.push(entry.clone());
             }

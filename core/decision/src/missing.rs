@@ -1,18 +1,21 @@
-//! Names that nobody knows: they are told as the server tells them, because tools look by that whether something is there.
+//! Reports unknown names with PostgreSQL's own SQLSTATEs, because tools use these codes to test
+//! whether an object exists.
 
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{Catalog, Decision, OpaqueReason, StatementFacts, Verdict};
 
-/// The rule that refuses what cannot be known.
+/// The rule that denies opaque statements.
 const CLOSED_RULE: &str = "closed.opaque";
 
-/// Whether the snapshot has every function, and none of this name. Other code (`triggers of …`) is told by several words.
+/// Returns true if the catalog lists all functions and none has this name. A name with spaces
+/// (`triggers of …`) describes other code, not a function.
 fn is_missing(catalog: &Catalog, function: &str) -> bool {
     let none = |name: &str| catalog.functions_named(name).next().is_none();
     !function.contains(' ') && !none("count") && function.rsplit('.').next().is_some_and(none)
 }
 
-/// The code of a refusal. The words for a function that is not there are put into `decision`: policy does not know which are.
+/// Returns the SQLSTATE of a denial. If a function does not exist, this also replaces the message
+/// in `decision`, because policy evaluation cannot know that.
 pub(crate) fn refusal_code(
     facts: &StatementFacts,
     catalog: &Catalog,
@@ -28,7 +31,7 @@ pub(crate) fn refusal_code(
         Some(OpaqueReason::UntrustedFunction(name)) if is_missing(catalog, name) => {
             if let Verdict::Deny(denial) = &mut decision.verdict {
                 denial.reason = format!("function {name} does not exist");
-                denial.next_step = "check the name; what was just made by other ways than the gateway, it knows in a few seconds".into();
+                denial.next_step = "check the name; if the function was just created outside the gateway, retry in a few seconds".into();
             }
             sqlstate::UNDEFINED_FUNCTION
         }

@@ -1,5 +1,5 @@
-//! Relations and columns that get another name while something in them is masked for whoever does it: tags go along, and so do
-//! masks (E3).
+//! Checks renames of relations and columns that are masked for the principal. Tags and masks must
+//! still apply under the new name (E3).
 
 use writ_model::facts::Moved;
 use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
@@ -10,7 +10,7 @@ use crate::former::REMEMBERED;
 use crate::question::{Asker, Question};
 
 impl Question<'_> {
-    /// Why something must keep its name: what is masked could be read under the other one.
+    /// Returns the reason to reject a rename if masked data would be readable under the new name.
     pub(crate) fn shows_by_moving(&self, facts: &StatementFacts) -> Option<OpaqueReason> {
         let mut moves = facts.defined.moves.iter();
         moves.find_map(|moved| self.shown_by(moved)).map(OpaqueReason::Rewrite)
@@ -36,7 +36,7 @@ impl Question<'_> {
             }
             then.push(ColumnSensitivity { column, tag: found.tag.clone() });
         }
-        // Columns are asked about without a text.
+        // Masks are evaluated independently of any statement.
         let Asker { policies, subject, context, .. } = self.asker;
         let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
         let then = match masks(policies, &subject, &context, &then, self.catalog) {
@@ -47,12 +47,13 @@ impl Question<'_> {
         let hidden = |column: &str| then.is_some_and(|then| then.contains_key(column));
         let shown = masked.keys().find(|column| !hidden(&named(moved, column).column))?;
         Some(format!(
-            "policy would show {schema}.{name}.{shown} under the name {}",
+            "policy would unmask {schema}.{name}.{shown} under the name {}",
             named(moved, shown)
         ))
     }
 
-    /// What people said of columns they said of names.
+    /// Returns the reason to reject a rename if it would change which classification override
+    /// applies. Overrides are keyed by name.
     fn said_otherwise(&self, before: &ColumnRef, after: &ColumnRef) -> Option<String> {
         if before == after {
             return None;
@@ -60,12 +61,12 @@ impl Question<'_> {
         let known = self.shared.known;
         if known.is_cleared(after) {
             return Some(format!(
-                "a person said that {after} is harmless, and {before} would be it: choose another name, or let a DBA take that back (writ databases classify … --reset)"
+                "an override marks {after} as harmless, and {before} would take that name: choose another name, or ask a DBA to remove the override (writ databases classify … --reset)"
             ));
         }
         (known.is_said(before) && !known.is_said(after)).then(|| {
             format!(
-                "a person said what {before} holds: let a DBA say it of {after} first (writ databases classify … --ahead)"
+                "{before} is classified by an override: ask a DBA to classify {after} first (writ databases classify … --ahead)"
             )
         })
     }
@@ -81,7 +82,7 @@ impl Question<'_> {
         let at_risk = self.shared.is_read_as_another(relation.oid, column, &found.tag, now);
         at_risk.then(|| {
             format!(
-                "{after} was something else a moment ago, and others may still read it as that: choose another name for {}, or free that name {} s before",
+                "{after} recently referred to another object, and other sessions may still resolve it that way: choose another name for {}, or free the name {} s before reusing it",
                 found.column,
                 REMEMBERED.0 / 1_000
             )
@@ -89,7 +90,7 @@ impl Question<'_> {
     }
 }
 
-/// A column under its new names.
+/// Returns the name of a column after the rename.
 fn named(moved: &Moved, column: &str) -> ColumnRef {
     ColumnRef {
         schema: moved.schema.clone(),

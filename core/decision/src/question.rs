@@ -1,4 +1,4 @@
-//! The question and its answer.
+//! The inputs and the outcome of a decision.
 
 use std::sync::Arc;
 
@@ -14,71 +14,74 @@ use crate::contents::{Contents, Sensitive};
 use crate::roles::{self, SessionRules};
 use crate::{bounds, labels, missing};
 
-/// Who asks, under which policies and when: what a decision rests on beside the text and the database.
+/// The inputs of a decision other than the SQL and the database: the principal, the policies and
+/// the request context.
 #[derive(Debug, Clone, Copy)]
 pub struct Asker<'a> {
     /// The policy set in force.
     pub policies: &'a Policies,
-    /// Who asks, of which database.
+    /// The principal and the target database.
     pub subject: Subject<'a>,
-    /// When and from where; what is known of the text beforehand.
+    /// The time, the client's origin, and what is known about the statement before it runs.
     pub context: &'a RequestContext,
-    /// What holds for all texts of the session.
+    /// The rules that apply to every statement of the session.
     pub session: SessionRules<'a>,
 }
 
-/// Everything that a decision rests on, beside the text (E5).
+/// All inputs of a decision except the SQL (E5).
 #[derive(Debug, Clone, Copy)]
 pub struct Question<'a> {
-    /// Who asks.
+    /// The principal, policies and request context.
     pub asker: Asker<'a>,
-    /// What the text's names mean.
+    /// The context in which the statement's names are resolved.
     pub names: &'a Names,
-    /// What is there for the text: what everybody sees, or the session's own open transaction.
+    /// The catalog that the statement sees: the shared one, or that of the session's open
+    /// transaction.
     pub catalog: &'a Catalog,
-    /// What is sensitive in it.
+    /// The sensitive columns in `catalog`.
     pub sensitive: &'a Sensitive,
-    /// What the actor sees masked: see [`crate::masks`].
+    /// The principal's masks. See [`crate::masks`].
     pub masks: &'a ColumnMasks,
-    /// What everybody sees.
+    /// The committed state of the database, which all sessions share.
     pub shared: Contents<'a>,
 }
 
-/// What was decided on one text.
+/// The outcome of deciding one query.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decided {
-    /// What policy was asked about.
+    /// The facts on which policy was evaluated.
     pub facts: StatementFacts,
     /// The decision.
     pub decision: Decision,
     /// The SQLSTATE of a refusal.
     pub sqlstate: SqlState,
-    /// The text to send instead, with masks or a label written in.
+    /// The SQL to send instead, with masks or a label added.
     pub rewritten: Option<String>,
-    /// What that rewrite means for the result.
+    /// The effect of the rewrite on the result.
     pub masking: Masking,
-    /// The text to send instead where only the schemas of its names are written in.
+    /// The SQL to send instead if the only change is to schema-qualify its names.
     pub qualified: Option<Qualified>,
-    /// Values for masked columns that may be masks which came back.
+    /// Values written to masked columns that may be masks which the client read earlier.
     pub written_back: Vec<WrittenBack>,
-    /// Whether a constraint would answer about masked values.
+    /// True if a constraint violation could reveal masked values.
     pub asks_constraints: bool,
-    /// How many values it tries at once.
+    /// The number of values that the statement tests at once.
     pub tries: u32,
-    /// Whether rows that it changes stay counted as guesses when they are committed.
+    /// True if the rows that the statement changes still count as guesses after they are committed.
     pub frees_keys: bool,
 }
 
-/// What the rewrite of a statement means for its result.
+/// The effect of a statement's rewrite on its result.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Masking {
-    /// Whether the statement was rewritten only because it names a relation with masked columns. Its result is unchanged.
+    /// True if the statement was rewritten only because it names a relation with masked columns.
+    /// Its result is unchanged.
     pub is_precaution: bool,
     /// The masked columns that it filters, joins, groups or aggregates, if there are any.
     pub computed_on: Option<Arc<[ColumnRef]>>,
 }
 
-/// A refusal that is made without asking policy, in the name of a rule of Writ's own.
+/// Returns a denial by one of Writ's built-in rules, without evaluating policy.
 #[must_use]
 pub fn refusal(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
     Decision {
@@ -90,7 +93,7 @@ pub fn refusal(rule: &str, denial: Denial, epoch: Epoch) -> Decision {
     }
 }
 
-/// The facts of what cannot be read.
+/// Returns the facts of a statement that cannot be analyzed.
 #[must_use]
 pub fn unknown(reason: OpaqueReason) -> StatementFacts {
     StatementFacts {
@@ -102,26 +105,27 @@ pub fn unknown(reason: OpaqueReason) -> StatementFacts {
 
 fn unmaskable() -> Denial {
     Denial {
-        reason: "the statement uses masked columns in a way that cannot be masked soundly".into(),
+        reason: "the statement uses masked columns in a way that cannot be masked safely".into(),
         next_step: "leave those columns out, or ask an administrator for unmasked access".into(),
     }
 }
 
 impl Question<'_> {
-    /// Decides a text.
+    /// Analyzes and decides a query.
     #[must_use]
     pub fn decide(&self, text: &str) -> Decided {
         let analysis = writ_sql::analyze(text, self.catalog, self.names);
         self.decide_on(text, &analysis, |facts| self.ask(facts))
     }
 
-    /// What policy says of a text with these facts.
+    /// Evaluates policy on a statement's facts.
     #[must_use]
     pub fn ask(&self, facts: &StatementFacts) -> Decision {
         self.asker.ask(facts, &self.sensitive.used(facts))
     }
 
-    /// What comes of policy's answer once the session's own rules are held against the facts, with the SQLSTATE of a refusal.
+    /// Applies the session's rules to a policy decision. Returns the result and the SQLSTATE to
+    /// report if it is a denial.
     #[must_use]
     pub fn judge(&self, facts: &StatementFacts, decision: Decision) -> (Decision, SqlState) {
         let mut decision = self.asker.bound(decision, facts, &self.names.role);
@@ -129,8 +133,8 @@ impl Question<'_> {
         (decision, sqlstate)
     }
 
-    /// Decides a text that was analysed. `answer` is asked about the facts in place of policy: it may know already what that
-    /// would say ([`Question::ask`]).
+    /// Decides a query that is already analyzed. `answer` replaces policy evaluation, so that the
+    /// caller can return a cached result of [`Question::ask`].
     #[must_use]
     pub fn decide_on(
         &self,
@@ -158,7 +162,8 @@ impl Question<'_> {
             Err(reason) => {
                 facts.opaque.insert(reason);
                 let (mut decision, sqlstate) = self.judge(&facts, answer(&facts));
-                // Even where policy lets opaque statements pass: not with data that must be masked (E3).
+                // A statement whose data cannot be masked is denied even if policy allows opaque
+                // statements (E3).
                 if !matches!(decision.verdict, Verdict::Deny(_)) {
                     decision.verdict = Verdict::Deny(unmaskable());
                 }
@@ -190,8 +195,8 @@ impl Question<'_> {
 }
 
 impl Asker<'_> {
-    /// Decides what has these facts, without its text: as a record of another day has them. `used`: the sensitive columns among
-    /// them. `role`: who the database said that the session was.
+    /// Decides a statement from its facts alone, such as those in a past audit record. `used` lists
+    /// the sensitive columns among them. `role` is the session's role as reported by the database.
     #[must_use]
     pub fn decide(
         &self,
@@ -206,7 +211,7 @@ impl Asker<'_> {
         self.policies.decide(&self.subject, self.context, facts, used)
     }
 
-    /// Adds the session's limits, and refuses what could not be held to them.
+    /// Adds the session's limits, and denies a statement for which they could not be enforced.
     fn bound(&self, mut decision: Decision, facts: &StatementFacts, role: &str) -> Decision {
         decision.limits.tighten(self.session.limits);
         if matches!(decision.verdict, Verdict::Deny(_)) {
@@ -224,7 +229,7 @@ impl Asker<'_> {
 }
 
 impl Decided {
-    /// A text that is sent as it came, or not at all.
+    /// Creates the outcome for a query that is either forwarded unchanged or not at all.
     #[must_use]
     pub fn new(facts: StatementFacts, decision: Decision, sqlstate: SqlState) -> Self {
         Self {

@@ -1,4 +1,5 @@
-//! Decides which sessions connect as a database's restricted role, and what they see masked (docs/restricted-role.md).
+//! Decides which sessions connect as a database's restricted role, and which masks apply to them
+//! (docs/restricted-role.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What holds for a whole session: whether it may be there, within which limits, and as which role of the database.
+//! Session-wide rules: permission to connect, limits, and the database role that the session uses.
 
 use writ_model::config::Database;
 use writ_model::label::LabelText;
@@ -6,23 +6,23 @@ use writ_model::role::{ActsAs, acts_as};
 use writ_model::{Actor, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict};
 use writ_policy::{Policies, RequestContext, Subject};
 
-/// The rule that a change of the role names.
+/// The rule ID reported when a statement could change the session's role.
 const ROLE_RULE: &str = "mapped-role";
 
-/// What holds for all texts of a session, whatever policy says of one.
+/// The rules that apply to every statement of a session, in addition to policy.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionRules<'a> {
-    /// What the rules that let the principal connect limit.
+    /// The limits set by the rules that permitted the connection.
     pub limits: &'a Limits,
-    /// Whether it may change nothing.
+    /// True if the session is read-only.
     pub read_only: bool,
-    /// The role that it acts as, where principals have roles of their own.
+    /// The session's database role, if the database maps principals to roles.
     pub role: Option<&'a str>,
-    /// What `application_name` begins with, where that says who the connection is for.
+    /// The prefix of `application_name`, if the database uses labels.
     pub label: Option<&'a LabelText>,
 }
 
-/// The limits of an actor's session; or why it may not connect.
+/// Returns the limits of an actor's session, or the denial if the actor may not connect.
 pub fn connect(
     policies: &Policies,
     subject: &Subject<'_>,
@@ -33,28 +33,29 @@ pub fn connect(
         Verdict::Allow => Ok(decision.limits),
         Verdict::Deny(denial) => Err(denial),
         Verdict::Hold(_) => Err(Denial {
-            reason: "connecting needs an approval, which is not supported".into(),
-            next_step: "let the policy permit Connect without approval".into(),
+            reason: "policy requires an approval to connect, which is not supported".into(),
+            next_step: "change the policy to permit Connect without approval".into(),
         }),
     }
 }
 
-/// The role that the database's rules give `actor`; `None`: they give none to anybody.
+/// Returns the role to which the database maps `actor`, or `None` if it has no role mappings.
 pub fn role_of(database: &Database, actor: &Actor) -> Result<Option<String>, Denial> {
     match acts_as(&database.roles, actor) {
         ActsAs::Login => Ok(None),
         ActsAs::Role(role) => Ok(Some(role.to_owned())),
         ActsAs::Nobody => Err(Denial {
             reason: format!(
-                "no role of the database {} is given to {} or to its groups",
+                "database {} has no role mapped to {} or to its groups",
                 database.name, actor.principal.id
             ),
-            next_step: "an administrator can give one with `writ databases add --role WHOM=ROLE`, to everybody else with *=ROLE".into(),
+            next_step: "an administrator can map one with `writ databases add --role WHOM=ROLE`; *=ROLE sets the default".into(),
         }),
     }
 }
 
-/// Why a statement is refused whatever else policy says: it may run as another role. `now`: who the database says that it is.
+/// Returns the rule ID and denial if the statement could run as a role other than `role`. `now` is
+/// the current role as reported by the database.
 pub(crate) fn refusal(
     role: Option<&str>,
     now: &str,
@@ -64,20 +65,21 @@ pub(crate) fn refusal(
     let denial = |reason: String, next_step: &str| {
         Some((ROLE_RULE, Denial { reason, next_step: next_step.to_owned() }))
     };
-    // Whatever happened in the connection: the server says who it is.
+    // The server's report is authoritative, whatever happened earlier on the connection.
     if now != role {
         return denial(
-            format!("this session acts as role {role}, and the database says that it is {now}"),
+            format!("this session acts as role {role}, but the database reports role {now}"),
             "connect again",
         );
     }
     if facts.kinds.contains(&StatementKind::SetRole) {
         return denial(
-            format!("this session acts as role {role}, and as no other"),
-            "leave SET ROLE, SET SESSION AUTHORIZATION and definitions with a role of their own away",
+            format!("this session acts as role {role} and cannot switch roles"),
+            "do not use SET ROLE, SET SESSION AUTHORIZATION or definitions that set their own role",
         );
     }
-    // What is asked of a constraint is known; code that is not could run as whatever the edge's login may be.
+    // These three reasons describe fully analyzed statements. Other opaque code could switch to any
+    // role that the edge's login can assume.
     let unknown = |why: &&OpaqueReason| {
         use OpaqueReason as R;
         !matches!(why, R::Oracle(_) | R::Comparison(_) | R::Replacement(_))
@@ -85,9 +87,9 @@ pub(crate) fn refusal(
     let why = facts.opaque.iter().find(unknown)?;
     denial(
         format!(
-            "this session acts as role {role}, and whether {} changes that is not known",
+            "this session acts as role {role}, and Writ cannot verify that {} keeps that role",
             why.detail()
         ),
-        "leave it out; only what is known to keep the role runs here",
+        "remove it; this session runs only statements that are known not to change the role",
     )
 }

@@ -1,4 +1,5 @@
-//! Which columns are sensitive: what people said, what was found, and, where nobody looked yet, what could be.
+//! Determines which columns are sensitive, from overrides, detection results and, for columns not
+//! yet classified, their types.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -7,34 +8,35 @@ use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind, Tag};
 use writ_policy::ColumnSensitivity;
 
-/// The tag of a column that nobody has looked at, in a place where personal data may be.
+/// The tag of a column that is not classified yet and may hold personal data.
 pub const UNCLASSIFIED: &str = "unclassified";
-/// The tag of the server's own columns that hold other people's data, texts or secrets.
+/// The tag of system catalog columns that expose other users' data, SQL or secrets.
 pub const SYSTEM_SENSITIVE: &str = "system.sensitive";
 
 pub use writ_model::config::SURE_PERCENT;
 
-/// Whether a finding says that a column is harmless for good; otherwise its values are looked through as they pass.
+/// Returns true if a classification is conclusive. Otherwise the column's values are screened in
+/// results.
 #[must_use]
 pub fn is_sure(finding: &ColumnClassification) -> bool {
     finding.is_sure()
 }
 
-/// What is known of each column: a tag, or `None` for one that was looked at and found harmless.
+/// The classification of each known column: a tag, or `None` if it was examined and found harmless.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KnownColumns {
     tags: HashMap<String, HashMap<String, BTreeMap<String, Option<Tag>>>>,
-    /// Columns that a person said are harmless.
+    /// Columns that an override marks as harmless.
     cleared: HashSet<ColumnRef>,
-    /// Columns that a person said hold something.
+    /// Columns that an override gives a tag.
     said: HashSet<ColumnRef>,
-    /// Columns in which nothing was found, and for which that says little: prose, and what could be anything.
+    /// Columns classified as harmless with low confidence, such as free text.
     doubtful: HashSet<ColumnRef>,
 }
 
 impl KnownColumns {
-    /// Puts together what is known. A person's word wins over what this edge found, and that over what an edge
-    /// reported earlier.
+    /// Merges classifications. Overrides take precedence over this edge's findings, which take
+    /// precedence over findings reported earlier.
     #[must_use]
     pub fn new(configured: &[ColumnClassification], found: &[ColumnClassification]) -> Self {
         let detected = configured.iter().filter(|c| c.source == ClassificationSource::Detected);
@@ -64,19 +66,21 @@ impl KnownColumns {
         known
     }
 
-    /// Whether a person said of this name that it holds something.
+    /// Returns true if an override gives this column name a tag.
     pub(crate) fn is_said(&self, column: &ColumnRef) -> bool {
         self.said.contains(column)
     }
 
-    /// Whether a person said of this name that it is harmless.
+    /// Returns true if an override marks this column name as harmless.
     pub(crate) fn is_cleared(&self, column: &ColumnRef) -> bool {
         self.cleared.contains(column)
     }
 
-    /// The same where partitions are their table: what a person said is harmless in a partitioned table is so in each partition
-    /// that was looked at, also in one that is made next month, unless somebody said otherwise of the partition. Nothing that is
-    /// masked gets there by ATTACH PARTITION: that reads its rows, which policy decides on.
+    /// Extends "harmless" overrides from partitioned tables to their partitions.
+    ///
+    /// This covers every classified partition, including those created later, unless an override
+    /// tags the partition's column. ATTACH PARTITION cannot be used to unmask data, because it
+    /// reads the rows and policy decides on that read.
     #[must_use]
     pub fn over_partitions(mut self, catalog: &Catalog) -> Self {
         for cleared in self.cleared.clone() {
@@ -100,9 +104,11 @@ impl KnownColumns {
         self
     }
 
-    /// The same knowledge under the names of `now`, in which relations and columns of `before` may have swapped theirs: what was
-    /// found belongs to a relation's oid and a column's number. Of what is new under a known name nothing is known. `None` where
-    /// all names are as they were.
+    /// Returns the classifications under the names in `now`, or `None` if no name has changed since
+    /// `before`.
+    ///
+    /// Findings follow a relation's OID and a column's number, so they survive a swap of names. A
+    /// new object under a known name does not inherit them.
     #[must_use]
     pub fn carried(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut carried: Option<Self> = None;
@@ -119,7 +125,7 @@ impl KnownColumns {
         carried
     }
 
-    /// Puts what `known` has of `old` under the names of `relation`.
+    /// Copies the classifications of `old` in `known` to the names of `relation`.
     fn carry(&mut self, known: &Self, old: Option<&Relation>, relation: &Relation) {
         let mut columns = BTreeMap::new();
         let found = old.and_then(|old| known.relation(&old.schema, &old.name));
@@ -129,7 +135,7 @@ impl KnownColumns {
                 let same = old.columns.iter().find(|other| other.number == column.number)?;
                 Some((place(old, &same.name), found?.get(&same.name)?.clone()))
             });
-            // A person's word that something is harmless is for the column that had the name.
+            // A "harmless" override applies only to the column that had the name.
             if before.as_ref().is_none_or(|(before, _)| *before != here) {
                 self.cleared.remove(&here);
             }
@@ -158,8 +164,8 @@ impl KnownColumns {
         }
     }
 
-    /// Relations that go by another name in `now` than in `before`, and that nobody has looked at under it, are known as they
-    /// were: `None` where there are none.
+    /// Copies the classifications of renamed relations to their new names, unless the new name is
+    /// already classified. Returns `None` if there is nothing to copy.
     #[must_use]
     pub fn renamed(&self, before: &Catalog, now: &Catalog) -> Option<Self> {
         let mut known = None;
@@ -186,8 +192,8 @@ impl KnownColumns {
     }
 }
 
-/// All sensitive columns of a catalog. `is_own` says which relations this session made in its open transaction: what
-/// is in them, it put there.
+/// Returns all sensitive columns of a catalog. `is_own` identifies relations that this session
+/// created in its open transaction, and which therefore hold only the session's own data.
 #[must_use]
 pub fn sensitive_columns(
     catalog: &Catalog,
@@ -203,7 +209,7 @@ pub fn sensitive_columns(
     for relation in catalog.relations() {
         if holds_rows(relation.kind) && !relation.is_system() && !is_temporary(relation) {
             let known = known.relation(&relation.schema, &relation.name);
-            // The rows of a foreign table were there before it.
+            // The rows of a foreign table exist before the table is created.
             let own = relation.kind != RelationKind::ForeignTable && is_own(relation);
             if known.is_some() || !own {
                 of_relation(relation, known, &mut found);
@@ -213,14 +219,15 @@ pub fn sensitive_columns(
     with_copies(catalog, known, found)
 }
 
-/// The column that policy is asked about for all that the server tells of its work.
+/// Returns the column that represents all server activity statistics in policy evaluation.
 pub(crate) fn of_work() -> Vec<ColumnSensitivity> {
     let (schema, relation, column) = writ_sql::WORK_COLUMN;
     let tag = writ_sql::WORK_TAG.parse::<Tag>();
     tag.iter().map(|tag| sensitivity(schema, relation, column, tag)).collect()
 }
 
-/// Adds the columns that are made of sensitive ones, under the tags of those, unless a person said otherwise.
+/// Adds columns that are derived from sensitive ones, with the tags of their sources, unless an
+/// override marks them as harmless.
 fn with_copies(
     catalog: &Catalog,
     known: &KnownColumns,
@@ -254,16 +261,16 @@ fn with_copies(
             break;
         }
     }
-    // A column that has a tag of its own is recorded with that one: the last of a column counts.
+    // Audit records use a column's last tag, so its own tag goes last.
     more.extend(found);
     more
 }
 
-/// Whether values of a column that is not sensitive have to be looked through as they pass.
+/// Returns true if the values of a non-sensitive column must be screened in results.
 #[must_use]
 pub fn is_screened(relation: &Relation, column: &Column, known: &KnownColumns) -> bool {
     let of_relation = known.relation(&relation.schema, &relation.name);
-    // What is in a table of the session's own it put there itself.
+    // A table that the session created holds only the session's own data.
     let Some(columns) = of_relation.filter(|_| holds_rows(relation.kind)) else { return false };
     let name = ColumnRef {
         schema: relation.schema.clone(),
@@ -294,7 +301,7 @@ fn place(of: &Relation, column: &str) -> ColumnRef {
     ColumnRef { schema: of.schema.clone(), relation: of.name.clone(), column: column.to_owned() }
 }
 
-/// Whether the relation and the columns that it had are called as they were.
+/// Returns true if neither the relation nor its existing columns were renamed.
 fn goes_by_its_names(before: &Relation, now: &Relation) -> bool {
     let kept = |column: &Column| {
         before.columns.iter().all(|old| (old.number == column.number) == (old.name == column.name))
@@ -302,7 +309,7 @@ fn goes_by_its_names(before: &Relation, now: &Relation) -> bool {
     (&before.schema, &before.name) == (&now.schema, &now.name) && now.columns.iter().all(kept)
 }
 
-/// Whether a relation of this kind has rows of its own.
+/// Returns true if a relation of this kind has rows of its own.
 #[must_use]
 pub fn holds_rows(kind: RelationKind) -> bool {
     matches!(
@@ -331,7 +338,7 @@ fn of_relation(
             Some(tag) => tag.clone(),
             // New in a table with personal data: masked until it is classified.
             None if personal => unclassified.clone(),
-            // A table that nobody has looked at yet.
+            // The table has not been classified yet.
             None if known.is_none() && can_be_personal(column.type_category) => {
                 unclassified.clone()
             }
@@ -343,14 +350,15 @@ fn of_relation(
     }
 }
 
-/// Everything but numbers, dates, times, booleans, enums, networks' geometry and bit strings.
+/// Returns true for all type categories except numeric, date/time, timespan, boolean, enum,
+/// geometric and bit string.
 #[must_use]
 pub fn can_hold_text(category: char) -> bool {
     !matches!(category, 'N' | 'D' | 'T' | 'B' | 'E' | 'G' | 'V')
 }
 
-/// What is closed until somebody has looked at it: what can hold text may hold anything, and dates may be people's. Numbers are
-/// keys for the most part.
+/// Returns true if a column of this type category is masked until it is classified. Text can hold
+/// anything, and dates can be personal. Numbers are mostly keys.
 #[must_use]
 pub fn can_be_personal(category: char) -> bool {
     category == 'D' || can_hold_text(category)

@@ -1,4 +1,4 @@
-//! A change that is approved before it runs (C4): its statements in their order, and what their names stand for.
+//! Pre-approval of a change (C4): its statements in order, and the objects on which they depend.
 
 use std::fmt::Write;
 
@@ -6,41 +6,43 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use crate::DurationMs;
 
-/// The most statements that one request is for.
+/// The maximum number of statements in one request.
 pub const STATEMENTS_MAX: usize = 10_000;
-/// The most things that the names of one request may stand for.
+/// The maximum number of objects on which one request may depend.
 pub const FOOTING_MAX: usize = 20_000;
 
-/// How long after the last vote an approved change may run.
+/// The time after the last vote during which an approved change may run.
 pub const USABLE: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
 
-/// An edge is asked for an approval of the text between this and [`REQUEST_END`], whose quotes are doubled, by a Query.
+/// The start of the Query that asks an edge for a pre-approval. The SQL to approve follows with its
+/// quotes doubled, and then [`REQUEST_END`].
 pub const REQUEST_START: &str = "CALL writ.request_approval('";
 /// See [`REQUEST_START`].
 pub const REQUEST_END: &str = "')";
 
-/// What a request is for that is made before its statements run.
+/// The subject of an approval request that is made before its statements run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ahead {
-    /// Each statement: the SHA-256 of its words.
+    /// The SHA-256 digest of each statement's normalized SQL.
     pub statements: Digests,
-    /// What their names stand for: for each thing half a SHA-256 of what it is called, and half a one of how it is defined.
+    /// One digest for each object on which the statements depend: half of a SHA-256 of its name,
+    /// then half of a SHA-256 of its definition.
     pub footing: Digests,
 }
 
-/// Digests in an order. Part of the log's format, as one text of hexadecimal digits.
+/// An ordered list of digests. The event log stores it as one hexadecimal string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Digests(pub Vec<[u8; 32]>);
 
 impl Digests {
-    /// The digests that stand in `bytes` one behind the other; `None`: something is left over.
+    /// Splits `bytes` into digests. Returns `None` if the length is not a multiple of 32.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (all, rest) = bytes.as_chunks::<32>();
         rest.is_empty().then(|| Self(all.to_vec()))
     }
 
-    /// All of them, one behind the other.
+    /// Returns the concatenated digests.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.0.concat()

@@ -1,4 +1,4 @@
-//! What a grant is bound to (C4): change any part and the grant does not cover it.
+//! The values to which a grant is bound (C4). If any of them changes, the grant no longer applies.
 
 use std::fmt;
 
@@ -7,18 +7,19 @@ use sha2::{Digest, Sha256};
 
 use crate::ids::{DatabaseName, PrincipalId, SessionId};
 
-/// The longest text of a statement, and of its bind values, that approvers are shown, in bytes of UTF-8. A longer one is
-/// refused and not held: approvers say yes to what they can read (C4).
+/// The maximum size of a statement, and of its bind values, shown to approvers, in UTF-8 bytes. A
+/// larger statement is denied instead of held, because approvers must be able to read all that they
+/// approve (C4).
 pub const SHOWN_TEXT_BYTES_MAX: usize = 64 * 1024;
 
-/// Everything that an approver approved. Its digest is what the grant is checked against.
+/// Everything that an approval covers. A grant is checked against its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// Who asked.
+    /// The requester.
     pub principal: PrincipalId,
-    /// In which session.
+    /// The requester's session.
     pub session: SessionId,
-    /// Against which database.
+    /// The target database.
     pub database: DatabaseName,
     /// `current_user` at the server.
     pub role: String,
@@ -28,12 +29,14 @@ pub struct Binding {
     pub statement: Vec<u8>,
     /// The exact bytes of the Bind message's values, formats included; empty for a simple query.
     pub bind: Vec<u8>,
-    /// What the hold was decided on, and so what the statement's names stand for.
+    /// The basis of the decision to hold, which includes the objects that the statement's names
+    /// resolve to.
     pub basis: BasisDigest,
 }
 
-/// SHA-256 over what a decision depended on: the policy set, the principals of the chain with their groups, and what the
-/// text's names stand for. While it stays the same the decision stands, whatever else changes (E5, C4).
+/// A SHA-256 digest of the inputs of a decision: the policy set, the principals in the chain with
+/// their groups, and the objects that the statement's names resolve to. The decision stays valid as
+/// long as this digest is unchanged (E5, C4).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BasisDigest(pub [u8; 32]);
 
@@ -43,7 +46,8 @@ impl fmt::Debug for BasisDigest {
     }
 }
 
-/// SHA-256 over a [`Binding`] without its session: statements that share it may wait in one request.
+/// A SHA-256 digest of a [`Binding`] without its session. Statements with the same digest can share
+/// one approval request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JointDigest(pub [u8; 32]);
 
@@ -70,13 +74,14 @@ impl fmt::Display for BindingDigest {
 }
 
 impl Binding {
-    /// The digest. Each field is preceded by its length, so that no two bindings share an encoding.
+    /// Returns the digest. Each field is length-prefixed, so that no two bindings share an
+    /// encoding.
     #[must_use]
     pub fn digest(&self) -> BindingDigest {
         BindingDigest(self.hash(b"writ binding v2", Some(&self.session)))
     }
 
-    /// The digest of everything but the session.
+    /// Returns the digest of all fields except the session.
     #[must_use]
     pub fn joint_digest(&self) -> JointDigest {
         JointDigest(self.hash(b"writ joint binding v2", None))

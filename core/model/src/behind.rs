@@ -1,37 +1,39 @@
-//! What runs behind a statement without being named in it, and what answers about data through errors: bodies of
-//! functions, operators, casts, domains, defaults, checks, triggers, keys.
+//! Code that a statement can run without naming it, and constraints whose errors can reveal data:
+//! function bodies, operators, casts, domains, defaults, checks, triggers and keys.
 
 use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-/// More than is in the catalog's list of functions about one that users made.
+/// The body and other details of a user-defined function.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionBody {
     /// `pg_proc.oid`.
     pub oid: u32,
-    /// `prosrc`, or `pg_get_function_sqlbody(oid)` where the body is parsed; `None` where it is not shown (C).
+    /// `prosrc`, or `pg_get_function_sqlbody(oid)` for a parsed body. `None` if there is no source,
+    /// as for C functions.
     pub body: Option<String>,
-    /// Whether the body is parsed: its names were resolved when it was made.
+    /// True if the body is stored parsed, so that its names were resolved when the function was
+    /// created.
     pub parsed: bool,
-    /// The names of its arguments; empty ones have none.
+    /// The argument names. Unnamed arguments have an empty string.
     pub arguments: Vec<String>,
     /// The expressions of its arguments' defaults, as `pg_get_expr` prints them.
     pub defaults: Option<String>,
-    /// `proconfig`: settings that hold while it runs, `name=value`.
+    /// `proconfig`: the settings in effect while the function runs, as `name=value`.
     pub settings: Vec<String>,
     /// The extension that it belongs to.
     pub extension: Option<String>,
-    /// For aggregates: the oids of the functions that it is made of.
+    /// For an aggregate, the OIDs of its support functions.
     pub support: Vec<u32>,
-    /// Whether it returns `trigger`.
+    /// True if the function returns `trigger`.
     pub trigger: bool,
-    /// For functions in C: whether nothing that they take has room for a text, or names something in the database.
+    /// For a C function, true if no argument can hold text or refer to a database object.
     #[serde(default)]
     pub takes_values: bool,
 }
 
-/// An operator that users made.
+/// A user-defined operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operator {
     /// The schema's exact name.
@@ -42,12 +44,12 @@ pub struct Operator {
     pub function: u32,
 }
 
-/// A cast that calls a function that users made.
+/// A cast that calls a user-defined function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cast {
-    /// The type that it takes, as `format_type` prints it.
+    /// The source type, as `format_type` prints it.
     pub source: String,
-    /// The type that it gives, as `format_type` prints it.
+    /// The target type, as `format_type` prints it.
     pub target: String,
     /// The oid of the function that it calls.
     pub function: u32,
@@ -58,20 +60,21 @@ pub struct Cast {
 pub struct Domain {
     /// The domain, as `format_type` prints it.
     pub name: String,
-    /// The type below it.
+    /// The base type.
     pub base: String,
-    /// The oids of functions that users made and that its CHECKs and its default call.
+    /// The OIDs of the user-defined functions that its CHECK constraints and default call.
     pub functions: Vec<u32>,
-    /// The oids of types whose values are checked as its own are: itself, arrays of it, and rows that have a column of it.
+    /// The OIDs of the types to which its checks apply: the domain, arrays of it, and row types
+    /// with a column of it.
     #[serde(default)]
     pub types: Vec<u32>,
 }
 
-/// When code behind a relation runs.
+/// The event that runs a relation's implicit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookEvent {
-    /// A row comes in without a value for [`Hook::column`].
+    /// A row is inserted without a value for [`Hook::column`].
     Default,
     /// A row is written that has the generated column [`Hook::column`].
     Generated,
@@ -83,102 +86,107 @@ pub enum HookEvent {
     Policy,
     /// A trigger fires.
     Trigger,
-    /// A rule takes the place of a change. It has no function: what it does is not known.
+    /// A rule rewrites a write. The hook has no function, and its effect is unknown.
     Rule,
-    /// Row security holds for the owner too. It has no function.
+    /// Row security also applies to the owner. The hook has no function.
     Forced,
-    /// Something is defined, altered or dropped: event triggers. The hook is of no relation.
+    /// DDL fires an event trigger. The hook has no relation.
     Definition,
 }
 
-/// One function that runs behind one relation.
+/// A function that runs implicitly when a relation is used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hook {
     /// The relation's oid; 0 for event triggers.
     pub relation: u32,
-    /// When it runs.
+    /// The event that runs the function.
     pub event: HookEvent,
-    /// The column that it fills; 0 where it fills none.
+    /// The column whose value the function computes, or 0.
     pub column: i16,
     /// The function's oid; 0 where there is none.
     pub function: u32,
-    /// For triggers: the arguments that its function is given.
+    /// For a trigger, the arguments passed to its function.
     pub arguments: Vec<String>,
 }
 
-/// A column that an expression behind a relation looks at.
+/// A column that is read by a generated column or a row security policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dependence {
     /// The relation that has the expression.
     pub relation: u32,
     /// The generated column that the expression fills; 0 for a row security policy.
     pub column: i16,
-    /// The relation that is looked at.
+    /// The relation that the expression reads.
     pub source: u32,
-    /// Its column.
+    /// The column that the expression reads.
     pub source_column: i16,
 }
 
-/// What sort of answer a constraint gives about rows that are there.
+/// The kind of a constraint, which determines what its errors reveal about existing rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyKind {
-    /// Whether a value exists: PRIMARY KEY, checked at once. Other columns of the table depend on it.
+    /// A non-deferred PRIMARY KEY. It reveals whether a value exists. The table's other columns
+    /// depend on it.
     Primary,
-    /// Whether a value exists: UNIQUE, a unique index, a key that is checked later.
+    /// UNIQUE, a unique index or a deferred key. It reveals whether a value exists.
     Unique,
-    /// Whether a conflicting value exists: EXCLUDE.
+    /// EXCLUDE. It reveals whether a conflicting value exists.
     Exclusion,
-    /// Whether a value exists in another relation.
+    /// A foreign key. It reveals whether a value exists in another relation.
     Foreign,
-    /// Whether a condition over the row holds.
+    /// CHECK. It reveals whether a condition on the row holds.
     Check,
-    /// Whether a row of a new partition is in the default one.
+    /// A default partition. It reveals whether it holds a row that belongs in a new partition.
     DefaultPartition,
 }
 
-/// One such constraint.
+/// A constraint whose errors can reveal data in existing rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
     /// The relation's oid.
     pub relation: u32,
     /// The constraint's or the index's name.
     pub name: String,
-    /// Its sort.
+    /// The kind of constraint.
     pub kind: KeyKind,
-    /// The columns that it looks at, those of expressions included.
+    /// The columns that it reads, including those in expressions.
     pub columns: Vec<i16>,
-    /// For foreign keys: the other relation; otherwise 0.
+    /// For a foreign key, the referenced relation. Otherwise 0.
     pub referenced: u32,
-    /// For foreign keys: the columns there.
+    /// For a foreign key, the referenced columns.
     pub referenced_columns: Vec<i16>,
-    /// For foreign keys: whether a change there changes rows here (CASCADE, SET NULL, SET DEFAULT).
+    /// For a foreign key, true if it has a referential action (CASCADE, SET NULL or SET DEFAULT).
     pub acts: bool,
-    /// For those that act: how many rows here one row there has at most, as far as the server's statistics tell.
+    /// For a foreign key with an action, the maximum number of referencing rows per referenced row,
+    /// estimated from the server's statistics.
     #[serde(default)]
     pub along: u32,
 }
 
-/// Which versions of definitions the server has, by oid: other words for each time that one was made or replaced. They cover
-/// what is not listed otherwise: bodies of functions, conditions of triggers, rules, expressions of defaults and checks.
+/// Version strings of definitions, by OID. A version changes whenever the definition is created or
+/// replaced. Versions cover details that are not listed elsewhere: function bodies, trigger
+/// conditions, rules, and default and check expressions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// Of functions.
+    /// The versions of functions.
     pub functions: BTreeMap<u32, String>,
-    /// Of the code behind relations.
+    /// The versions of each relation's implicit code.
     pub relations: BTreeMap<u32, String>,
-    /// Of views, with the names in them: while it is the same, so is how the view is printed.
+    /// The versions of views, including the names that they use. A view's printed definition
+    /// changes only if its version does.
     #[serde(default)]
     pub views: BTreeMap<u32, String>,
-    /// The same of functions with a parsed body or with defaults.
+    /// Like `views`, for functions with a parsed body or with argument defaults.
     #[serde(default)]
     pub printed: BTreeMap<u32, String>,
 }
 
-/// All of it. Only what users made is listed: the server's own functions are known by name.
+/// All implicit code and constraints of a database. Only user-defined objects are listed. Built-in
+/// functions are recognized by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Behind {
-    /// Bodies of functions.
+    /// Function bodies.
     pub functions: Vec<FunctionBody>,
     /// Operators.
     pub operators: Vec<Operator>,
@@ -186,18 +194,18 @@ pub struct Behind {
     pub casts: Vec<Cast>,
     /// Domains.
     pub domains: Vec<Domain>,
-    /// Code behind relations.
+    /// Functions that run implicitly when a relation is used.
     pub hooks: Vec<Hook>,
-    /// Columns that generated columns and policies look at.
+    /// Columns that generated columns and row security policies read.
     pub dependences: Vec<Dependence>,
-    /// Constraints that answer about rows.
+    /// Constraints that can reveal data.
     pub keys: Vec<Key>,
     /// Versions of definitions.
     #[serde(default)]
     pub versions: Versions,
 }
 
-/// [`Behind`] by what it is looked up with.
+/// [`Behind`] with indexes for lookups.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Index {
     pub(crate) all: Behind,
@@ -246,43 +254,43 @@ impl Index {
     }
 }
 
-/// The questions that the analysis asks of a catalog about what is behind a statement.
+/// Lookups of implicit code, for SQL analysis.
 impl crate::Catalog {
-    /// Whether the snapshot knows what is behind statements at all.
+    /// Returns true if the snapshot includes implicit code.
     #[must_use]
     pub fn knows_behind(&self) -> bool {
         self.behind.known
     }
 
-    /// All that is known.
+    /// Returns all implicit code and constraints.
     #[must_use]
     pub fn behind(&self) -> &Behind {
         &self.behind.all
     }
 
-    /// The body of a function that users made.
+    /// Returns the body of a user-defined function.
     #[must_use]
     pub fn body(&self, function: u32) -> Option<&FunctionBody> {
         self.behind.all.functions.get(*self.behind.bodies.get(&function)?)
     }
 
-    /// The operators that users made under this name, in any schema.
+    /// Returns the user-defined operators with this name, in any schema.
     pub fn operators_named(&self, name: &str) -> impl Iterator<Item = &Operator> {
         let found = self.behind.operators.get(name).map_or(&[][..], Vec::as_slice);
         found.iter().filter_map(|at| self.behind.all.operators.get(*at))
     }
 
-    /// What runs behind a relation.
+    /// Returns the functions that run implicitly when a relation is used.
     pub fn hooks(&self, relation: u32) -> impl Iterator<Item = &Hook> {
         at(&self.behind.all.hooks, &self.behind.hooks, &relation)
     }
 
-    /// The columns that the generated columns and policies of a relation look at.
+    /// Returns the columns that a relation's generated columns and row security policies read.
     pub fn dependences(&self, relation: u32) -> impl Iterator<Item = &Dependence> {
         at(&self.behind.all.dependences, &self.behind.dependences, &relation)
     }
 
-    /// The constraints of a relation, and the foreign keys that point to it.
+    /// Returns a relation's constraints and the foreign keys that reference it.
     pub fn keys(&self, relation: u32) -> impl Iterator<Item = &Key> {
         at(&self.behind.all.keys, &self.behind.keys, &relation)
     }

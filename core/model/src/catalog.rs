@@ -1,4 +1,4 @@
-//! What a database contains, as its own catalog says: the ground on which names are resolved.
+//! A snapshot of a database's system catalog, against which names are resolved.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::behind::{Behind, Index};
 
-/// Object ids below this were made by initdb: they are the server's own.
+/// The first OID of user-defined objects. Lower OIDs belong to objects created by initdb.
 pub const FIRST_USER_OID: u32 = 16_384;
 
-/// What sort of relation a name stands for.
+/// The kind of a relation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RelationKind {
@@ -58,7 +58,7 @@ pub struct Relation {
     pub schema: String,
     /// The exact name.
     pub name: String,
-    /// What sort of relation it is.
+    /// The kind of relation.
     pub kind: RelationKind,
     /// The role that owns it.
     pub owner: String,
@@ -68,7 +68,8 @@ pub struct Relation {
     pub definition: Option<String>,
     /// The oids of its direct inheritance or partition parents.
     pub parents: Vec<u32>,
-    /// Whether it has user triggers or rules (other than a view's own), so that a write runs unseen code.
+    /// True if it has user triggers or rules (other than a view's own), so that a write runs
+    /// implicit code.
     pub has_triggers: bool,
     /// Whether row security is on; for a view, whether it is a `security_barrier`.
     pub row_security: bool,
@@ -77,7 +78,7 @@ pub struct Relation {
 }
 
 impl Relation {
-    /// The column called exactly `name`.
+    /// Returns the column named exactly `name`.
     #[must_use]
     pub fn column(&self, name: &str) -> Option<&Column> {
         self.columns.iter().find(|c| c.name == name)
@@ -87,26 +88,26 @@ impl Relation {
         self.columns.iter().map(|c| c.name.clone()).collect()
     }
 
-    /// Whether the server itself made this relation.
+    /// Returns true if the relation is in `pg_catalog` or `information_schema`.
     #[must_use]
     pub fn is_system(&self) -> bool {
         self.schema == "pg_catalog" || self.schema == "information_schema"
     }
 }
 
-/// How much a function may do, as its author declared.
+/// The declared volatility of a function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Volatility {
-    /// The same result for ever.
+    /// Always returns the same result for the same arguments.
     Immutable,
-    /// The same result within a statement.
+    /// Returns the same result within a statement.
     Stable,
-    /// Anything, side effects included.
+    /// May return any result and have side effects.
     Volatile,
 }
 
-/// One function, procedure, aggregate or window function. Overloads are entries of their own.
+/// A function, procedure, aggregate or window function. Each overload is a separate entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
     /// `pg_proc.oid`.
@@ -117,7 +118,7 @@ pub struct Function {
     pub name: String,
     /// The language's name: `internal`, `c`, `sql`, `plpgsql`, ….
     pub language: String,
-    /// As declared.
+    /// The declared volatility.
     pub volatility: Volatility,
     /// Whether it runs with its owner's rights.
     pub security_definer: bool,
@@ -168,7 +169,7 @@ impl Catalog {
         catalog
     }
 
-    /// The same catalog with what runs behind statements.
+    /// Returns the catalog with its implicit code added.
     #[must_use]
     pub fn with_behind(self, behind: Behind) -> Self {
         Self { behind: Index::new(behind), ..self }
@@ -199,18 +200,19 @@ impl Catalog {
         self.relations.get(*self.relation_by_oid.get(&oid)?)
     }
 
-    /// The names of the columns of a relation, as the snapshot has it.
+    /// Returns a relation's column names, from the snapshot's cache if possible.
     #[must_use]
     pub fn column_names(&self, relation: &Relation) -> Arc<[String]> {
         let own = self.relation_by_oid.get(&relation.oid).filter(|index| {
-            // One that a text has changed is another.
+            // A copy that an earlier statement altered has the same OID, but may have other
+            // columns.
             self.relations.get(**index).is_some_and(|known| std::ptr::eq(known, relation))
         });
         let names = own.and_then(|index| self.column_names.get(*index));
         names.map_or_else(|| relation.column_names(), Arc::clone)
     }
 
-    /// The first relation called `name` in the order of `search_path`: what an unqualified name means.
+    /// Resolves an unqualified name to the first matching relation in `search_path`.
     #[must_use]
     pub fn resolve(&self, search_path: &[String], name: &str) -> Option<&Relation> {
         search_path.iter().find_map(|schema| self.relation(schema, name))

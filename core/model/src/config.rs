@@ -1,4 +1,5 @@
-//! What an edge needs to decide and forward, as one consistent set under one epoch (E5).
+//! The configuration that an edge needs to decide and forward statements, as one consistent set per
+//! epoch (E5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::secret::Secret;
 use crate::server::SessionAttrs;
 use crate::time::DurationMs;
 
-/// Where a credential is; never the credential itself.
+/// The location of a credential. It never contains the credential itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "from", content = "name")]
 pub enum CredentialRef {
@@ -27,11 +28,11 @@ pub enum CredentialRef {
     Variable(String),
     /// A field of a secret in the edge's Vault.
     Vault(VaultRef),
-    /// The database asks for no password.
+    /// The database does not require a password.
     None,
 }
 
-/// How the edge connects to the database.
+/// The TLS mode of the edge's connections to a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UpstreamTls {
@@ -43,68 +44,71 @@ pub enum UpstreamTls {
     VerifyFull,
 }
 
-/// Connections to a database that sessions share, at most, where nothing else is said.
+/// The default size of a database's connection pool.
 pub const SHARED_CONNECTIONS: u16 = 20;
-/// Connections to a database that sessions may share, at most.
+/// The maximum size of a database's connection pool.
 pub const SHARED_CONNECTIONS_MAX: u16 = 10_000;
 
-/// Why a database that is reached through a connection pooler cannot be served.
-pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBouncer, which does not pass startup parameters on";
+/// The reason why a database behind a connection pooler cannot be served.
+pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBouncer, which does not forward startup parameters";
 
-/// How long a session keeps its connection to the database.
+/// The pooling mode: how long a session keeps its database connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "mode")]
 pub enum Pooling {
-    /// From its beginning to its end.
+    /// For the whole session.
     #[default]
     Session,
-    /// For a transaction: an edge's sessions of one principal share connections, and what is left in one by a session
-    /// keeps it with that session.
+    /// For one transaction. The sessions of one principal on an edge share connections. A session
+    /// that leaves state on a connection is pinned to it.
     Transaction {
-        /// How many connections an edge may have for its sessions, from 1 to [`SHARED_CONNECTIONS_MAX`].
+        /// The maximum number of connections per edge, from 1 to [`SHARED_CONNECTIONS_MAX`].
         connections_max: u16,
     },
 }
 
-/// One named target.
+/// A database that clients reach through the edges of one environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Database {
     /// The name that clients use.
     pub name: DatabaseName,
-    /// Where it lives.
+    /// The environment that it belongs to.
     pub environment: EnvironmentName,
-    /// Who answers for it: a group or a person, in words.
+    /// The responsible group or person, as free text.
     pub owner: String,
-    /// Free labels, such as `tier` = `1`.
+    /// Free-form labels, such as `tier` = `1`.
     pub tags: BTreeMap<String, String>,
-    /// Host names or addresses, with commas between, each with a port of its own or not: see [`Database::servers`].
+    /// Comma-separated host names or addresses, each with an optional port. See
+    /// [`Database::servers`].
     pub host: String,
-    /// TCP port of those without one.
+    /// The TCP port for hosts that do not specify one.
     pub port: u16,
     /// The database's name at the server.
     pub dbname: String,
     /// The role that the edge logs in with.
     pub username: String,
-    /// Where the password is.
+    /// The location of the password.
     pub credential: CredentialRef,
-    /// How to connect.
+    /// The TLS mode.
     pub tls: UpstreamTls,
-    /// How long sessions keep their connections.
+    /// The pooling mode.
     #[serde(default)]
     pub pooling: Pooling,
-    /// Which of its servers sessions may have.
+    /// The kind of server that sessions may use.
     #[serde(default)]
     pub session_attrs: SessionAttrs,
-    /// What `application_name` tells the database of the session.
+    /// The session details to include in `application_name`.
     #[serde(default)]
     pub label: Label,
-    /// What the edge shows the database in the TLS handshake, where that asks for a certificate.
+    /// The certificate that the edge presents if the database requests one in the TLS handshake.
     #[serde(default)]
     pub client_certificate: Option<ClientCertificate>,
-    /// Which of its roles principals act as; none: the one that the edge logs in with, all of them.
+    /// Rules that map principals to database roles. If empty, all principals use the edge's login
+    /// role.
     #[serde(default)]
     pub roles: Vec<RoleRule>,
-    /// The login of read-only sessions that may see no sensitive column. `None`: they log in like all others.
+    /// The login for read-only sessions that may see no sensitive column. If `None`, they use the
+    /// main login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restricted: Option<RestrictedLogin>,
 }
@@ -114,7 +118,7 @@ pub struct Database {
 pub struct RestrictedLogin {
     /// The role's name.
     pub username: String,
-    /// Where its password is.
+    /// The location of its password.
     pub credential: CredentialRef,
 }
 
@@ -127,42 +131,45 @@ impl Database {
     }
 }
 
-/// Who said what a column holds.
+/// The origin of a classification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClassificationSource {
-    /// Found by names, types and sampled values.
+    /// Detected from names, types and sampled values.
     Detected,
-    /// Said by a person; wins over detection.
+    /// Set manually. It takes precedence over detection.
     Override,
 }
 
-/// What one column holds.
+/// The classification of one column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnClassification {
-    /// Which column.
+    /// The classified column.
     pub column: ColumnRef,
-    /// What it holds; `None`: looked at, and found harmless.
+    /// The column's tag, or `None` if it was examined and found harmless.
     pub tag: Option<Tag>,
-    /// 0 to 100.
+    /// The confidence, from 0 to 100.
     pub confidence_percent: u8,
-    /// Why, for people.
+    /// A human-readable explanation.
     pub reason: String,
-    /// Who said so.
+    /// The origin of the classification.
     pub source: ClassificationSource,
 }
 
-/// A column that was found harmless with less confidence than this is screened: its next values may be others.
+/// The confidence, in percent, below which a harmless column is screened, because later values may
+/// differ from the sample.
 pub const SURE_PERCENT: u8 = 70;
 
 impl ColumnClassification {
-    /// Whether this says for good what the column holds; otherwise its values are looked through as they pass.
+    /// Returns true if the classification is conclusive. Otherwise the column's values are screened
+    /// in results.
     #[must_use]
     pub fn is_sure(&self) -> bool {
         self.tag.is_some() || self.confidence_percent >= SURE_PERCENT
     }
 
-    /// Whether an edge does the same with both: how it is worded, and how sure it is beyond that, changes nothing.
+    /// Returns true if an edge treats both classifications alike. The reason and the exact
+    /// confidence are ignored.
     #[must_use]
     pub fn means_the_same(&self, other: &Self) -> bool {
         self.column == other.column
@@ -181,15 +188,16 @@ pub struct PolicyFile {
     pub text: String,
 }
 
-/// What an edge does when it has not heard from the control plane for longer than the bound.
+/// The behavior of an edge that has had no contact with the control plane for longer than the
+/// staleness limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WhenStale {
     /// Refuse every statement with 58000.
     Refuse,
-    /// Let reads pass, refuse what changes anything.
+    /// Allow reads and reject writes.
     ReadOnly,
-    /// Go on with the last known good configuration.
+    /// Continue with the last known good configuration.
     GoOn,
 }
 
@@ -198,11 +206,11 @@ pub enum WhenStale {
 pub struct Environment {
     /// The environment's name.
     pub name: EnvironmentName,
-    /// How old the configuration may get before `when_stale` holds.
+    /// The maximum age of the configuration before `when_stale` applies.
     pub staleness_max: DurationMs,
-    /// What happens then.
+    /// The behavior when the configuration is stale.
     pub when_stale: WhenStale,
-    /// How clients may prove who they are, besides tokens and passwords.
+    /// The authentication methods enabled in addition to tokens and passwords.
     #[serde(default)]
     pub logins: Logins,
 }
@@ -216,7 +224,7 @@ pub struct TokenKey {
     pub ed25519_public: Vec<u8>,
 }
 
-/// Everything that one environment's edges decide with.
+/// The complete configuration of one environment's edges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EdgeConfig {
     /// The epoch of this set.
@@ -227,65 +235,71 @@ pub struct EdgeConfig {
     pub principals: BTreeMap<PrincipalId, Principal>,
     /// All groups, the empty ones too.
     pub groups: BTreeSet<GroupName>,
-    /// For lakes, which know no more of databases: the groups that own any, with these.
+    /// The databases owned by each group. This is for lakes, which receive no other database
+    /// details.
     pub owners: BTreeMap<GroupName, BTreeSet<DatabaseName>>,
     /// The databases of the environment.
     pub databases: BTreeMap<DatabaseName, Database>,
-    /// What is known of each database's columns.
+    /// The column classifications of each database.
     pub classifications: BTreeMap<DatabaseName, Vec<ColumnClassification>>,
     /// The policy set; empty means: the default pack alone.
     pub policies: Vec<PolicyFile>,
     /// Keys that verify tokens.
     pub token_keys: Vec<TokenKey>,
-    /// The ids of tokens that ended before their time.
+    /// The IDs of revoked tokens.
     pub revoked_tokens: BTreeSet<String>,
-    /// What the passwords of services are checked against.
+    /// The password verifiers of services.
     pub passwords: BTreeMap<PrincipalId, Passwords>,
-    /// What salts are made up from for those who have no password: the same on every edge, or two edges would tell who
-    /// has one. `None` where nobody has.
+    /// The key from which mock salts are derived for principals without a password. It is the same
+    /// on every edge, because differing salts would reveal who has a password. `None` if no
+    /// principal has one.
     pub mock_salts: Option<Secret<[u8; KEY_BYTES]>>,
-    /// For lakes, whose records are taken: the enrolled nodes. For edges, who takes theirs: the enrolled lakes.
+    /// The enrolled peers. For a lake, these are the nodes whose records it accepts. For an edge,
+    /// they are the lakes that it ships records to.
     pub nodes: BTreeMap<EdgeId, EnrolledNode>,
-    /// Nodes that are out, each with the key that had the name: whoever is told of them says so where a control plane was restored.
+    /// Removed nodes, each with the key that its name was bound to. Receivers report them to a
+    /// control plane that was restored from a backup.
     pub departed: BTreeSet<(EdgeId, [u8; 32])>,
-    /// Whether edges are told of lakes. Earlier control planes do not: then any lake with a certificate is taken for one.
+    /// True if the control plane lists lakes in `nodes`. Older versions do not, and then an edge
+    /// accepts any lake with a valid certificate.
     pub names_lakes: bool,
 }
 
-/// What others know of an enrolled node.
+/// The public details of an enrolled node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EnrolledNode {
-    /// The SHA-256 of the public key that its name is bound to. `None`: any key, since it enrolled before names had keys.
+    /// The SHA-256 of the public key that the node's name is bound to. `None` accepts any key, for
+    /// nodes that enrolled before names were bound to keys.
     pub key: Option<[u8; 32]>,
-    /// The environment that it serves. `None`: none, or it is not known.
+    /// The environment that the node serves, or `None` if it has none or it is unknown.
     pub environment: Option<EnvironmentName>,
 }
 
-/// Why a principal cannot act.
+/// The reason why a principal cannot act.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ActorError {
-    /// Nobody by that id.
+    /// No principal has this ID.
     #[error("{0} is not known; an administrator can add it with `writ identities add {0}`")]
     Unknown(PrincipalId),
-    /// The principal, or someone it acts for, is disabled.
+    /// The principal, or one in its delegation chain, is disabled.
     #[error("{0} is disabled")]
     Disabled(PrincipalId),
-    /// An agent without anyone to act for.
+    /// The agent has no principal to act on behalf of.
     #[error(
-        "{0} is an agent and acts for nobody; give it a principal with `writ identities add {0} --on-behalf-of …`"
+        "{0} is an agent with no principal to act for; assign one with `writ identities add {0} --on-behalf-of …`"
     )]
     NobodyBehind(PrincipalId),
     /// The chain is a loop or deeper than [`DELEGATION_DEPTH_MAX`].
-    #[error("the chain of delegation from {0} is longer than {DELEGATION_DEPTH_MAX} or a loop")]
+    #[error("the delegation chain of {0} is longer than {DELEGATION_DEPTH_MAX} or contains a loop")]
     ChainTooLong(PrincipalId),
 }
 
-/// Where principals are looked up.
+/// A source of principals and token revocations.
 pub trait Principals {
-    /// The one with this id.
+    /// Returns the principal with this ID.
     fn principal(&self, id: &PrincipalId) -> Option<&Principal>;
 
-    /// Whether the token with this id ended before its time.
+    /// Returns true if the token with this ID was revoked.
     fn is_revoked(&self, _token: &str) -> bool {
         false
     }
@@ -308,7 +322,7 @@ impl Principals for EdgeConfig {
 }
 
 impl EdgeConfig {
-    /// Resolves `id` and the chain of those it acts for.
+    /// Resolves `id` and its delegation chain.
     pub fn actor(&self, id: &PrincipalId) -> Result<Actor, ActorError> {
         resolve_actor(&self.principals, id)
     }

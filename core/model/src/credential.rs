@@ -1,4 +1,4 @@
-//! Where credentials for databases are; never the credentials themselves.
+//! References to database credentials. They never contain the credentials themselves.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The longest reference, in bytes.
 pub const VAULT_REF_BYTES_MAX: usize = 512;
-/// What a reference may begin with, where it is written among others.
+/// An optional prefix that distinguishes a Vault reference from other credential references.
 const SCHEME: &str = "vault:";
 
 /// A field of a secret in a Vault (KV version 2), written `secret/data/PATH#FIELD`.
@@ -19,7 +19,7 @@ pub struct VaultRef {
 }
 
 impl VaultRef {
-    /// The path behind `/v1/`, such as `secret/data/shop`.
+    /// Returns the API path after `/v1/`, such as `secret/data/shop`.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
@@ -47,11 +47,11 @@ impl FromStr for VaultRef {
         if text.len() > VAULT_REF_BYTES_MAX {
             return Err(format!("a reference has at most {VAULT_REF_BYTES_MAX} bytes"));
         }
-        // What goes into the request's first line: nothing that would have to be escaped there.
+        // The path goes into the HTTP request line, so it must not need escaping.
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
         let part = |part: &str| !matches!(part, "" | "." | "..");
         if !path.chars().all(plain) || !path.split('/').all(part) {
-            return Err(wrong("has a path of other characters than letters, digits and -_./"));
+            return Err(wrong("has an invalid path (only letters, digits and -_./ are allowed)"));
         }
         if path.split('/').nth(1) != Some("data") || path.split('/').nth(2).is_none() {
             return Err(wrong("is not the path of a KV version 2 secret"));
@@ -76,10 +76,11 @@ impl From<VaultRef> for String {
     }
 }
 
-/// The certificate that the edge shows a database, and its key: PEM files on the edge's machine, read for each connection.
+/// The client certificate and key that the edge presents to a database. Both are PEM files on the
+/// edge's machine, read for each connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientCertificate {
-    /// The certificate, and those between it and the issuer.
+    /// The certificate, followed by any intermediate certificates.
     pub certificate_file: String,
     /// Its private key.
     pub key_file: String,

@@ -1,4 +1,4 @@
-//! What policy says of one statement.
+//! The result of evaluating policy on one statement.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,37 +6,37 @@ use crate::ids::{Epoch, GroupName, RuleId};
 use crate::limits::Limits;
 use crate::time::DurationMs;
 
-/// Who may let a held statement go on, and for how long it waits.
+/// The conditions for approving a held statement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldTerms {
     /// Members of any of these groups may vote.
     pub approvers: Vec<GroupName>,
-    /// How many distinct approvals it takes; at least 1.
+    /// The number of distinct approvals required. At least 1.
     pub quorum: u32,
     /// How long the request waits before it expires.
     pub expires: DurationMs,
-    /// Why it is held, for the requester and the approver.
+    /// The reason for the hold, shown to the requester and the approvers.
     pub reason: String,
 }
 
-/// Why a statement is refused, and what to do next.
+/// The explanation of a denial.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Denial {
-    /// Why, in a sentence.
+    /// The reason, in one sentence.
     pub reason: String,
     /// The next step for the person or agent that was refused.
     pub next_step: String,
 }
 
-/// The verdict itself.
+/// The outcome of a decision: allow, hold or deny.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It may go on (masked where the principal's masks say so).
+    /// The statement is forwarded, with the principal's masks applied.
     Allow,
-    /// It waits for an approval.
+    /// The statement waits for an approval.
     Hold(HoldTerms),
-    /// It is refused.
+    /// The statement is rejected.
     Deny(Denial),
 }
 
@@ -61,9 +61,9 @@ pub struct Decision {
     pub rules: Vec<RuleId>,
     /// The epoch of the policies, identities, masks and classifications used.
     pub epoch: Epoch,
-    /// Whether the intent record must be durable before the bytes go on (E6).
+    /// True if the intent record must be durable before the statement is forwarded (E6).
     pub strict: bool,
-    /// What it may still not exceed while it runs.
+    /// The limits to enforce while the statement runs.
     #[serde(default)]
     pub limits: Limits,
 }

@@ -1,4 +1,5 @@
-//! What SQL analysis says a statement does. Where it cannot know, it says so: `opaque` (E2).
+//! The results of SQL analysis. Anything that the analysis cannot determine is reported as `opaque`
+//! (E2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +109,8 @@ impl StatementKind {
         }
     }
 
-    /// Whether a statement of this kind changes data or definitions: audited strictly by default (E6).
+    /// Returns true if this kind of statement changes data or definitions. Such statements are
+    /// audited strictly by default (E6).
     #[must_use]
     pub fn changes(self) -> bool {
         !matches!(
@@ -128,15 +130,15 @@ impl StatementKind {
     }
 }
 
-/// Why part of a statement cannot be known.
+/// The reason why part of a statement cannot be analyzed or shown to be safe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "why", content = "detail")]
 pub enum OpaqueReason {
-    /// The text does not parse by the server's grammar.
+    /// The SQL does not parse under the server's grammar.
     Syntax(String),
-    /// A limit was passed before parsing; names the limit.
+    /// A limit was exceeded before parsing. The detail names the limit.
     Limit(String),
-    /// A parse-tree node that the walk does not know.
+    /// A parse tree node that the analyzer does not support.
     UnknownNode(String),
     /// A relation that the catalog snapshot does not have.
     UnknownRelation(String),
@@ -144,18 +146,18 @@ pub enum OpaqueReason {
     UnknownColumn(String),
     /// A function that is not known to be harmless.
     UntrustedFunction(String),
-    /// Text that is run as a statement elsewhere (EXECUTE, DO, dblink, query_to_xml, …).
+    /// SQL that is executed dynamically (EXECUTE, DO, dblink, query_to_xml, …).
     DynamicSql(String),
-    /// A masked relation is used in a way that cannot be rewritten soundly.
+    /// A masked relation is used in a way that cannot be rewritten safely.
     Rewrite(String),
-    /// Session state that is not known here.
+    /// Session state that the edge does not know.
     Session(String),
-    /// A write under a constraint that answers about masked values: its name.
+    /// A write under a constraint that could reveal masked values. The detail names the constraint.
     Oracle(String),
-    /// A definition that would tell how masked values of a relation compare: the relation's name.
+    /// DDL that would reveal how masked values compare. The detail names the relation.
     Comparison(String),
-    /// A definition after which statements that were let through may read what is masked, or do what nobody has judged: what
-    /// they would meet.
+    /// DDL that could make already allowed statements read masked data or run unchecked code. The
+    /// detail names the object that they would use.
     Replacement(String),
 }
 
@@ -168,7 +170,7 @@ macro_rules! names_of_reasons {
                 match self { $( Self::$variant(_) => $name ),* }
             }
 
-            /// The reason of this name; `None`: this version knows none.
+            /// Returns the reason with this name, or `None` if this version does not know the name.
             #[must_use]
             pub fn named(name: &str, detail: &str) -> Option<Self> {
                 match name {
@@ -177,7 +179,7 @@ macro_rules! names_of_reasons {
                 }
             }
 
-            /// What exactly is not known: a name or a short text.
+            /// Returns the detail: an object name or a short description.
             #[must_use]
             pub fn detail(&self) -> &str {
                 match self { $( Self::$variant(detail) )|* => detail }
@@ -211,19 +213,20 @@ pub struct RelationUse {
     pub name: String,
     /// The columns used, by exact name; a whole-row use lists all.
     pub columns: BTreeSet<String>,
-    /// Whether only views that the statement reads use it.
+    /// True if the statement uses the relation only through views.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub through_view: bool,
 }
 
-/// What a definition puts in the place of what statements were decided on, or behind it.
+/// An object that DDL replaces or adds, and that already decided statements may then use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Replacement {
-    /// What they may meet, such as `function public.f`.
+    /// The object, such as `function public.f`.
     pub name: String,
-    /// What they read by it; `None`: it is not known to do nothing else.
+    /// The relations that statements would read through it. `None` if it may do more than read.
     pub reads: Option<BTreeSet<RelationUse>>,
-    /// For a relation that goes: its oid. What was masked there too is no news.
+    /// The OID of the relation that it replaces, if any. Columns that were masked there too are not
+    /// newly exposed.
     pub covered_by: Option<u32>,
 }
 
@@ -231,13 +234,14 @@ pub struct Replacement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SessionEffect {
-    /// search_path, role, temp objects or a parser-relevant setting may change: the edge must ask the server again.
+    /// The search path, role, temporary objects or a parser setting may change. The edge must query
+    /// the server again.
     Names,
-    /// Definitions may change: the catalog snapshot must be taken again.
+    /// Definitions may change. The catalog snapshot must be reloaded.
     Definitions,
     /// A transaction may end, which can undo earlier settings.
     TransactionEnd,
-    /// A ROLLBACK: what was done before may not stay. ROLLBACK TO counts, too.
+    /// A ROLLBACK or ROLLBACK TO may undo earlier work.
     Undo,
     /// The session or transaction may become read-write, where it was read-only.
     ReadWrite,
@@ -245,7 +249,7 @@ pub enum SessionEffect {
     RowLocks,
 }
 
-/// What a statement does with one SQL cursor.
+/// An operation on one SQL cursor.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CursorUse {
@@ -262,82 +266,84 @@ pub enum CursorUse {
     Close(Option<String>),
 }
 
-/// What a text does with rows that are there.
+/// The ways in which a query uses existing rows.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct RowsUse {
-    /// Whether an INSERT has ON CONFLICT: it meets them.
+    /// True if an INSERT has ON CONFLICT, and so may touch existing rows.
     pub upserts: bool,
-    /// What becomes of those that it reads.
+    /// Whether the values that it reads are retained.
     pub copies: Copies,
 }
 
-/// Whether values of rows that a text reads are kept: in other rows, in a cursor, or where others look.
+/// Describes whether a query retains the values that it reads: in other rows, in a cursor, or where
+/// other sessions can see them.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Copies {
-    /// They are shown at most.
+    /// The values are at most returned to the client.
     #[default]
     No,
-    /// They are, and can be undone up to the end of the transaction.
+    /// The values are retained. This can be undone until the transaction ends.
     Kept,
-    /// They are, behind something that ends a transaction in the same text.
+    /// The values are retained after a statement in the same query that ends a transaction.
     KeptBehindEnd,
 }
 
-/// How many of the rows that are there a change concerns. What was not shown of it is not so.
+/// The extent of the existing rows that a write can affect. The analysis assumes the widest extent
+/// unless it can prove a narrower one.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Extent {
-    /// Nothing is known to keep it from all of them.
+    /// The write may affect every row.
     #[default]
     Everything,
-    /// It has a condition that can leave rows out; how many only the data knows.
+    /// The write has a condition that can exclude rows. The count depends on the data.
     Filtered,
-    /// Few, because a key names them, or none.
+    /// The write affects no existing rows, or a few that are identified by a key.
     Bounded,
 }
 
-/// What a text defines, alters or drops.
+/// The objects that a query creates, alters or drops.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Defined {
-    /// The schemas of the objects; `None` inside: one that is not known.
+    /// The schemas of the objects. A `None` entry stands for an unknown schema.
     pub schemas: BTreeSet<Option<String>>,
-    /// What sort of objects those are, such as `table`.
+    /// The kinds of the objects, such as `table`.
     pub kinds: BTreeSet<String>,
-    /// What it puts in the place of what statements of others were decided on.
+    /// Replacements of objects on which other sessions' statements were decided.
     pub replaces: BTreeSet<Replacement>,
-    /// Relations that get another name, or go to another schema.
+    /// Relations that are renamed or moved to another schema.
     pub moves: BTreeSet<Moved>,
 }
 
-/// A relation of the catalog under the names that it gets.
+/// The new names of a renamed relation and its columns.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Moved {
     /// `pg_class.oid`.
     pub oid: u32,
-    /// The schema's name.
+    /// The new schema name.
     pub schema: String,
-    /// The relation's.
+    /// The new relation name.
     pub name: String,
-    /// New names of columns, by the old ones.
+    /// The new column names, keyed by the old ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, String>,
 }
 
-/// What one client message's SQL text does: the union over its statements.
+/// The effects of the SQL in one client message, combined over all its statements.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StatementFacts {
     /// The kinds of all statements and of those nested in them (EXPLAIN, PREPARE, data-modifying CTEs).
     pub kinds: BTreeSet<StatementKind>,
-    /// How many statements the text has.
+    /// The number of statements.
     pub statements: u32,
-    /// Relations read, with columns; views are listed themselves and with the relations below them.
+    /// The relations and columns read. A view is listed together with its underlying relations.
     pub reads: BTreeSet<RelationUse>,
     /// Relations written, with the columns assigned.
     pub writes: BTreeSet<RelationUse>,
@@ -345,58 +351,60 @@ pub struct StatementFacts {
     pub defines: BTreeSet<String>,
     /// Functions called, `schema.name`.
     pub functions: BTreeSet<String>,
-    /// How many rows that are there the changes concern, as far as the text shows it: the least that is shown of one.
+    /// The widest extent of any write, as far as the SQL shows it.
     pub extent: Extent,
-    /// How many rows foreign keys change along with each that is changed, at most, as far as the server's statistics tell.
+    /// The maximum number of rows that foreign key actions change for each changed row, estimated
+    /// from the server's statistics.
     #[serde(default)]
     pub along: u32,
-    /// What is not known (E2). Empty: everything is known.
+    /// The reasons why the query is opaque (E2). Empty if it was fully analyzed.
     pub opaque: BTreeSet<OpaqueReason>,
-    /// What the statement may change in the session.
+    /// The session state that the query may change.
     pub session: BTreeSet<SessionEffect>,
     /// The highest `$n` parameter used.
     pub parameters: u32,
-    /// SQL-level prepared statements that this text executes (EXECUTE name).
+    /// The prepared statements that the query executes (EXECUTE name).
     pub executes: BTreeSet<String>,
-    /// SQL-level prepared statements that this text makes (PREPARE name).
+    /// The prepared statements that the query creates (PREPARE name).
     pub prepares: BTreeSet<String>,
-    /// Prepared statements that this text drops (DEALLOCATE name); `None` inside: all of them.
+    /// The prepared statements that the query drops (DEALLOCATE name). A `None` entry means all of
+    /// them.
     #[serde(default)]
     pub deallocates: BTreeSet<Option<String>>,
-    /// Settings that the text changes, lower case.
+    /// The settings that the query changes, in lowercase.
     #[serde(default)]
     pub settings: BTreeSet<String>,
-    /// What is done with SQL cursors.
+    /// The operations on SQL cursors.
     pub cursors: BTreeSet<CursorUse>,
-    /// Relations of which it will show how values of these columns compare, because rows come in their order (CLUSTER, an
-    /// index over several columns) or a trigger of the server's own looks at them. Oid 0: any relation.
+    /// Columns for which the query reveals how values compare, because rows are ordered by them
+    /// (CLUSTER, a multicolumn index) or a built-in trigger reads them. OID 0 means any relation.
     #[serde(default)]
     pub compares: BTreeSet<RelationUse>,
-    /// What it does with rows that are there.
+    /// The ways in which the query uses existing rows.
     #[serde(default)]
     pub rows: RowsUse,
     /// Whether rows may be changed that no command tag counts (data-modifying WITH, EXPLAIN ANALYZE, TRUNCATE).
     pub uncounted_changes: bool,
-    /// More of what is defined.
+    /// Details of the objects created, altered or dropped.
     #[serde(default)]
     pub defined: Defined,
 }
 
 impl StatementFacts {
-    /// Whether every change was shown to concern few of the rows that are there.
+    /// Returns true if every write provably affects few existing rows.
     #[must_use]
     pub fn is_bounded(&self) -> bool {
         self.extent == Extent::Bounded
     }
 
-    /// Whether every change was shown to have a condition that can leave rows out.
+    /// Returns true if every write provably has a condition that can exclude rows.
     #[must_use]
     pub fn has_predicate(&self) -> bool {
         self.extent >= Extent::Filtered
     }
 
-    /// Whether the server says how many rows the text changes before any of that is final: then a change of too many can
-    /// be undone.
+    /// Returns true if the server reports the number of changed rows before the change is
+    /// committed, so that an oversized change can be rolled back.
     #[must_use]
     pub fn is_countable(&self) -> bool {
         let ends_transactions =
@@ -404,15 +412,16 @@ impl StatementFacts {
         !self.uncounted_changes && !ends_transactions
     }
 
-    /// Whether it runs functions that users made, by their names or behind operators, casts and relations: the server looks
-    /// them up, and the names in them, while it runs.
+    /// Returns true if the query may run user-defined functions, directly or through operators,
+    /// casts or relations. The server resolves those functions, and the names in them, at run time.
     #[must_use]
     pub fn runs_users_code(&self) -> bool {
         let of_server = |name: &String| name.starts_with("pg_catalog.");
         !self.functions.iter().all(of_server) || !self.opaque.is_empty()
     }
 
-    /// Whether it only reads and calls nothing: then the session is afterwards as it was.
+    /// Returns true if the query only reads and calls no function, and so leaves the session
+    /// unchanged.
     #[must_use]
     pub fn leaves_nothing(&self) -> bool {
         self.session.is_empty()
@@ -427,7 +436,8 @@ impl StatementFacts {
             && self.kinds.first() == Some(&StatementKind::Select)
     }
 
-    /// Whether it may change what statements of others were decided on. A new table or index does not.
+    /// Returns true if the query may change objects on which other sessions' statements were
+    /// decided. Creating a table or an index does not.
     #[must_use]
     pub fn redefines(&self) -> bool {
         let is_new =
@@ -443,13 +453,14 @@ impl StatementFacts {
                 && self.opaque.is_empty())
     }
 
-    /// Whether the text makes or drops prepared statements by name.
+    /// Returns true if the query creates or drops named prepared statements.
     #[must_use]
     pub fn names_statements(&self) -> bool {
         !self.prepares.is_empty() || !self.deallocates.is_empty()
     }
 
-    /// Whether any part changes data or definitions, or is not known: strict audit by default (E6).
+    /// Returns true if any part changes data or definitions, or is opaque. Such queries are audited
+    /// strictly by default (E6).
     #[must_use]
     pub fn is_strict(&self) -> bool {
         !self.opaque.is_empty() || self.kinds.iter().any(|k| k.changes())

@@ -1,4 +1,4 @@
-//! Identifiers as types, so that one cannot stand in for another.
+//! Typed identifiers, so that one kind cannot be used in place of another.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The longest identifier accepted anywhere, in bytes.
 pub const IDENTIFIER_BYTES_MAX: usize = 256;
 
-/// Why a text is not an identifier.
+/// The reason why a string is not a valid identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
     /// The text is empty.
@@ -21,7 +21,7 @@ pub enum IdError {
     #[error("`{0}` is not allowed in an identifier; use letters, digits, and . _ - @ : /")]
     Character(char),
     /// A principal id without its kind.
-    #[error("`{0}` does not say what it is; write user:NAME, service:NAME or agent:NAME")]
+    #[error("`{0}` has no valid principal kind; write user:NAME, service:NAME or agent:NAME")]
     NoKind(String),
 }
 
@@ -92,7 +92,7 @@ text_id!(
     GroupName
 );
 text_id!(
-    /// Where databases live: `prod`, `staging`, ….
+    /// The name of an environment, such as `prod` or `staging`.
     EnvironmentName
 );
 text_id!(
@@ -116,15 +116,16 @@ text_id!(
     SessionId
 );
 text_id!(
-    /// One decided statement, unique fleet-wide: ties an outcome to its intent.
+    /// The fleet-wide unique ID of a decided statement. It links an outcome record to its intent
+    /// record.
     StatementId
 );
 text_id!(
-    /// What a column holds, in dotted form: `pii.email`, `secret.key`, `unclassified`.
+    /// The category of data in a column, in dotted form: `pii.email`, `secret.key`, `unclassified`.
     Tag
 );
 
-/// The tags that detection gives.
+/// The tags that automatic classification can assign.
 pub const DETECTED_TAGS: [&str; 24] = [
     "pii.email",
     "pii.phone",
@@ -152,7 +153,7 @@ pub const DETECTED_TAGS: [&str; 24] = [
     "health.record",
 ];
 
-/// What sort of principal acts.
+/// The kind of a principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PrincipalKind {
@@ -176,7 +177,7 @@ impl PrincipalKind {
     }
 }
 
-/// Who acts, written `user:NAME`, `service:NAME` or `agent:NAME`.
+/// The ID of a principal, written `user:NAME`, `service:NAME` or `agent:NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PrincipalId {
@@ -185,13 +186,13 @@ pub struct PrincipalId {
 }
 
 impl PrincipalId {
-    /// Builds an id from its parts. Errors where `name` is not an identifier.
+    /// Builds an ID from its parts. Fails if `name` is not a valid identifier.
     pub fn new(kind: PrincipalKind, name: &str) -> Result<Self, IdError> {
         check(name)?;
         Ok(Self { kind, name: name.to_owned() })
     }
 
-    /// What sort of principal this is.
+    /// Returns the kind of principal.
     #[must_use]
     pub fn kind(&self) -> PrincipalKind {
         self.kind

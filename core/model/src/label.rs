@@ -1,8 +1,8 @@
-//! Who a connection to a database is for, in its `application_name`: what the database's own log (`%a` in
-//! `log_line_prefix`) and `pg_stat_activity` show.
+//! Labels in `application_name` that identify the principal of a database connection. They appear
+//! in `pg_stat_activity` and in the database's log (`%a` in `log_line_prefix`).
 //!
-//! `writ:KIND:NAME SESSION CLIENT`: the principal's id, the session's id where the connection is one session's alone, and
-//! as much of the client's own name as there is room for.
+//! The format is `writ:KIND:NAME SESSION CLIENT`: the principal's ID, the session's ID unless the
+//! connection is shared, and as much of the client's own application name as fits.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,33 +11,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{PrincipalId, SessionId};
 
-/// The setting.
+/// The name of the setting.
 pub const APPLICATION_NAME: &str = "application_name";
-/// What the server keeps of an `application_name`, in bytes (NAMEDATALEN - 1).
+/// The length to which the server truncates `application_name`, in bytes (NAMEDATALEN - 1).
 pub const APPLICATION_NAME_BYTES_MAX: usize = 63;
-/// What every label begins with.
+/// The prefix of every label.
 const PREFIX: &str = "writ:";
-/// Stands at the end of a principal's id that had to be cut.
+/// The marker at the end of a truncated principal ID.
 const CUT: char = '~';
 
-/// What of a session is in its connection's `application_name`.
+/// The session details that are added to a connection's `application_name`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Label {
-    /// Nothing: the client's own name, as it gave it.
+    /// None. The client's application name is used as is.
     #[default]
     None,
     /// The principal.
     Principal,
-    /// The principal, and the session where the connection is its own.
+    /// The principal, and the session unless the connection is shared.
     Session,
 }
 
 impl Label {
-    /// All of them.
+    /// All modes.
     pub const ALL: [Self; 3] = [Self::None, Self::Principal, Self::Session];
 
-    /// The word for it.
+    /// Returns the name of the mode.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -47,7 +47,8 @@ impl Label {
         }
     }
 
-    /// The label of a connection for `principal`; `session` where it is that session's alone. `None`: there is none.
+    /// Returns the label of a connection for `principal`, or `None` if labels are disabled. Pass
+    /// `session` only if the connection is not shared.
     #[must_use]
     pub fn of(self, principal: &PrincipalId, session: Option<&SessionId>) -> Option<LabelText> {
         let session = match self {
@@ -79,7 +80,7 @@ impl FromStr for Label {
         let known = Self::ALL.into_iter().find(|one| one.as_str() == text);
         known.ok_or_else(|| {
             let all: Vec<_> = Self::ALL.iter().map(|one| one.as_str()).collect();
-            format!("`{text}` is none of {}", all.join(", "))
+            format!("`{text}` is not one of {}", all.join(", "))
         })
     }
 }
@@ -89,7 +90,7 @@ impl FromStr for Label {
 pub struct LabelText(String);
 
 impl LabelText {
-    /// The whole `application_name` for a client that calls itself `client`.
+    /// Returns the full `application_name` for a client whose own application name is `client`.
     #[must_use]
     pub fn with(&self, client: &str) -> String {
         let mut name = self.0.clone();
@@ -103,8 +104,8 @@ impl LabelText {
     }
 }
 
-/// A client's own name as the database gets it: what is not printable ASCII becomes `?`, as servers before 16 have it, and
-/// what is longer than the server keeps is cut.
+/// Sanitizes a client's application name. Bytes that are not printable ASCII become `?`, as in
+/// PostgreSQL before version 16, and the name is truncated to the server's limit.
 #[must_use]
 pub fn client_name(given: &str) -> String {
     let mut name = clean(given);
@@ -112,7 +113,8 @@ pub fn client_name(given: &str) -> String {
     name
 }
 
-/// Each byte that is not printable ASCII becomes `?`: afterwards bytes are characters, and cutting is safe.
+/// Replaces each byte that is not printable ASCII with `?`, so that the result can be truncated at
+/// any byte.
 fn clean(text: &str) -> String {
     text.bytes().map(|byte| if matches!(byte, 32..=126) { char::from(byte) } else { '?' }).collect()
 }

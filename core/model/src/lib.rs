@@ -1,5 +1,7 @@
-//! The nouns of Writ: ids, principals, time as a value, catalogs, statement facts, masks, decisions,
-//! approvals and SQLSTATEs. Pure: no IO, no clock, no randomness; every plane shares these words.
+//! The domain types shared by all of Writ: IDs, principals, time, catalogs, statement facts, masks,
+//! decisions, approvals and SQLSTATEs.
+//!
+//! The crate is pure. It does no I/O and uses no clock or randomness.
 
 pub mod ahead;
 pub mod approval;

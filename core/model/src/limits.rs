@@ -1,10 +1,10 @@
-//! Running limits: what a statement that is allowed may still not exceed while it runs.
+//! Limits that are enforced while an allowed statement runs.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PrincipalId, RuleId};
 
-/// Over how long a budget runs.
+/// The sliding window of a budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Span {
     /// The last 60 minutes, in steps of five.
@@ -13,46 +13,47 @@ pub enum Span {
     Day,
 }
 
-/// The most that one principal may take of what one rule permits.
+/// A cap on the data that one principal may read under one rule within a window.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Budget {
-    /// Who: the principal that is connected, or one that it acts for.
+    /// The connected principal, or one in its delegation chain.
     pub principal: PrincipalId,
-    /// Whose budget it is: only what this rule permits counts.
+    /// The rule that sets the budget. Only statements that it permits are counted.
     pub rule: RuleId,
-    /// Over how long.
+    /// The window.
     pub span: Span,
-    /// Rows returned.
+    /// The maximum number of rows returned.
     pub rows_max: Option<u64>,
-    /// Bytes of rows returned.
+    /// The maximum size of the rows returned, in bytes.
     pub bytes_max: Option<u64>,
 }
 
-/// The most bits of masked values that the undone changes of one principal may tell in an hour.
+/// A cap on the bits of masked values that one principal's rolled-back writes may reveal per hour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitsLimit {
-    /// Who: the principal that is connected, or one that it acts for.
+    /// The connected principal, or one in its delegation chain.
     pub principal: PrincipalId,
-    /// How many.
+    /// The maximum number of bits.
     pub bits_max: u64,
 }
 
-/// What is counted of a principal, over all edges and restarts.
+/// A usage counter of a principal. Counters are shared by all edges and survive restarts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Counted {
-    /// What undone changes told.
+    /// The bits that rolled-back writes may have revealed.
     Bits,
-    /// What one rule permitted.
+    /// The data read under one rule.
     Budget {
         /// The rule.
         rule: RuleId,
-        /// Over how long it looks back.
+        /// The window.
         span: Span,
     },
 }
 
 impl Counted {
-    /// The length of one step, in minutes. What was taken in one falls out of the window together.
+    /// Returns the length of one step of the window, in minutes. The usage of a step expires all at
+    /// once.
     #[must_use]
     pub fn step_minutes(&self) -> i64 {
         match self {
@@ -62,7 +63,7 @@ impl Counted {
         }
     }
 
-    /// How many steps are looked back over, the current one not counted.
+    /// Returns the number of steps in the window, excluding the current one.
     #[must_use]
     pub fn steps(&self) -> i64 {
         match self {
@@ -73,18 +74,18 @@ impl Counted {
     }
 }
 
-/// What a principal took in some time.
+/// The usage of a principal over a period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Rows returned.
     pub rows: u64,
     /// Bytes sent.
     pub bytes: u64,
-    /// Bits of masked values that changes which were undone could have told.
+    /// Bits of masked values that rolled-back writes could have revealed.
     pub bits: u64,
 }
 
-/// Limits on one statement; where several rules set one, the smallest holds.
+/// The limits on one statement. If several rules set the same limit, the smallest applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
@@ -94,28 +95,28 @@ pub struct Limits {
     pub bytes_max: Option<u64>,
     /// Rows that the statement may insert, update, delete or merge.
     pub rows_affected_max: Option<u64>,
-    /// What each of the chain may take in some time; only those that have a limit.
+    /// The budgets of the principals in the delegation chain that have one.
     pub budgets: Vec<Budget>,
-    /// What undone changes of each of the chain may tell; only those for whom policy says it.
+    /// The caps on revealed bits, for the principals in the chain for which policy sets one.
     pub bits: Vec<BitsLimit>,
-    /// The session may change nothing.
+    /// True if the session is read-only.
     pub read_only: bool,
 }
 
 impl Limits {
-    /// Whether nothing is limited.
+    /// Returns true if no limit is set.
     #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether rows or bytes have to be counted on their way to the client.
+    /// Returns true if the rows or bytes sent to the client must be counted.
     #[must_use]
     pub fn counts_rows(&self) -> bool {
         self.rows_max.is_some() || self.bytes_max.is_some() || !self.budgets.is_empty()
     }
 
-    /// Adds `other`: of each limit the smaller stays.
+    /// Merges `other` into `self`, keeping the smaller of each limit.
     pub fn tighten(&mut self, other: &Self) {
         self.rows_max = smaller(self.rows_max, other.rows_max);
         self.bytes_max = smaller(self.bytes_max, other.bytes_max);
@@ -125,14 +126,14 @@ impl Limits {
         other.bits.iter().for_each(|bits| self.tighten_bits(bits.clone()));
     }
 
-    /// Adds a rule's budget. Each rule has its own, so that none takes another's place.
+    /// Adds a rule's budget. Budgets are per rule, so one never replaces another.
     pub fn add_budget(&mut self, budget: Budget) {
         if !self.budgets.contains(&budget) {
             self.budgets.push(budget);
         }
     }
 
-    /// Adds what one principal's undone changes may tell.
+    /// Adds a principal's cap on revealed bits, keeping the smaller one if it already has one.
     pub fn tighten_bits(&mut self, other: BitsLimit) {
         match self.bits.iter_mut().find(|known| known.principal == other.principal) {
             Some(known) => known.bits_max = known.bits_max.min(other.bits_max),

@@ -1,7 +1,9 @@
-//! Where the values of a statement come from and what they decide on: recorded, not yet asked about by policy.
+//! Column lineage: the sources of a statement's values, and the columns that select and order its
+//! rows. Lineage is recorded, but policy cannot use it yet.
 //!
-//! Columns are named by `pg_class.oid` and `attnum`: the relations' names are in the facts' reads and writes. A view's
-//! columns are its own; what is below a view is in the reads.
+//! Columns are identified by `pg_class.oid` and `attnum`. The relation names are in the `reads` and
+//! `writes` of the statement facts. A view's columns are not traced further; its underlying
+//! relations are in `reads`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +16,7 @@ pub struct SourceColumn {
     pub column: i16,
 }
 
-/// How a value comes from its sources.
+/// The way in which a value is derived from its sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Derivation {
@@ -30,22 +32,22 @@ pub enum Derivation {
     Unknown,
 }
 
-/// One value: a column of the result, or what is stored.
+/// The lineage of one result column or stored value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Value {
-    /// How it is made.
+    /// The way in which the value is derived.
     pub derivation: Derivation,
-    /// Of what, sorted.
+    /// The source columns, sorted.
     pub sources: Vec<SourceColumn>,
 }
 
-/// What a column is used for besides being shown or stored.
+/// A use of a column other than returning or storing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
-    /// It decides which rows there are: WHERE, HAVING, ON CONFLICT, WHEN.
+    /// It filters rows: WHERE, HAVING, ON CONFLICT, WHEN.
     Filter,
-    /// It decides which rows belong together.
+    /// It joins rows.
     Join,
     /// GROUP BY, DISTINCT, UNION, PARTITION BY.
     Group,
@@ -53,15 +55,15 @@ pub enum Place {
     Order,
 }
 
-/// The lineage of one text.
+/// The lineage of one query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lineage {
     /// The columns of the last query's result, in order.
     pub outputs: Vec<Value>,
-    /// What columns are stored in, and what is stored there.
+    /// The columns written, each with the lineage of its new value.
     pub assignments: Vec<(SourceColumn, Value)>,
-    /// What decides on rows and their order, sorted.
+    /// The columns that filter, join, group or order rows, sorted.
     pub uses: Vec<(Place, SourceColumn)>,
-    /// Whether more may decide on rows than `uses` has.
+    /// True if `uses` may be incomplete.
     pub partial: bool,
 }

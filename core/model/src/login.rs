@@ -1,40 +1,42 @@
-//! How clients of an environment may prove who they are, besides tokens and passwords.
+//! The client authentication methods that an environment can enable in addition to tokens and
+//! passwords.
 
 use serde::{Deserialize, Serialize};
 
-/// Which names in a client's certificate count.
+/// The names in a client certificate that can identify a principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateNames {
-    /// The URI `writ://principal/KIND:NAME` among its alternative names.
+    /// The URI `writ://principal/KIND:NAME` among the subject alternative names.
     Uri,
-    /// That, or where there is none, the common name of its subject.
+    /// That URI or, if there is none, the subject's common name.
     UriOrCommonName,
 }
 
-/// Certificates of clients.
+/// The settings for client certificate authentication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientCertificates {
-    /// The certificates of the CAs that are trusted for it, PEM.
+    /// The trusted CA certificates, in PEM format.
     pub ca_pem: String,
-    /// Whom a certificate names.
+    /// The names that identify the principal.
     pub names: CertificateNames,
 }
 
-/// Where a client gets a bearer token (OAUTHBEARER).
+/// The issuer from which a client obtains a bearer token (OAUTHBEARER).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OauthIssuer {
-    /// The issuer's address, `https://…`; its configuration is at `/.well-known/openid-configuration` below it.
+    /// The issuer's `https://` URL. Its discovery document is at
+    /// `/.well-known/openid-configuration` under this URL.
     pub url: String,
-    /// What to ask for, in words with spaces between.
+    /// The space-separated scopes to request.
     pub scope: String,
 }
 
-/// The ways that an environment opens.
+/// The optional authentication methods of an environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Logins {
-    /// By certificate; `None`: nobody is asked for one.
+    /// Client certificate authentication. If `None`, no certificate is requested.
     pub certificates: Option<ClientCertificates>,
-    /// By OAUTHBEARER; `None`: it is not offered.
+    /// OAUTHBEARER authentication. If `None`, it is not offered.
     pub oauth: Option<OauthIssuer>,
 }

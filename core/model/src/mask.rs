@@ -1,4 +1,4 @@
-//! Which columns a principal sees masked, and how.
+//! The column masks that apply to a principal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ pub use crate::mask_kind::{
 /// One masked column.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ColumnMask {
-    /// How to mask.
+    /// The masking method.
     pub kind: MaskKind,
-    /// What the column holds: chooses the look of a redacted value.
+    /// The column's tag, which determines the format of a redacted value.
     pub tag: Tag,
 }
 
@@ -23,10 +23,10 @@ pub struct ColumnMask {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnMasks {
     by_relation: BTreeMap<String, BTreeMap<String, BTreeMap<String, ColumnMask>>>,
-    /// Masked columns that may be compared for equality as they are.
+    /// Masked columns whose real values may be compared for equality.
     #[serde(default)]
     matched: BTreeSet<ColumnRef>,
-    /// Whether what the server tells of its own work is hidden.
+    /// True if server activity statistics are hidden.
     #[serde(default)]
     hides_work: bool,
     /// Whether the session connects as the database's restricted role.
@@ -51,7 +51,7 @@ impl ColumnMasks {
         self.by_relation.get(schema)?.get(relation)
     }
 
-    /// Whether a masked column of users' relations has one of these names.
+    /// Returns true if a masked column outside `pg_catalog` has one of these names.
     #[must_use]
     pub fn names_any_of(&self, columns: &BTreeSet<String>) -> bool {
         let of_users = self.by_relation.iter().filter(|(schema, _)| *schema != "pg_catalog");
@@ -59,7 +59,8 @@ impl ColumnMasks {
         masked.any(|relation| relation.keys().any(|column| columns.contains(column)))
     }
 
-    /// Says whether the column may be compared with values that the principal gives, as it is and not as it is shown.
+    /// Sets whether the principal may compare its own values with the column's real values rather
+    /// than the masked ones.
     pub fn let_match(&mut self, column: ColumnRef, may: bool) {
         if may {
             self.matched.insert(column);
@@ -68,24 +69,25 @@ impl ColumnMasks {
         }
     }
 
-    /// Whether [`Self::let_match`] was said of the column.
+    /// Returns true if [`Self::let_match`] enabled matching on the column.
     #[must_use]
     pub fn may_match(&self, column: &ColumnRef) -> bool {
         self.matched.contains(column)
     }
 
-    /// Whether any column may be compared as it is.
+    /// Returns true if matching is enabled on any column.
     #[must_use]
     pub fn matches_any(&self) -> bool {
         !self.matched.is_empty()
     }
 
-    /// Hides what the server tells of its own work: what a change costs tells of the values that it replaced (E3).
+    /// Hides server activity statistics, because the cost of a write can reveal the values that it
+    /// replaced (E3).
     pub fn hide_work(&mut self) {
         self.hides_work = true;
     }
 
-    /// Whether [`Self::hide_work`] was said.
+    /// Returns true if [`Self::hide_work`] was called.
     #[must_use]
     pub fn hides_work(&self) -> bool {
         self.hides_work
@@ -110,8 +112,9 @@ impl ColumnMasks {
         self.is_restricted
     }
 
-    /// Of how many masked values a row that `facts` changes could tell a bit, if the change were undone: of those that it
-    /// replaces, and of what a constraint answers about.
+    /// Returns the number of masked values about which each changed row could reveal one bit if the
+    /// write were rolled back. This counts the masked columns that the write replaces, and is at
+    /// least 1 if a constraint could reveal a masked value.
     #[must_use]
     pub fn guesses(&self, facts: &StatementFacts) -> u32 {
         use StatementKind as K;
@@ -131,7 +134,7 @@ impl ColumnMasks {
         columns.max(u32::from(asks))
     }
 
-    /// Whether any column of users is masked.
+    /// Returns true if any column outside the system schemas is masked.
     #[must_use]
     pub fn hides_data(&self) -> bool {
         let of_server = |schema: &str| matches!(schema, "pg_catalog" | "information_schema");

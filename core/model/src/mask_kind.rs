@@ -1,4 +1,4 @@
-//! How a value is masked, and how a policy writes it.
+//! Masking methods and their syntax in policies.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -6,80 +6,82 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The most characters that `partial` shows at one end.
+/// The maximum number of characters that `partial` shows at each end.
 const SHOWN_CHARACTERS_MAX: u8 = 32;
-/// The fewest hexadecimal characters of a `hash`: fewer would join what differs.
+/// The minimum length of a `hash`, in hexadecimal characters. Shorter hashes would collide in
+/// joins.
 pub const HASH_CHARACTERS_MIN: u8 = 8;
-/// The most hexadecimal characters of a `hash`: all of an HMAC-SHA-256.
+/// The maximum length of a `hash`, in hexadecimal characters: a full HMAC-SHA-256.
 pub const HASH_CHARACTERS_MAX: u8 = 64;
-/// How long a `hash` is where the policy does not say.
+/// The default length of a `hash`, in hexadecimal characters.
 const HASH_CHARACTERS_DEFAULT: u8 = 32;
-/// The widest `noise`, in percent.
+/// The maximum `noise`, in percent.
 const NOISE_PERCENT_MAX: u8 = 100;
-/// The longest `shift`, in days.
+/// The maximum `shift`, in days.
 const SHIFT_DAYS_MAX: u16 = 3_660;
-/// The most paths of one `json`.
+/// The maximum number of paths in a `json` mask.
 const JSON_PATHS_MAX: usize = 16;
-/// The most names in one path of a `json`.
+/// The maximum number of keys in one path of a `json` mask.
 const JSON_DEPTH_MAX: usize = 8;
 
-/// How a value is masked. All kinds keep the column's type and keep NULL as NULL. A kind that is not made for a
-/// column's type redacts.
+/// A masking method. Every method preserves the column's type and leaves NULL as NULL. A method
+/// that does not support the column's type falls back to redaction.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MaskKind {
-    /// A fixed value of the column's type that looks like what it stands for (`***-**-****` for an SSN).
+    /// A placeholder of the column's type in the format of the real data (`***-**-****` for an
+    /// SSN).
     Redact,
     /// NULL, whatever the value was.
     Null,
-    /// A part of a text stays.
+    /// Leaves part of a string visible.
     Partial(Part),
     /// A keyed hash: equal values stay equal, so that they can be joined and counted.
     Hash {
-        /// The length of the hash of a text, in hexadecimal characters.
+        /// The length of the hash of a string, in hexadecimal characters.
         characters: u8,
     },
-    /// Other digits for digits and other letters for letters, chosen by a key and the whole value.
+    /// Replaces digits with digits and letters with letters, based on a key and the whole value.
     Token,
-    /// The beginning of the range that the value lies in.
+    /// The lower bound of the range that contains the value.
     Bucket(BucketSize),
-    /// A number changed by a part that a key and the value choose.
+    /// Changes a number by a fraction that is derived from a key and the value.
     Noise {
-        /// At most this much is added or taken.
+        /// The maximum change in either direction.
         percent: u8,
     },
-    /// A date moved by a time that a key and the value choose.
+    /// Shifts a date by an offset that is derived from a key and the value.
     Shift {
-        /// At most this far, in either direction.
+        /// The maximum offset in either direction.
         days: u16,
     },
     /// Some or all values inside a JSON document.
     Json {
-        /// Which; none: every string, number and boolean.
+        /// The paths to mask. If empty, every string, number and boolean is masked.
         paths: BTreeSet<Vec<String>>,
     },
 }
 
-/// Which part of a text stays.
+/// The part of a string that a `partial` mask leaves visible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Part {
     /// Characters at both ends.
     Ends {
-        /// How many at the beginning.
+        /// The number of leading characters.
         first: u8,
-        /// How many at the end.
+        /// The number of trailing characters.
         last: u8,
     },
-    /// What stands after the `@` of an e-mail address.
+    /// The domain of an e-mail address.
     Domain,
 }
 
-/// How large a range is.
+/// The size of the ranges of a `bucket` mask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BucketSize {
-    /// Numbers that differ by less than this.
+    /// Numeric ranges of this width.
     Multiple(u32),
     /// Dates of one week.
     Week,
@@ -94,7 +96,7 @@ pub enum BucketSize {
 }
 
 impl BucketSize {
-    /// The name that `date_trunc` has for it; `None` for numbers.
+    /// Returns the unit's name for `date_trunc`, or `None` for numeric ranges.
     #[must_use]
     pub fn unit(&self) -> Option<&'static str> {
         Some(match self {
@@ -109,8 +111,8 @@ impl BucketSize {
 }
 
 impl MaskKind {
-    /// What hides at least what each of the two hides. Two kinds that differ show different things, so that together
-    /// they must show nothing.
+    /// Returns a mask that hides everything that either mask hides. Different methods reveal
+    /// different information, so their combination reveals nothing.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (self, other) {
@@ -132,23 +134,23 @@ impl MaskKind {
     }
 }
 
-/// Why a text names no mask kind.
+/// An error in the syntax of a mask.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MaskKindError {
-    /// No kind of that name.
+    /// The mask kind is unknown.
     #[error(
-        "{0:?} is no kind of mask; write \"redact\", \"null\", \"partial(F,L)\", \"partial(domain)\", \"hash\", \
+        "{0:?} is not a mask kind; write \"redact\", \"null\", \"partial(F,L)\", \"partial(domain)\", \"hash\", \
          \"token\", \"bucket(N)\", \"bucket(year)\", \"noise(P)\", \"shift(D)\" or \"json(a.b, c)\""
     )]
     Unknown(String),
-    /// A kind with parameters that it does not have.
+    /// The parameters are invalid for the mask kind.
     #[error("{kind} does not take ({parameters}); {expected}")]
     Parameters {
         /// The kind.
         kind: &'static str,
-        /// What was written.
+        /// The parameters as written.
         parameters: String,
-        /// What to write.
+        /// A hint that describes the valid syntax.
         expected: String,
     },
 }
@@ -189,7 +191,7 @@ impl FromStr for MaskKind {
             ("json", None) => Ok(Self::Json { paths: BTreeSet::new() }),
             ("json", Some(inside)) => json(inside),
             ("redact" | "null" | "token", Some(inside)) => Err(MaskKindError::Parameters {
-                kind: if name == "token" { "token" } else { "a mask of no parameters" },
+                kind: if name == "token" { "token" } else { "this mask" },
                 parameters: inside.to_owned(),
                 expected: format!("write {name:?} alone"),
             }),
@@ -225,8 +227,7 @@ fn partial(inside: &str) -> Result<MaskKind, MaskKindError> {
         kind: "partial",
         parameters: inside.to_owned(),
         expected: format!(
-            "write partial(F,L) with how many characters stay at the beginning and at the end, up to \
-             {SHOWN_CHARACTERS_MAX} each and not 0 both, or partial(domain)"
+            "write partial(F,L) with the number of leading and trailing characters to show (up to {SHOWN_CHARACTERS_MAX} each, not both 0), or partial(domain)"
         ),
     })
 }

@@ -1,29 +1,33 @@
-//! What proves that a service knows its password without being it: SCRAM-SHA-256's keys (RFC 5802, RFC 7677).
+//! SCRAM-SHA-256 verifiers for service passwords (RFC 5802, RFC 7677).
 
 use crate::secret::Secret;
 
-/// How often the hash is iterated. By all, and never fewer than RFC 7677 asks for: another number would tell who exists.
+/// The iteration count, which is the minimum that RFC 7677 recommends. It is the same for all
+/// principals, because a different count would reveal which ones exist.
 pub const ITERATIONS: u32 = 4_096;
-/// How long salts are, in bytes. All are, for the same reason.
+/// The length of every salt, in bytes. A different length would also reveal which principals exist.
 pub const SALT_BYTES: usize = 16;
 /// The length of keys, in bytes.
 pub const KEY_BYTES: usize = 32;
-/// How many passwords a service may have at once: the one in use, and the one that replaces it.
+/// The maximum number of passwords per service: the current one and its replacement during
+/// rotation.
 pub const PASSWORDS_MAX: usize = 2;
 
-/// The keys of one password. Whoever has them can test guesses of it, so they are secret; they log nobody in.
+/// The SCRAM keys of one password. They are not enough to log in, but they allow offline guessing
+/// and so are secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PasswordKeys {
-    /// The hash of the key that the client proves to have.
+    /// The hash of the key whose possession the client proves.
     pub stored_key: Secret<[u8; KEY_BYTES]>,
-    /// The key by which the server proves that it knows the password too.
+    /// The key with which the server authenticates itself to the client.
     pub server_key: Secret<[u8; KEY_BYTES]>,
 }
 
-/// What a service's passwords are checked against.
+/// The verifiers of a service's passwords.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Passwords {
-    /// Of all of them: the client is told one salt before it proves anything.
+    /// The salt. All passwords share it, because the client receives one salt before it sends its
+    /// proof.
     pub salt: [u8; SALT_BYTES],
     /// One for each password, at most [`PASSWORDS_MAX`].
     pub keys: Vec<PasswordKeys>,

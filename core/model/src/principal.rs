@@ -1,4 +1,4 @@
-//! Who acts, and for whom.
+//! Principals and their delegation chains.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{GroupName, PrincipalId};
 
-/// The longest chain of "on behalf of" that is accepted, in principals.
+/// The maximum length of a delegation chain, in principals.
 pub const DELEGATION_DEPTH_MAX: usize = 8;
 
 /// A user, a service or an agent, as the control plane knows it.
@@ -14,16 +14,16 @@ pub const DELEGATION_DEPTH_MAX: usize = 8;
 pub struct Principal {
     /// The principal's id.
     pub id: PrincipalId,
-    /// A name for people to read.
+    /// A human-readable name.
     pub display_name: String,
     /// The groups it is a direct member of.
     pub groups: BTreeSet<GroupName>,
-    /// For an agent: whom it acts for. `None` for everyone else.
+    /// The principal on whose behalf an agent acts. `None` for users and services.
     pub on_behalf_of: Option<PrincipalId>,
     /// A disabled principal is refused everywhere and its sessions end.
     pub disabled: bool,
-    /// How often its tokens were ended. One that was made before the last time is good no more, also after the
-    /// principal was enabled again (C6).
+    /// The number of times that the principal's tokens were revoked. A token issued before the last
+    /// revocation stays invalid, even if the principal is enabled again (C6).
     #[serde(default, skip_serializing_if = "is_zero")]
     pub token_generation: u32,
 }
@@ -34,30 +34,31 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// Who acts in one session: the principal, then everyone it acts on behalf of, nearest first.
+/// The principal of a session together with its delegation chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Actor {
-    /// Who connected.
+    /// The principal that connected.
     pub principal: Principal,
-    /// Whom it acts for, nearest first; empty for users and services.
+    /// The principals on whose behalf it acts, nearest first. Empty for users and services.
     pub chain: Vec<Principal>,
 }
 
 impl Actor {
-    /// The ids of everyone this actor acts for, nearest first.
+    /// Returns the IDs in the delegation chain, nearest first.
     pub fn chain_ids(&self) -> impl Iterator<Item = &PrincipalId> {
         self.chain.iter().map(|p| &p.id)
     }
 
-    /// How often tokens of this actor, or of anyone it acts for, were ended. It only grows: what was made under a
-    /// lower number is over.
+    /// Returns the sum of the token generations of the principal and its chain. The sum never
+    /// decreases, and a token issued under a lower one is invalid.
     #[must_use]
     pub fn token_generation(&self) -> u64 {
         let all = std::iter::once(&self.principal).chain(&self.chain);
         all.map(|principal| u64::from(principal.token_generation)).sum()
     }
 
-    /// Whether `id` is this actor or someone it acts for: such a principal may not approve it (C4).
+    /// Returns true if `id` is the principal or is in its delegation chain. Such a principal may
+    /// not approve this actor's requests (C4).
     #[must_use]
     pub fn involves(&self, id: &PrincipalId) -> bool {
         self.principal.id == *id || self.chain_ids().any(|c| c == id)

@@ -1,4 +1,4 @@
-//! Which role of a database a principal acts as.
+//! Maps principals to database roles.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,23 +8,23 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupName, PrincipalId};
 use crate::principal::{Actor, Principal};
 
-/// The most rules of one database.
+/// The maximum number of role rules per database.
 pub const ROLE_RULES_MAX: usize = 256;
-/// What the server keeps of a role's name, in bytes (NAMEDATALEN - 1).
+/// The maximum length of a role name, in bytes (NAMEDATALEN - 1).
 pub const ROLE_BYTES_MAX: usize = 63;
-/// Whoever no other rule names.
+/// The wildcard for principals that no other rule matches.
 const ANYONE: &str = "*";
-/// What a group's name begins with in a rule.
+/// The prefix of a group name in a rule.
 const GROUP: &str = "group:";
 
-/// Whom a rule is about.
+/// The principals to which a role rule applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Whom {
     /// One principal.
     Principal(PrincipalId),
     /// The members of a group.
     Group(GroupName),
-    /// Whoever no other rule names.
+    /// Any principal that no other rule matches.
     Anyone,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for Whom {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RoleRule {
-    /// Whom it is about.
+    /// The principals to which the rule applies.
     pub whom: Whom,
     /// The role, by its exact name.
     pub role: String,
@@ -63,13 +63,13 @@ impl FromStr for RoleRule {
         let (whom, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
         let whom = match whom.strip_prefix(GROUP) {
             _ if whom == ANYONE => Whom::Anyone,
-            Some(group) => Whom::Group(group.parse().map_err(|e| wrong(format!("is wrong: {e}")))?),
-            None => Whom::Principal(whom.parse().map_err(|e| wrong(format!("is wrong: {e}")))?),
+            Some(group) => Whom::Group(group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
+            None => Whom::Principal(whom.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
         };
-        // `none` is the server's word for no role at all.
+        // PostgreSQL reserves `none` to mean no role.
         let named = !role.is_empty() && role.len() <= ROLE_BYTES_MAX && !role.contains('\0');
         if !named || role.eq_ignore_ascii_case("none") {
-            return Err(wrong(format!("names no role of 1 to {ROLE_BYTES_MAX} bytes")));
+            return Err(wrong(format!("does not name a valid role of 1 to {ROLE_BYTES_MAX} bytes")));
         }
         Ok(Self { whom, role: role.to_owned() })
     }
@@ -88,19 +88,22 @@ impl From<RoleRule> for String {
     }
 }
 
-/// What a database's rules say of somebody.
+/// The result of applying a database's role rules to an actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActsAs<'a> {
-    /// There are no rules: the role that the edge logs in with.
+    /// The database has no rules, so the actor uses the edge's login role.
     Login,
-    /// This one.
+    /// The actor uses this role.
     Role(&'a str),
-    /// There are rules, and none is about them.
+    /// The database has rules, but none matches the actor.
     Nobody,
 }
 
-/// The role that `actor` acts as. A rule that names a principal wins over one that names a group, of groups the first in the
-/// rules' order counts, and a person's rule holds for the agents that act for them where none is about the agent.
+/// Returns the role that `actor` uses.
+///
+/// A rule for a principal takes precedence over a rule for a group. Among group rules, the first
+/// match wins. An agent without a rule of its own inherits the rule of the principal that it acts
+/// for.
 #[must_use]
 pub fn acts_as<'a>(rules: &'a [RoleRule], actor: &Actor) -> ActsAs<'a> {
     if rules.is_empty() {

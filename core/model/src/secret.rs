@@ -1,4 +1,4 @@
-//! Values that must not reach a log, an error or a debugger's print.
+//! Values that must not appear in logs, errors or debug output.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ impl<T> Secret<T> {
         Self(value)
     }
 
-    /// The secret itself. Each call is a place to review.
+    /// Returns the secret value. Review every call site.
     pub fn expose(&self) -> &T {
         &self.0
     }

@@ -1,4 +1,4 @@
-//! Which servers a database is at, and which of them a session may have.
+//! The servers of a database, and the selection of a server for a session.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Database;
 
-/// The most servers of one database.
+/// The maximum number of servers per database.
 pub const SERVERS_MAX: usize = 16;
 
 /// One server of a database.
@@ -27,11 +27,11 @@ impl fmt::Display for Server {
 }
 
 impl Server {
-    /// Reads `host`, `host:port`, `address`, `[address]:port`. The error says what is wrong with it.
+    /// Parses `host`, `host:port`, `address` or `[address]:port`. `port` is the default port.
     fn parse(text: &str, port: u16) -> Result<Self, String> {
         let (host, own_port) = match text.strip_prefix('[') {
             Some(rest) => {
-                let (host, rest) = rest.split_once(']').ok_or(format!("`{text}` lacks a ]"))?;
+                let (host, rest) = rest.split_once(']').ok_or(format!("`{text}` is missing a closing ]"))?;
                 (host, rest.strip_prefix(':').or((!rest.is_empty()).then_some(rest)))
             }
             // More than one colon: an IPv6 address without a port.
@@ -42,7 +42,7 @@ impl Server {
         };
         let port = match own_port {
             None => port,
-            Some(own) => own.parse().map_err(|_| format!("`{own}` in `{text}` is no port"))?,
+            Some(own) => own.parse().map_err(|_| format!("`{own}` in `{text}` is not a valid port"))?,
         };
         if host.is_empty() || port == 0 {
             return Err(format!("`{text}` lacks a host or a port"));
@@ -51,27 +51,27 @@ impl Server {
     }
 }
 
-/// Which of its servers a session may have; the words are libpq's (`target_session_attrs`).
+/// The kind of server that a session may use, as in libpq's `target_session_attrs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SessionAttrs {
-    /// The first that answers.
+    /// The first server that responds.
     #[default]
     Any,
-    /// The first that takes writes.
+    /// The first server that accepts writes.
     ReadWrite,
-    /// The first that takes none.
+    /// The first server that is read-only.
     ReadOnly,
-    /// The first that is not in recovery.
+    /// The first server that is not in recovery.
     Primary,
-    /// The first that is.
+    /// The first server that is in recovery.
     Standby,
-    /// The same, or else the first that answers.
+    /// The first server in recovery or, failing that, the first that responds.
     PreferStandby,
 }
 
 impl SessionAttrs {
-    /// All of them.
+    /// All values.
     pub const ALL: [Self; 6] = [
         Self::Any,
         Self::ReadWrite,
@@ -81,7 +81,7 @@ impl SessionAttrs {
         Self::PreferStandby,
     ];
 
-    /// libpq's word.
+    /// Returns the name that libpq uses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -94,8 +94,9 @@ impl SessionAttrs {
         }
     }
 
-    /// Whether a server is such a one, by what it says of itself when somebody logs in (`in_hot_standby`,
-    /// `default_transaction_read_only`; every server since PostgreSQL 14 does). Who does not say is not.
+    /// Returns true if a server qualifies, based on the parameters that it reports at login:
+    /// `in_hot_standby` and `default_transaction_read_only`. PostgreSQL 14 and later report both. A
+    /// server that does not qualifies only for `Any`.
     #[must_use]
     pub fn fits(self, parameters: &[(String, String)]) -> bool {
         let says = |name: &str, value: &str| {
@@ -125,25 +126,25 @@ impl FromStr for SessionAttrs {
         let known = Self::ALL.into_iter().find(|one| one.as_str() == text);
         known.ok_or_else(|| {
             let all: Vec<_> = Self::ALL.iter().map(|one| one.as_str()).collect();
-            format!("`{text}` is none of {}", all.join(", "))
+            format!("`{text}` is not one of {}", all.join(", "))
         })
     }
 }
 
 impl Database {
-    /// Its servers, in the order in which they are tried: `host` names them, with commas between, and each may have a port
-    /// of its own. The error says what is wrong.
+    /// Parses `host` into the list of servers, in the order in which they are tried. Entries are
+    /// separated by commas and may have their own port.
     pub fn servers(&self) -> Result<Vec<Server>, String> {
         let parts = self.host.split(',').map(str::trim);
         let servers: Result<Vec<_>, _> = parts.map(|part| Server::parse(part, self.port)).collect();
         let servers = servers?;
         if servers.len() > SERVERS_MAX {
-            return Err(format!("{} servers are more than {SERVERS_MAX}", servers.len()));
+            return Err(format!("{} servers are listed, but the maximum is {SERVERS_MAX}", servers.len()));
         }
         Ok(servers)
     }
 
-    /// The same database at one of its servers.
+    /// Returns a copy of this database that points to `server` only.
     #[must_use]
     pub fn at(&self, server: &Server) -> Self {
         Self { host: server.host.clone(), port: server.port, ..self.clone() }

@@ -1,4 +1,4 @@
-//! The SQLSTATEs that Writ itself raises. Each is part of the outside interface.
+//! The SQLSTATEs that Writ itself raises. They are part of the public interface.
 
 /// A five-character SQLSTATE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -10,23 +10,23 @@ pub const NO_DATA: SqlState = SqlState("02000");
 pub const REFUSED: SqlState = SqlState("42501");
 /// in_failed_sql_transaction.
 pub const FAILED_TRANSACTION: SqlState = SqlState("25P02");
-/// A text that does not parse, as the server would say it.
+/// The SQL does not parse. PostgreSQL uses the same code.
 pub const SYNTAX_ERROR: SqlState = SqlState("42601");
-/// A relation that the gateway does not know, as the server would say it.
+/// The gateway does not know the relation. PostgreSQL uses the same code.
 pub const UNDEFINED_TABLE: SqlState = SqlState("42P01");
-/// A column that the gateway cannot resolve, as the server would say it.
+/// The gateway cannot resolve the column. PostgreSQL uses the same code.
 pub const UNDEFINED_COLUMN: SqlState = SqlState("42703");
-/// A function that the gateway does not know, as the server would say it.
+/// The gateway does not know the function. PostgreSQL uses the same code.
 pub const UNDEFINED_FUNCTION: SqlState = SqlState("42883");
 /// An approval that was declined, expired or cancelled.
 pub const APPROVAL_ENDED: SqlState = SqlState("57014");
-/// No usable policy, stale past the bound, or audit not possible.
+/// There is no usable policy, the configuration is too stale, or auditing is not possible.
 pub const UNAVAILABLE: SqlState = SqlState("58000");
 /// The identity is not acceptable.
 pub const AUTHENTICATION: SqlState = SqlState("28000");
 /// The token or password is wrong.
 pub const BAD_PASSWORD: SqlState = SqlState("28P01");
-/// The client asked for something that is not there, such as another version of the protocol.
+/// The client requested an unsupported feature, such as another protocol version.
 pub const NOT_SUPPORTED: SqlState = SqlState("0A000");
 /// The client broke the protocol.
 pub const PROTOCOL_VIOLATION: SqlState = SqlState("08P01");
@@ -34,17 +34,17 @@ pub const PROTOCOL_VIOLATION: SqlState = SqlState("08P01");
 pub const UNKNOWN_DATABASE: SqlState = SqlState("3D000");
 /// The database could not be reached.
 pub const UPSTREAM_UNREACHABLE: SqlState = SqlState("08006");
-/// A connection broke off.
+/// A connection was lost.
 pub const CONNECTION_FAILURE: SqlState = SqlState("08006");
 /// A message or statement is larger than the named limit.
 pub const TOO_LARGE: SqlState = SqlState("54000");
-/// A statement passed a limit that policy sets on what it returns or changes.
+/// A statement exceeded a policy limit on the data that it returns or changes.
 pub const LIMIT_REACHED: SqlState = SqlState("54000");
 /// The edge is draining or the session was ended by an administrator.
 pub const ADMIN_SHUTDOWN: SqlState = SqlState("57P01");
-/// serialization_failure: nothing was done, and the same may pass when it is run again.
+/// serialization_failure: the statement had no effect and may succeed if it is retried.
 pub const SERIALIZATION_FAILURE: SqlState = SqlState("40001");
-/// The edge takes no new sessions now.
+/// The edge is not accepting new sessions.
 pub const CANNOT_CONNECT_NOW: SqlState = SqlState("57P03");
 /// The prepared statement is not known.
 pub const UNKNOWN_STATEMENT: SqlState = SqlState("26000");

@@ -1,4 +1,5 @@
-//! Time as a value: pure code is told what time it is; only composition roots read a clock.
+//! Time as a value. Pure code receives the time as an argument, and only composition roots read a
+//! clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,14 +11,14 @@ use serde::{Deserialize, Serialize};
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// This moment moved later by `duration`; saturates at the ends of the range.
+    /// Returns this timestamp plus `duration`, saturating on overflow.
     #[must_use]
     pub fn plus(self, duration: DurationMs) -> Self {
         let micros = i64::try_from(duration.0.saturating_mul(1_000)).unwrap_or(i64::MAX);
         Self(self.0.saturating_add(micros))
     }
 
-    /// The time from `earlier` to this moment; zero where `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> DurationMs {
         DurationMs(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0) / 1_000)

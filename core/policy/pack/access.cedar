@@ -1,7 +1,8 @@
-// Who gets in, and what they may do there. What no rule here permits is refused.
+// Who may connect, and what they may do. Anything that no rule permits is denied.
 //
-// A principal that is only in `auditors`, or in no group, reaches no database: auditors read the audit lake.
-// An agent is asked about together with everyone it acts for, so it never has more than they have.
+// A user who is only in `auditors`, or in no group, cannot connect to any database. Auditors read
+// the audit lake. An agent's request is also evaluated for every principal that it acts for, so an
+// agent never has more access than they have.
 
 @id("pack.people")
 permit (
@@ -35,7 +36,7 @@ unless {
   principal in Group::"developers" || principal in Group::"dba" || principal in Group::"admins"
 };
 
-// In an incident, a DBA ends the session that blocks the others.
+// Lets DBAs and administrators end a blocking session during an incident.
 @id("pack.dba-stop-sessions")
 permit (principal is User, action == Action::"Call", resource)
 when {
@@ -43,10 +44,11 @@ when {
   resource.schema == "pg_catalog" && ["pg_cancel_backend", "pg_terminate_backend"].contains(resource.name)
 };
 
-// Holds are made by taking this back: see guardrails.cedar.
+// No approval is needed by default. A rule holds a statement by forbidding this action: see
+// guardrails.cedar.
 @id("pack.no-approval-needed")
 permit (principal, action == Action::"WithoutApproval", resource);
 
-// Nothing permits Administer (GRANT, roles, SET ROLE, server settings, COPY to programs and server files) or
-// RunOpaque (DO, CALL, untrusted functions, statements that cannot be analysed): both are closed, but for one case in
-// guardrails.cedar.
+// No default rule permits Administer (GRANT, roles, SET ROLE, server settings, COPY to programs and
+// server files). RunOpaque (DO, CALL, untrusted functions, statements that cannot be analyzed) is
+// also denied, with the exceptions in guardrails.cedar, which all require a DBA's approval.

@@ -1,4 +1,5 @@
-// What destroys data or definitions in production: held for a DBA for people and services, refused for agents.
+// Destructive statements in production need a DBA's approval for users and services, and are denied
+// for agents.
 
 @id("pack.hold-destructive")
 @approvers("dba")
@@ -30,13 +31,14 @@ when {
 
 @id("pack.agents-no-unbounded")
 @reason("agents may not UPDATE or DELETE without WHERE in this environment")
-@next_step("add a WHERE clause that names the rows, or ask the person you act for to run it")
+@next_step("add a WHERE clause that selects the rows, or ask the person you act for to run it")
 forbid (principal is Agent, action == Action::"Write", resource)
 when { ["prod", "production"].contains(context.environment) && !context.has_predicate };
 
-// How many rows a condition leaves is known only once they are changed, unless it names them by their key. So they are
-// counted: people change up to 1,000 rows without an approval and agents 100. More is undone, and a person who runs it again
-// asks for an approval. Services are not counted: what they do was reviewed when it was written.
+// Unless a write selects its rows by key, the number of affected rows is known only after it runs,
+// so Writ counts them. Users may change up to 1,000 rows without approval, and agents up to 100. A
+// larger change is rolled back. If a user runs it again, it is held for approval. Services are not
+// counted, because their statements were reviewed as code.
 
 @id("pack.people-change-some")
 @max_rows_affected("1000")
@@ -52,7 +54,7 @@ when { ["prod", "production"].contains(context.environment) && !context.bounded 
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("it changes more rows than a person may without a DBA in this environment")
+@reason("the statement changes more rows than a user may change without a DBA's approval in this environment")
 forbid (principal is User, action == Action::"WithoutApproval", resource)
 when {
   ["prod", "production"].contains(context.environment) &&
@@ -63,7 +65,7 @@ when {
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("how many rows it changes is not counted inside WITH, EXPLAIN ANALYZE or a text with BEGIN or COMMIT: send the change by itself, or wait for a DBA")
+@reason("changed rows cannot be counted inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT: send the change by itself, or wait for a DBA")
 forbid (principal is User, action == Action::"WithoutApproval", resource)
 when {
   ["prod", "production"].contains(context.environment) &&
@@ -71,16 +73,17 @@ when {
 };
 
 @id("pack.agents-no-uncounted")
-@reason("agents may not change rows that are not counted in this environment")
-@next_step("send the change by itself, not inside WITH, EXPLAIN ANALYZE or a text with BEGIN or COMMIT, or name its rows by their primary key")
+@reason("agents may not make changes whose rows cannot be counted in this environment")
+@next_step("send the change by itself, not inside WITH, EXPLAIN ANALYZE or a query string with BEGIN or COMMIT, or select its rows by primary key")
 forbid (principal is Agent, action == Action::"Write", resource)
 when {
   ["prod", "production"].contains(context.environment) && !context.bounded && !context.countable
 };
 
-// A write under a UNIQUE, EXCLUDE, CHECK or foreign key over columns that are masked for its author tells, by its error or
-// its row count, whether a value is there. People may, once a DBA has looked at it; services and agents may not, unless
-// they see those columns unmasked, which makes this question go away.
+// A write under a UNIQUE, EXCLUDE, CHECK or foreign key constraint on masked columns reveals,
+// through its error or row count, whether a value exists. Users may run such a write with a DBA's
+// approval. Services and agents may not. None of this applies to a principal who sees those columns
+// unmasked.
 
 @id("pack.people-may-probe-constraints")
 permit (principal is User, action == Action::"RunOpaque", resource)
@@ -89,9 +92,9 @@ when {
   ["oracle", "comparison", "replacement"].containsAll(context.opaque)
 };
 
-// Functions that read masked columns or do more than compute, triggers with such, and what takes a table's name away: other
-// statements, which were let through before, may come to run or read it. Services may, too, once a DBA has looked at it:
-// migrations do.
+// Some DDL can change what already allowed statements run or read: functions that read masked
+// columns or have side effects, triggers that call them, and DDL that frees a table's name.
+// Services may also run it with a DBA's approval, because migrations need it.
 
 @id("pack.services-may-define-code")
 permit (principal is Service, action == Action::"RunOpaque", resource)
@@ -101,7 +104,7 @@ when { context.opaque == ["replacement"] };
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("other statements may come to run it, and it reads masked columns or does more than compute; a DBA has to look at it")
+@reason("other statements could run this code, and it reads masked columns or may have side effects; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("replacement") };
 
@@ -109,17 +112,17 @@ when { context.opaque.contains("replacement") };
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("a constraint would answer whether a masked value exists; a DBA has to look at it")
+@reason("a constraint would reveal whether a masked value exists; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("oracle") };
 
-// An index over a masked column and others, CLUSTER and some triggers show in which order masked values are, or whether a
-// guess is one.
+// A multicolumn index on a masked column, CLUSTER and some triggers reveal the order of masked
+// values, or whether a guess matches one.
 
 @id("pack.hold-comparisons")
 @approvers("dba")
 @quorum("1")
 @expires("5m")
-@reason("it would show how masked values compare; a DBA has to look at it")
+@reason("the statement would reveal how masked values compare; a DBA must approve it")
 forbid (principal, action == Action::"WithoutApproval", resource)
 when { context.opaque.contains("comparison") };

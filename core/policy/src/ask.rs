@@ -1,4 +1,4 @@
-//! One question to Cedar, with the answer read the strict way (C5).
+//! Evaluates one Cedar authorization request. Any evaluation error counts as a denial (C5).
 
 use cedar_policy::{Authorizer, Context, Decision as Cedar, Entities, EntityUid, Request};
 use writ_model::RuleId;
@@ -7,18 +7,18 @@ use crate::compile::{Policies, Rule};
 use crate::depth;
 use crate::entities::{BuildError, uid};
 
-/// What Cedar said.
+/// The result of one authorization request.
 #[derive(Debug)]
 pub(crate) enum Answer<'p> {
     /// Permitted by these rules.
     Yes(Vec<&'p Rule>),
-    /// Refused: by these rules, or, where there are none, because nothing permits it.
+    /// Denied by these rules. If the list is empty, no rule permits the request.
     No(Vec<&'p Rule>),
     /// A rule could not be evaluated; counts as a deny (C5).
     Broken(Option<RuleId>, String),
 }
 
-/// Everything but principal, action and resource.
+/// The parts of an authorization request other than the principal, action and resource.
 pub(crate) struct Asker<'p> {
     pub(crate) policies: &'p Policies,
     pub(crate) entities: Entities,

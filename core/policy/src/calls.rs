@@ -1,7 +1,7 @@
-//! Functions: which of a statement's calls policy opens, or closes, by name.
+//! Authorizes the functions that a statement calls.
 //!
-//! A function of the server that is known to be harmless needs no permit, and a `forbid` closes it. Any other makes its
-//! statement opaque (E2), unless `Call` is permitted on it.
+//! A built-in function that is known to be harmless needs no `permit`, but a `forbid` denies it.
+//! Any other function makes the statement opaque (E2) unless `Call` is permitted on it.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,7 @@ use crate::decide::{Tally, note};
 use crate::entities::{Called, Subject, function_uid};
 use crate::explain::{Refusal, broken, errored, forbidden};
 
-/// The functions that questions are put about. `all`: the harmless ones too.
+/// Returns the functions to authorize. If `all` is true, harmless functions are included.
 pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<Called> {
     let mut found: Vec<Called> = facts.opaque.iter().filter_map(untrusted).collect();
     if all {
@@ -27,7 +27,7 @@ pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<Called> {
     found
 }
 
-/// The function that makes a statement opaque, where it has a name that is one function's alone.
+/// Returns the function that makes a statement opaque, if its name is unambiguous.
 fn untrusted(reason: &OpaqueReason) -> Option<Called> {
     match reason {
         OpaqueReason::UntrustedFunction(name) => called(name, false),
@@ -35,7 +35,8 @@ fn untrusted(reason: &OpaqueReason) -> Option<Called> {
     }
 }
 
-/// `schema.name`, or a bare name of the server's. `None` where it could be read in two ways, or is no function's name.
+/// Parses `schema.name`, or the bare name of a built-in function. Returns `None` if `text` is
+/// ambiguous or is not a function name.
 fn called(text: &str, trusted: bool) -> Option<Called> {
     if text.contains(char::is_whitespace) {
         return None;
@@ -48,7 +49,8 @@ fn called(text: &str, trusted: bool) -> Option<Called> {
     Some(Called { schema: schema.to_owned(), name: name.to_owned(), trusted })
 }
 
-/// Asks about every function; gives the facts without what policy opened by name.
+/// Authorizes every function. Returns the facts without the opaque reasons of the functions that
+/// policy permits.
 pub(crate) fn ask<'f>(
     asker: &Asker<'_>,
     principals: &[(PrincipalId, EntityUid)],
@@ -68,7 +70,8 @@ pub(crate) fn ask<'f>(
     Ok(open)
 }
 
-/// Whether everyone in the chain may call it. A rule that forbids it refuses.
+/// Returns true if every principal in the chain may call the function. Fails if a rule forbids the
+/// call.
 fn permitted(
     asker: &Asker<'_>,
     principals: &[(PrincipalId, EntityUid)],

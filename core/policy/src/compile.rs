@@ -1,4 +1,4 @@
-//! Policy texts → a validated, indexed policy set, or errors that name file, line and column.
+//! Compiles policy files into a validated policy set. Errors give the file, line and column.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -14,17 +14,17 @@ use writ_model::{DurationMs, GroupName, HoldTerms, MaskKind, RuleId};
 use crate::depth::{self, DEPTH_MAX, TooDeep};
 use crate::limits::{LIMITS, RuleLimits, covers};
 
-/// The action that asks whether a column is seen as it is.
+/// The action that permits seeing a column unmasked.
 pub(crate) const UNMASKED: &str = "Unmasked";
-/// The action that asks whether a masked column may be compared for equality as it is.
+/// The action that permits equality comparisons on a masked column's real values.
 pub(crate) const MATCH: &str = "Match";
 
 const SCHEMA: &str = include_str!("../pack/writ.cedarschema");
 
-/// How long a held statement waits where its rule has no `@expires`.
+/// The time for which a held statement waits if its rule has no `@expires`.
 const EXPIRES_DEFAULT: DurationMs = DurationMs::from_seconds(15 * 60);
 
-/// What a rule may be annotated with.
+/// The supported annotations, other than limits.
 const ANNOTATIONS: [&str; 10] = [
     "id",
     "doc",
@@ -38,7 +38,7 @@ const ANNOTATIONS: [&str; 10] = [
     "record",
 ];
 
-/// The rules of a fresh install: access, guardrails, masking.
+/// Returns the default policies: access, guardrails and masking.
 #[must_use]
 pub fn default_pack() -> Vec<PolicyFile> {
     [
@@ -51,7 +51,7 @@ pub fn default_pack() -> Vec<PolicyFile> {
     .collect()
 }
 
-/// One thing wrong with one policy file.
+/// One error in a policy file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}:{line}:{column}: {message}")]
 pub struct PolicyProblem {
@@ -61,7 +61,7 @@ pub struct PolicyProblem {
     pub line: usize,
     /// 1 for the first character of the line.
     pub column: usize,
-    /// What is wrong, and what to do.
+    /// A description of the error and how to fix it.
     pub message: String,
 }
 
@@ -71,7 +71,7 @@ impl PolicyProblem {
     }
 }
 
-/// Why a policy set cannot be used: everything wrong with it, one problem a line.
+/// All errors in a policy set. They are displayed one per line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", lines(problems))]
 pub struct PolicyError {
@@ -83,7 +83,7 @@ fn lines(problems: &[PolicyProblem]) -> String {
     problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-/// What a rule's annotations say.
+/// The parsed annotations of a rule.
 #[derive(Debug, Clone)]
 pub(crate) struct Rule {
     pub(crate) id: RuleId,
@@ -99,13 +99,14 @@ pub(crate) struct Rule {
 /// A compiled policy set.
 #[derive(Debug)]
 pub struct Policies {
-    /// How deep its deepest rule is, in levels: what evaluates them needs stack for that.
+    /// The nesting depth of the deepest rule, which determines the stack size for evaluation.
     pub(crate) depth: usize,
     pub(crate) set: PolicySet,
     pub(crate) rules: HashMap<PolicyId, Rule>,
-    /// Whether every column of a tag gets the same answer, so that one question per tag is enough.
+    /// True if all columns with the same tag get the same result, so that one request per tag is
+    /// enough.
     pub(crate) masks_by_tag: bool,
-    /// Whether a rule lets anyone compare masked columns as they are.
+    /// True if any rule permits `Match`.
     pub(crate) permits_match: bool,
     /// Whether a rule may forbid calls of functions that are known to be harmless.
     pub(crate) forbids_calls: bool,
@@ -115,22 +116,24 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Whether one of these determining rules keeps text and bind values out of the record: `@record("redact")`.
+    /// Returns true if one of these determining rules has `@record("redact")`, which keeps the SQL
+    /// and bind values out of the audit record.
     #[must_use]
     pub fn redacts_record(&self, rules: &[RuleId]) -> bool {
         self.rules.values().any(|rule| rule.redact_record && rules.contains(&rule.id))
     }
 
-    /// Compiles `files` together, all checked against the schema. No files permit nothing: whoever applies policies
-    /// adds the [`default_pack`] to their own.
+    /// Compiles `files` into one set and validates it against the schema. An empty set permits
+    /// nothing, so callers add the [`default_pack`] to their own files.
     ///
-    /// The one check of a set: whoever writes, takes or uses one calls this, and what it lets through can be decided with.
+    /// This is the only validation of a policy set. Every component that writes, accepts or uses a
+    /// set calls it, and any set that passes can be evaluated.
     pub fn compile(files: &[PolicyFile]) -> Result<Self, PolicyError> {
         match depth::of_files(files) {
             Ok(depth) => depth::on_stack(depth, || Self::compile_deep(files, depth)),
             Err((file, TooDeep(offset))) => {
                 let message = format!(
-                    "this goes deeper than {DEPTH_MAX} levels; write several rules, or a list, such as \
+                    "the rule is nested deeper than {DEPTH_MAX} levels; split it into several rules, or use a list such as \
                      `principal is User && [User::\"a\", User::\"b\"].contains(principal)`"
                 );
                 Err(PolicyError { problems: vec![at(file, offset, &message)] })
@@ -168,37 +171,39 @@ impl Policies {
         }
         policies.masks_by_tag = policies.set.policies().all(sees_only_tags);
         policies.note_wants();
-        // The validator repeats itself for every action that a rule applies to: one problem a place is enough.
+        // The validator reports an error once per action of a rule. Keep one per location.
         problems.sort_by(|a, b| a.place().cmp(&b.place()).then(a.message.cmp(&b.message)));
         problems.dedup_by(|a, b| a.place() == b.place());
         if problems.is_empty() { Ok(policies) } else { Err(PolicyError { problems }) }
     }
 
-    /// Whether a rule looks at the rows that the planner expects (`context.rows_expected`), so that it has to be asked.
+    /// Returns true if a rule uses `context.rows_expected`, so that the planner's estimate must be
+    /// fetched.
     #[must_use]
     pub fn wants_estimates(&self) -> bool {
         self.wants_estimates
     }
 
-    /// Whether a rule looks at, or limits, what principals take in some time.
+    /// Returns true if a rule reads or limits principals' usage over time.
     #[must_use]
     pub fn counts_usage(&self) -> bool {
         self.counts_usage
     }
 
-    /// Whether two columns of one tag always get the same answers.
+    /// Returns true if columns with the same tag always get the same result.
     #[must_use]
     pub fn masks_by_tag(&self) -> bool {
         self.masks_by_tag
     }
 
-    /// Whether a rule may look at the time, so that its answer can change by itself.
+    /// Returns true if a rule may depend on the current time.
     #[must_use]
     pub fn looks_at_time(&self) -> bool {
         self.looks_at_time
     }
 
-    /// Reads the rules' text, so that a doubt means yes.
+    /// Records which features the rules use. Some checks search the rule text, and so may give
+    /// false positives but no false negatives.
     fn note_wants(&mut self) {
         let says = |word: &str| self.set.policies().any(|p| p.to_string().contains(word));
         let has_budgets = self.rules.values().any(|rule| rule.limits.has_budget());
@@ -226,12 +231,14 @@ impl Policies {
         let checked = validator.validate(&parsed, ValidationMode::default());
         let sound = checked.validation_passed();
         for error in checked.validation_errors() {
-            problems.push(located(file, error, error.to_string()));
+            let message = with_rule_id(&parsed, error.policy_id(), error.to_string());
+            problems.push(located(file, error, message));
         }
         for warning in checked.validation_warnings() {
-            // A `forbid` that can never apply would guard nothing without a word.
+            // A `forbid` that can never apply would silently protect nothing.
             if sound && matches!(warning, ValidationWarning::ImpossiblePolicy(_)) {
-                problems.push(located(file, warning, warning.to_string()));
+                let message = with_rule_id(&parsed, warning.policy_id(), warning.to_string());
+                problems.push(located(file, warning, message));
             }
         }
         for policy in parsed.policies() {
@@ -254,20 +261,21 @@ impl Policies {
         let id = PolicyId::new(&name);
         self.set
             .add(policy.new_id(id.clone()))
-            .map_err(|_| format!("a rule with @id(\"{name}\") exists already; rename this one"))?;
+            .map_err(|_| format!("a rule with @id(\"{name}\") already exists; rename this one"))?;
         self.rules.insert(id, rule);
         Ok(())
     }
 }
 
-/// The attributes of a context that change by themselves.
+/// The context attributes that depend on the current time.
 const TIME_WORDS: [&str; 3] = ["now", "hour", "weekday"];
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_')
 }
 
-/// Whether `policy` cannot tell two columns with the same tag apart. Reads the text, so that a doubt means no.
+/// Returns true if `policy` cannot distinguish two columns with the same tag. The check searches
+/// the rule text and returns false when in doubt.
 fn sees_only_tags(policy: &Policy) -> bool {
     let any_resource =
         matches!(policy.resource_constraint(), ResourceConstraint::Any | ResourceConstraint::Is(_));
@@ -278,7 +286,7 @@ fn sees_only_tags(policy: &Policy) -> bool {
     !(covers(policy, UNMASKED) || covers(policy, MATCH)) || (any_resource && mentions == tags + 1)
 }
 
-/// How what `policy` hides is shown.
+/// Returns the mask for the columns that `policy` hides.
 fn mask(policy: &Policy) -> Result<MaskKind, String> {
     let Some(kind) = policy.annotation("mask") else { return Ok(MaskKind::Redact) };
     let kind = kind.parse().map_err(|e| format!("@mask: {e}"))?;
@@ -286,15 +294,15 @@ fn mask(policy: &Policy) -> Result<MaskKind, String> {
         return Ok(kind);
     }
     // On a `permit` it would look like a mask, and show everything.
-    Err("@mask only means something on `forbid (…, action == Action::\"Unmasked\", …)`; \
-         write that, or leave the annotation out"
+    Err("@mask is only valid on `forbid (…, action == Action::\"Unmasked\", …)`; \
+         use that form, or remove the annotation"
         .to_owned())
 }
 
 fn rule(id: RuleId, policy: &Policy) -> Result<Rule, String> {
     let known = |key: &str| ANNOTATIONS.contains(&key) || LIMITS.contains(&key);
     if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known(key)) {
-        // A misspelt @audit or @quorum would weaken the rule without a word.
+        // A misspelled @audit or @quorum would silently weaken the rule.
         let all = [ANNOTATIONS.as_slice(), LIMITS.as_slice()].concat().join(", @");
         return Err(format!("@{unknown} is not known; write one of @{all}"));
     }
@@ -321,7 +329,8 @@ fn rule(id: RuleId, policy: &Policy) -> Result<Rule, String> {
     })
 }
 
-/// The terms of a rule that holds; checked here so that a hold without approvers never reaches an edge.
+/// Parses the approval terms of a rule that holds statements. They are validated here so that a
+/// hold without approvers never reaches an edge.
 fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String> {
     let holds = policy.effect() == Effect::Forbid
         && matches!(policy.action_constraint(), ActionConstraint::Eq(a) if a.id().unescaped() == "WithoutApproval");
@@ -332,8 +341,8 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
         {
             None => Ok(None),
             Some(key) => Err(format!(
-                "@{key} only means something on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
-                 write that, or leave the annotation out"
+                "@{key} is only valid on `forbid (…, action == Action::\"WithoutApproval\", …)`; \
+                 use that form, or remove the annotation"
             )),
         };
     }
@@ -346,7 +355,7 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
         .map(|name| name.parse::<GroupName>().map_err(|e| format!("@approvers: {e}")))
         .collect::<Result<Vec<_>, _>>()?;
     if approvers.is_empty() {
-        return Err("a rule that holds says who approves; add @approvers(\"GROUP\")".to_owned());
+        return Err("a rule that holds statements must name its approvers; add @approvers(\"GROUP\")".to_owned());
     }
     let quorum = match policy.annotation("quorum") {
         None => 1,
@@ -357,7 +366,7 @@ fn hold_terms(id: &RuleId, policy: &Policy) -> Result<Option<HoldTerms>, String>
     let expires = match policy.annotation("expires") {
         None => EXPIRES_DEFAULT,
         Some(text) => duration(text).ok_or_else(|| {
-            format!("@expires(\"{text}\") is not a time; write such as \"90s\", \"15m\" or \"2h\"")
+            format!("@expires(\"{text}\") is not a duration; write a value such as \"90s\", \"15m\" or \"2h\"")
         })?,
     };
     let reason =
@@ -375,6 +384,14 @@ fn duration(text: &str) -> Option<DurationMs> {
         _ => return None,
     };
     Some(DurationMs::from_seconds(count.checked_mul(seconds)?))
+}
+
+/// Replaces Cedar's generated policy name (`policy0`) in `message` with the rule's `@id`, if any.
+fn with_rule_id(parsed: &PolicySet, generated: &PolicyId, message: String) -> String {
+    match parsed.policy(generated).and_then(|policy| policy.annotation("id")) {
+        Some(id) => message.replacen(&format!("`{generated}`"), &format!("`{id}`"), 1),
+        None => message,
+    }
 }
 
 fn located(file: &PolicyFile, error: &dyn Diagnostic, mut message: String) -> PolicyProblem {

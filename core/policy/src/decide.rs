@@ -1,4 +1,4 @@
-//! The questions each statement raises, and the verdict from their answers.
+//! Derives the authorization requests for a statement and combines their results into a verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,22 +18,22 @@ use crate::entities::{
 };
 use crate::explain::{Refusal, broken, closed, errored, forbidden};
 
-/// The verdict while questions are still being asked.
+/// The partial decision, accumulated over the authorization requests so far.
 #[derive(Default)]
 pub(crate) struct Tally {
     rules: BTreeSet<RuleId>,
     hold: Option<HoldTerms>,
     strict: bool,
     limits: Limits,
-    /// Whom the question at hand is about.
+    /// The principal of the current request.
     pub(crate) asked: Option<PrincipalId>,
 }
 
-/// Stops at the first refusal.
+/// The result of one check. Evaluation stops at the first denial.
 pub(crate) type Step = Result<(), Refusal>;
 
 impl Policies {
-    /// May this actor reach the database at all?
+    /// Decides whether the actor may connect to the database.
     #[must_use]
     pub fn connect(&self, s: &Subject<'_>, c: &RequestContext) -> Decision {
         let facts = no_statement();
@@ -47,7 +47,7 @@ impl Policies {
         })
     }
 
-    /// May this statement go on, does it wait, or is it refused?
+    /// Decides whether a statement is allowed, held or denied.
     #[must_use]
     pub fn decide(
         &self,
@@ -57,7 +57,7 @@ impl Policies {
         sensitive: &[ColumnSensitivity],
     ) -> Decision {
         self.run(s, c, facts, sensitive, |asker, principals, tally| {
-            // What stays opaque once the functions that policy opens by name are known.
+            // Functions that policy permits by name no longer make the statement opaque.
             let facts = &calls::ask(asker, principals, s, facts, tally)?;
             let questions = questions(s, facts).map_err(|e| broken(&e))?;
             let held = without_approval(s, facts).map_err(|e| broken(&e))?;
@@ -131,13 +131,13 @@ impl Policies {
     }
 }
 
-/// The connected principal and everyone it acts for.
+/// Returns the connected principal and its delegation chain.
 pub(crate) fn principals(s: &Subject<'_>) -> Result<Vec<(PrincipalId, EntityUid)>, BuildError> {
     let all = std::iter::once(&s.actor.principal).chain(&s.actor.chain);
     all.map(|principal| Ok((principal.id.clone(), principal_uid(principal)?))).collect()
 }
 
-/// The facts of a question that no statement raises.
+/// Returns the facts for a request that does not concern a statement.
 pub(crate) fn no_statement() -> StatementFacts {
     StatementFacts { extent: Extent::Bounded, ..StatementFacts::default() }
 }
@@ -151,8 +151,8 @@ pub(crate) fn administers(kind: StatementKind) -> bool {
 struct Question {
     action: &'static str,
     resource: EntityUid,
-    /// Whether nothing has to permit it, as long as nothing forbids it: as in the server, a view reads with the rights of whoever
-    /// was allowed to make it.
+    /// True if the permission is granted unless a rule forbids it. As in PostgreSQL, a view reads
+    /// its tables with the rights of its creator.
     unless_forbidden: bool,
 }
 
@@ -162,7 +162,8 @@ impl Question {
     }
 }
 
-/// The permissions that the statement needs, in the order in which a refusal explains most.
+/// Returns the permissions that the statement needs, ordered so that the first denial is the most
+/// informative.
 fn questions(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, BuildError> {
     use StatementKind as K;
     let database = database_uid(s)?;
@@ -216,7 +217,8 @@ fn questions(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, B
     Ok(asked)
 }
 
-/// What an approval could be needed for: every table the statement uses, or the database.
+/// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the
+/// database if it uses no table or defines objects.
 fn without_approval(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, BuildError> {
     let mut found = BTreeMap::new();
     for table in facts.reads.iter().chain(&facts.writes) {
@@ -294,8 +296,9 @@ pub(crate) fn note(rules: &[&Rule], tally: &mut Tally) {
     tally.strict |= rules.iter().any(|r| r.strict);
 }
 
-/// Adds `terms`: the approvers common to all rules, the largest quorum, the shortest wait. Rules without a common
-/// approver cannot all be satisfied by one set of votes, so that is a refusal rather than a weaker hold.
+/// Merges `terms` into the hold, keeping the common approvers, the largest quorum and the shortest
+/// expiry. If the rules have no approver in common, no set of votes can satisfy them all, so the
+/// statement is denied.
 fn merge(tally: &mut Tally, terms: &HoldTerms) -> Step {
     let Some(hold) = &mut tally.hold else {
         tally.hold = Some(terms.clone());

@@ -1,32 +1,36 @@
-//! How deep rules go. Cedar reads, checks and evaluates expressions by recursion, so a text that nests without end would end the
-//! process, and one that is merely deep would be accepted here and fail on a thread with less stack. So the depth is bounded from
-//! the text, before anything reads it, and what recurses gets the stack that this depth needs.
+//! Limits the nesting depth of rules.
+//!
+//! Cedar parses, validates and evaluates expressions recursively. Unbounded nesting would overflow
+//! the stack, and a deep rule could pass validation here but fail on a thread with a smaller stack.
+//! The depth is therefore checked before parsing, and recursive work runs on a stack sized for that
+//! depth.
 
 use writ_model::config::PolicyFile;
 
-/// The deepest expression in a rule, in levels: brackets within brackets, and each operator of a chain such as `a && b && c`.
+/// The maximum depth of an expression. Each nested bracket, and each operator in a chain such as `a
+/// && b && c`, counts as a level.
 pub const DEPTH_MAX: usize = 500;
-/// What one level takes of the stack without optimisation, at most, in bytes.
+/// The maximum stack usage per level in an unoptimized build, in bytes.
 const LEVEL_STACK_BYTES: usize = 64 * 1024;
-/// What everything around it takes, in bytes.
+/// The fixed stack overhead, in bytes.
 const BASE_STACK_BYTES: usize = 512 * 1024;
 
-/// Words that join terms as `&&` does; `when` and `unless` join the conditions of a rule.
+/// Keywords that join terms as `&&` does. `when` and `unless` join the conditions of a rule.
 const JOINING: [&str; 3] = ["if", "when", "unless"];
 /// Words that are operators within a term.
 const RELATING: [&str; 4] = ["in", "is", "has", "like"];
 
-/// Where a text goes deeper than [`DEPTH_MAX`]: a position in bytes.
+/// The byte offset at which a policy exceeds [`DEPTH_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TooDeep(pub(crate) usize);
 
-/// Runs `work`, which recurses over expressions of `depth` levels, on a stack that is enough for it.
+/// Runs `work` on a stack that is large enough for expressions of `depth` levels.
 pub(crate) fn on_stack<T>(depth: usize, work: impl FnOnce() -> T) -> T {
     let needed = BASE_STACK_BYTES + depth * LEVEL_STACK_BYTES;
     stacker::maybe_grow(needed, needed, work)
 }
 
-/// The depth of the deepest of `files`, never less than it is.
+/// Returns an upper bound on the depth of the deepest rule in `files`.
 pub(crate) fn of_files(files: &[PolicyFile]) -> Result<usize, (&PolicyFile, TooDeep)> {
     files.iter().try_fold(0, |deepest, file| {
         let depth = of(&file.text).map_err(|too_deep| (file, too_deep))?;
@@ -34,18 +38,18 @@ pub(crate) fn of_files(files: &[PolicyFile]) -> Result<usize, (&PolicyFile, TooD
     })
 }
 
-/// What is between two brackets, or a whole file, so far.
+/// The depth counters for the current pair of brackets, or for the top level of a file.
 #[derive(Default)]
 struct Group {
-    /// What joins terms since the last comma or semicolon: each is one level above the terms.
+    /// The number of joining operators since the last comma or semicolon. Each adds a level.
     joins: usize,
-    /// The deepest of the terms that are joined.
+    /// The depth of the deepest joined term.
     terms: usize,
     /// Operators within the current term.
     operators: usize,
-    /// The deepest bracket within it.
+    /// The depth of the deepest bracket within the current term.
     brackets: usize,
-    /// The deepest of what was before the last comma.
+    /// The greatest depth before the last comma.
     before: usize,
 }
 
@@ -68,7 +72,8 @@ impl Group {
     }
 }
 
-/// The depth of `text`, counted without understanding it: what Cedar would refuse anyway may count for anything.
+/// Computes the depth of `text` from its tokens, without parsing. The result is arbitrary for input
+/// that Cedar rejects.
 fn of(text: &str) -> Result<usize, TooDeep> {
     let mut outer: Vec<Group> = Vec::new();
     let mut group = Group::default();
@@ -100,7 +105,8 @@ fn of(text: &str) -> Result<usize, TooDeep> {
     Ok(deepest)
 }
 
-/// How long the token is that `text` begins with, in bytes: a text, a comment and a word are one each.
+/// Returns the length in bytes of the first token of `text`. A string, a comment and a word are
+/// each one token.
 fn token(text: &str, first: char) -> usize {
     let until = |end: Option<usize>| end.unwrap_or(text.len());
     match first {

@@ -1,4 +1,4 @@
-//! The model's nouns as Cedar entities and context.
+//! Converts Writ's domain types to Cedar entities and context.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -12,45 +12,45 @@ use writ_model::{
     Usage,
 };
 
-/// Who asks, and of which database.
+/// The actor and the target database of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Subject<'a> {
     /// The principal and everyone it acts for.
     pub actor: &'a Actor,
     /// The target.
     pub database: &'a writ_model::config::Database,
-    /// The epoch that all of this comes from (E5).
+    /// The epoch of the actor and the database (E5).
     pub epoch: Epoch,
 }
 
-/// When, from where, with what program.
+/// The circumstances of a request: its time, origin and client application.
 #[derive(Debug, Clone)]
 pub struct RequestContext {
-    /// The time of the question.
+    /// The time of the request.
     pub now: Timestamp,
     /// The client's address, where it has one.
     pub client_address: Option<IpAddr>,
-    /// The client's `application_name`; a claim, not a proof.
+    /// The client's `application_name`. It is not authenticated.
     pub application_name: String,
-    /// What the connected principal took in the last hour.
+    /// The connected principal's usage in the last hour.
     pub usage: Usage,
-    /// The rows that the planner expects, where it was asked.
+    /// The planner's row estimate, if it was requested.
     pub rows_expected: Option<u64>,
-    /// The rows that the same text changed in this session before, where that was more than a limit lets pass, so that it
-    /// was undone.
+    /// The number of rows that the same SQL changed earlier in this session, if that run exceeded a
+    /// limit and was rolled back.
     pub rows_undone: Option<u64>,
 }
 
 /// A column that a classification found sensitive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColumnSensitivity {
-    /// Which column.
+    /// The column.
     pub column: ColumnRef,
-    /// What it holds.
+    /// The category of its data.
     pub tag: Tag,
 }
 
-/// A question could not be put; the answer is no (C5).
+/// A failure to build an authorization request. It counts as a denial (C5).
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct BuildError(pub(crate) String);
@@ -148,16 +148,17 @@ fn principal_entity(principal: &Principal) -> Result<Entity, BuildError> {
     entity(principal_uid(principal)?, attributes, parents)
 }
 
-/// What a question can reach beside tables and columns.
+/// The entities of a request other than tables and columns.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Others<'a> {
     pub(crate) schemas: &'a [&'a str],
     pub(crate) functions: &'a [Called],
-    /// Tables that only views use.
+    /// Tables that the statement uses only through views.
     pub(crate) through_views: &'a [(&'a str, &'a str)],
 }
 
-/// Everything a question can reach: the chain, the database, and the named tables and columns.
+/// Builds all entities that a request can refer to: the delegation chain, the database, and the
+/// given tables and columns.
 pub(crate) fn entities(
     s: &Subject<'_>,
     tables: &BTreeSet<(&str, &str)>,
@@ -218,7 +219,7 @@ pub(crate) fn entities(
     Entities::from_entities(all, None).map_err(BuildError::of)
 }
 
-/// The context of a question; `facts` is empty where there is no statement.
+/// Builds the Cedar context of a request. `facts` is empty if there is no statement.
 pub(crate) fn context(
     s: &Subject<'_>,
     c: &RequestContext,
@@ -280,7 +281,7 @@ pub(crate) fn context(
     Context::from_pairs(pairs.into_iter().map(|(k, v)| (k.to_owned(), v))).map_err(BuildError::of)
 }
 
-/// A count as Cedar's only number; one beyond it is as large as that can be.
+/// Converts a count to a Cedar `Long`, saturating at its maximum.
 fn count(value: u64) -> RestrictedExpression {
     RestrictedExpression::new_long(i64::try_from(value).unwrap_or(i64::MAX))
 }

@@ -1,4 +1,4 @@
-//! Refusals: which rules made them, why in a sentence, and the next step.
+//! Builds denials: the determining rules, the reason and the next step.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::compile::Rule;
 use crate::decide::administers;
 use crate::entities::BuildError;
 
-/// The rules that refuse, and what the client is told.
+/// The denying rules and the message for the client.
 pub(crate) type Refusal = (BTreeSet<RuleId>, Denial);
 
 pub(crate) fn forbidden(rules: &[&Rule]) -> Refusal {
@@ -27,7 +27,8 @@ fn built_in(rule: &str, reason: String, next_step: &str) -> Refusal {
     (rules, Denial { reason, next_step: next_step.to_owned() })
 }
 
-/// Nothing permits it: the closed default, explained by action. `resource`: what was asked about, such as `shop/public/orders`.
+/// Explains a default denial, in which no rule permits `action`. `resource` is the ID of the
+/// resource, such as `shop/public/orders`.
 pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Refusal {
     match action {
         "RunOpaque" => opaque(facts),
@@ -42,13 +43,13 @@ pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Re
         }
         "Define" if facts.defined.schemas.contains(&None) => built_in(
             "closed.define",
-            "no policy permits Define here, and which schema the object is in is not known"
+            "no policy permits Define here, and the object's schema could not be determined"
                 .to_owned(),
-            "write the object's name with its schema, in a statement by itself, or ask a policy author",
+            "schema-qualify the object's name and send the statement by itself, or ask a policy author",
         ),
         "Connect" => built_in(
             "closed.connect",
-            "no policy lets this principal reach the database".to_owned(),
+            "no policy permits this principal to connect to the database".to_owned(),
             "ask an administrator to add the principal to a group",
         ),
         other => built_in(
@@ -61,25 +62,25 @@ pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Re
 
 fn opaque(facts: &StatementFacts) -> Refusal {
     let Some(why) = facts.opaque.first() else {
-        let reason = "the statement is of a kind that is not known".to_owned();
+        let reason = "the statement type is not recognized".to_owned();
         return built_in("closed.opaque", reason, "use a plain SQL statement");
     };
     let detail = why.detail();
     let (reason, next_step) = match why {
-        // The server's own words: tools look for them.
+        // Use PostgreSQL's own wording, because tools match on it.
         OpaqueReason::Syntax(_) => {
             let words = detail.strip_prefix("Invalid statement: ").unwrap_or(detail);
             (words.to_owned(), "correct the statement")
         }
         OpaqueReason::Limit(_) => {
-            (format!("the statement passes a limit: {detail}"), "make the statement smaller")
+            (format!("the statement exceeds a limit: {detail}"), "make the statement smaller")
         }
         OpaqueReason::UnknownNode(_) => {
             (format!("{detail} is not analysed yet"), "write the statement another way")
         }
         OpaqueReason::UnknownRelation(_) => (
             format!("relation \"{detail}\" does not exist"),
-            "check the name; what was just made by other ways than the gateway, it knows in a few seconds",
+            "check the name; if the relation was just created outside the gateway, retry in a few seconds",
         ),
         OpaqueReason::UnknownColumn(_) => {
             let quote = if detail.contains('.') { "" } else { "\"" };
@@ -90,28 +91,27 @@ fn opaque(facts: &StatementFacts) -> Refusal {
         }
         OpaqueReason::UntrustedFunction(_) => untrusted(detail),
         OpaqueReason::DynamicSql(_) => (
-            format!("{detail} runs text that cannot be analysed"),
+            format!("{detail} runs dynamic SQL that cannot be analysed"),
             "send the inner statement itself",
         ),
         OpaqueReason::Rewrite(_) => (
-            format!("masked data is used in a way that cannot be masked soundly: {detail}"),
-            "leave the masked columns out, and name rows by others; or ask somebody who sees them",
+            format!("masked data is used in a way that cannot be masked safely: {detail}"),
+            "leave the masked columns out and select rows by other columns, or ask someone with unmasked access",
         ),
         OpaqueReason::Oracle(_) => (
             format!(
-                "the constraint {detail} would answer whether a value that is masked for you exists"
+                "the constraint {detail} would reveal whether a masked value exists"
             ),
             "leave the columns of that constraint out, ask a person to run it, or ask an administrator for unmasked \
              access to them",
         ),
         OpaqueReason::Comparison(_) => (
-            format!("it would show how values of {detail} compare that are masked for you"),
+            format!("the statement would reveal how masked values of {detail} compare"),
             "index the masked column alone and without WHERE, or ask a person to run it: a DBA can approve it",
         ),
         OpaqueReason::Replacement(_) => (
             format!(
-                "statements that were let through may come to use {detail}, which reads what is masked for you or does more than \
-                 compute"
+                "statements that were already allowed could use {detail}, which reads masked columns or may have side effects"
             ),
             "leave that out, or ask a person to run it: a DBA can approve it",
         ),
@@ -127,9 +127,9 @@ fn untrusted(detail: &str) -> (String, &'static str) {
     match detail.strip_prefix("triggers of ") {
         Some(table) => (
             format!(
-                "code behind {table} may find other things under this session's names than it was written for"
+                "code attached to {table} may resolve names to unintended objects in this session"
             ),
-            "use the search_path that sessions begin with and no temporary tables, or ask a policy author to permit Action::\"RunOpaque\" for it",
+            "use the default search_path and no temporary tables, or ask a policy author to permit Action::\"RunOpaque\" for it",
         ),
         None => (
             format!("function {detail} is not known to be harmless"),
@@ -141,7 +141,7 @@ fn untrusted(detail: &str) -> (String, &'static str) {
 pub(crate) fn errored(rule: Option<RuleId>, error: &str) -> Refusal {
     let (mut rules, denial) = built_in(
         "closed.error",
-        format!("a policy could not be evaluated, so the answer is no: {error}"),
+        format!("a policy could not be evaluated, so the request is denied: {error}"),
         "ask a policy author to correct the named rule",
     );
     rules.extend(rule);

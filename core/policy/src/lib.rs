@@ -1,6 +1,8 @@
-//! Facts + principal + context + policy set → decision. The only crate that names Cedar.
+//! Evaluates a policy set on statement facts, a principal and a context. This is the only crate
+//! that uses Cedar.
 //!
-//! Pure and total: an evaluation error is a deny (C5), and what nothing permits is refused.
+//! Evaluation is pure and total. An evaluation error is a denial (C5), and anything that no rule
+//! permits is denied.
 
 mod ask;
 mod calls;
@@ -17,7 +19,8 @@ pub use depth::DEPTH_MAX;
 pub use entities::{ColumnSensitivity, RequestContext, Subject};
 pub use writ_model::config::PolicyFile;
 
-/// A policy set as it is in force: the default pack, in which a file of the set replaces the pack's file of its name.
+/// Returns the effective policy set: the default pack plus `files`. A file replaces the pack file
+/// of the same name.
 #[must_use]
 pub fn with_default_pack(files: &[PolicyFile]) -> Vec<PolicyFile> {
     let replaced = |pack: &PolicyFile| files.iter().any(|file| file.name == pack.name);

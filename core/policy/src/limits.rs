@@ -1,4 +1,4 @@
-//! Running limits as annotations of rules that permit: what they say, checked where they stand.
+//! Parses and validates the limit annotations of `permit` rules.
 
 use cedar_policy::{ActionConstraint, Effect, EntityUid, Policy};
 use writ_model::{BitsLimit, Budget, Limits, PrincipalId, RuleId, Span};
@@ -18,7 +18,7 @@ pub(crate) const LIMITS: [&str; 9] = [
     "access_mode",
 ];
 
-/// What one rule limits.
+/// The limits that one rule sets.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RuleLimits {
     limits: Limits,
@@ -26,7 +26,7 @@ pub(crate) struct RuleLimits {
     bits_per_hour: Option<u64>,
 }
 
-/// A budget of whoever the rule permits.
+/// A budget that applies to each principal that the rule permits.
 #[derive(Debug, Clone, Copy)]
 struct BudgetOf {
     span: Span,
@@ -48,7 +48,7 @@ impl RuleLimits {
         }
         if !covers_any(policy, |action| action != UNMASKED) {
             return Err(format!(
-                "@{first} means nothing on Action::\"{UNMASKED}\"; write it on a rule about Connect, \
+                "@{first} has no effect on Action::\"{UNMASKED}\"; write it on a rule about Connect, \
                  Read, Write, Export or WithoutApproval"
             ));
         }
@@ -58,7 +58,7 @@ impl RuleLimits {
             None => false,
             Some("read_only") if covers(policy, "Connect") => true,
             Some("read_only") => {
-                return Err("@access_mode is a session's; write it on a rule that permits \
+                return Err("@access_mode applies to a whole session; write it on a rule that permits \
                             Action::\"Connect\""
                     .to_owned());
             }
@@ -93,12 +93,12 @@ impl RuleLimits {
         })
     }
 
-    /// Whether what principals take has to be counted.
+    /// Returns true if the rule sets a budget, so that usage must be counted.
     pub(crate) fn has_budget(&self) -> bool {
         !self.budgets.is_empty()
     }
 
-    /// Adds these limits of `rule` to `limits`, where it permitted `who`.
+    /// Adds the limits of `rule`, which permitted `who`, to `limits`.
     pub(crate) fn add_to(&self, limits: &mut Limits, who: &PrincipalId, rule: &RuleId) {
         limits.tighten(&self.limits);
         for BudgetOf { span, rows_max, bytes_max } in self.budgets.iter().copied() {
@@ -111,7 +111,7 @@ impl RuleLimits {
     }
 }
 
-/// Whether a rule is about `action`, by name or because it is about all.
+/// Returns true if a rule applies to `action`, by name or because it applies to all actions.
 pub(crate) fn covers(policy: &Policy, action: &str) -> bool {
     covers_any(policy, |name| name == action)
 }
@@ -131,7 +131,7 @@ fn number(key: &str, text: &str) -> Result<u64, String> {
     })
 }
 
-/// A number of bytes; the units are PostgreSQL's own, powers of 1024.
+/// Parses a size in bytes. The units are powers of 1024, as in PostgreSQL.
 fn bytes(key: &str, text: &str) -> Result<u64, String> {
     let (digits, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
         Some(at) => text.split_at(at),
@@ -146,6 +146,6 @@ fn bytes(key: &str, text: &str) -> Result<u64, String> {
     };
     let count: Option<u64> = digits.parse().ok().filter(|n| *n > 0);
     count.zip(factor).and_then(|(count, factor)| count.checked_mul(factor)).ok_or_else(|| {
-        format!("@{key}(\"{text}\") is not a size; write such as \"65536\", \"64kB\" or \"10MB\"")
+        format!("@{key}(\"{text}\") is not a size; write a value such as \"65536\", \"64kB\" or \"10MB\"")
     })
 }

@@ -1,4 +1,4 @@
-//! Which sensitive columns an actor sees masked, and how.
+//! Decides which sensitive columns are masked for an actor, and with which method.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use crate::entities::{
 use crate::explain::{Refusal, broken, errored};
 
 impl Policies {
-    /// The columns that this actor sees masked: what anyone in the chain may not see unmasked. A rule that cannot be
-    /// evaluated refuses the whole (C5).
+    /// Returns the actor's masks. A column is masked unless every principal in the chain may see it
+    /// unmasked. Fails if any rule cannot be evaluated (C5).
     pub fn masks(
         &self,
         s: &Subject<'_>,
@@ -68,7 +68,8 @@ impl Policies {
         Ok(masks)
     }
 
-    /// The columns that questions are put about: all, or the first of each tag where no rule can tell them apart.
+    /// Returns the columns to evaluate: all of them, or the first of each tag if no rule can
+    /// distinguish them.
     fn columns_to_ask(&self, sensitive: &[&ColumnSensitivity]) -> Vec<ColumnSensitivity> {
         if !self.masks_by_tag {
             return sensitive.iter().copied().cloned().collect();
@@ -81,7 +82,8 @@ impl Policies {
     }
 }
 
-/// A column that has several tags is several resources of one name: each round has every column at most once, in order.
+/// Splits the entries into rounds that contain each column at most once, in order. A column with
+/// several tags would otherwise be several Cedar entities with the same ID.
 fn rounds(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
     let mut rounds: Vec<Vec<&ColumnSensitivity>> = Vec::new();
     let mut seen: BTreeMap<&ColumnRef, usize> = BTreeMap::new();
@@ -95,7 +97,8 @@ fn rounds(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
     rounds
 }
 
-/// A column with several tags hides what each of them hides, and is matched where all of them may be.
+/// Adds a mask. For a column with several tags, the masks are combined, and matching is allowed
+/// only if every tag allows it.
 fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Hidden) {
     let before = masks
         .relation(&column.schema, &column.relation)
@@ -111,15 +114,16 @@ fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Hidden) {
     masks.let_match(column.clone(), matches);
 }
 
-/// How a column is hidden.
+/// The masking decision for one column and tag.
 #[derive(Clone)]
 struct Hidden {
     kind: MaskKind,
-    /// Whether it may be compared for equality all the same.
+    /// True if the real values may still be compared for equality.
     matches: bool,
 }
 
-/// `None`: everyone in the chain may see it as it is.
+/// Returns the masking decision, or `None` if every principal in the chain may see the column
+/// unmasked.
 fn hidden(
     asker: &Asker<'_>,
     principals: &[(PrincipalId, EntityUid)],
@@ -140,7 +144,7 @@ fn hidden(
     Ok(Some(Hidden { kind, matches }))
 }
 
-/// A mask that hides what every refusal asks for; `None` where nobody is refused.
+/// Returns the combination of the masks of all denials, or `None` if no principal is denied.
 fn mask_kind(
     asker: &Asker<'_>,
     principals: &[(PrincipalId, EntityUid)],

@@ -1,4 +1,4 @@
-//! Identity numbers of Europe that are digits.
+//! European identity numbers that consist of digits only.
 
 use super::Scheme;
 use crate::digits::{Digits, dated, iso_7064, luhn, number, weighted};
@@ -25,7 +25,7 @@ pub(super) const SCHEMES: [Scheme; 19] = [
     Scheme::digits("Hungarian personal number", 11, hungarian),
 ];
 
-/// Whether `text` is one whose separators stand where that number has them.
+/// Returns true if `text` is a valid number with its separators in the standard positions.
 pub(super) fn in_text(text: &str) -> bool {
     let sign_at = |place: usize| text.as_bytes().get(place).copied();
     let Some(digits) = Digits::of(text) else { return false };
@@ -43,7 +43,7 @@ pub(super) fn in_text(text: &str) -> bool {
 
 fn german_tax_id(digits: &Digits) -> bool {
     let Some([body @ .., _]) = digits.exactly::<11>() else { return false };
-    // Of the first ten digits one stands twice or three times, and no other more than once.
+    // Among the first ten digits, exactly one is repeated, and it occurs two or three times.
     let mut counts = [0_u8; 10];
     for digit in body {
         if let Some(count) = counts.get_mut(usize::from(*digit)) {
@@ -79,7 +79,7 @@ fn swedish(digits: &Digits) -> bool {
     let century = all.len() == 10 || matches!(digits.number(0, 2), 18..=20);
     let ten = all.get(all.len().saturating_sub(10)..).unwrap_or_default();
     let part = |range: std::ops::Range<usize>| number(ten.get(range).unwrap_or_default());
-    // Whoever has no number of their own gets the day plus 60.
+    // Coordination numbers add 60 to the day.
     century && dated(part(2..4), part(4..6) % 60) && luhn(ten)
 }
 
@@ -140,7 +140,7 @@ fn latvian(digits: &Digits) -> bool {
     let Some([.., check]) = digits.exactly::<11>() else { return false };
     let sum = weighted(digits.as_slice(), &[10, 5, 8, 4, 2, 1, 6, 3, 7, 9]);
     let (day, month) = (digits.number(0, 2), digits.number(2, 2));
-    // Numbers that tell no birthday start with 32 to 39.
+    // Numbers that do not encode a birth date start with 32 to 39.
     (dated(month, day) || (32..=39).contains(&day)) && (1 + sum) % 11 % 10 == u32::from(*check)
 }
 
@@ -162,7 +162,7 @@ fn norwegian(digits: &Digits) -> bool {
     let all = digits.as_slice();
     let first = weighted(all, &[3, 7, 6, 1, 8, 9, 4, 5, 2, 1]);
     let second = weighted(all, &[5, 4, 3, 2, 7, 6, 5, 4, 3, 2, 1]);
-    // Whoever has no number of their own gets the day plus 40, and for some registers the month plus 40 or 80.
+    // Temporary numbers add 40 to the day. Some registers add 40 or 80 to the month.
     dated(digits.number(2, 2) % 40, digits.number(0, 2) % 40)
         && first.is_multiple_of(11)
         && second.is_multiple_of(11)

@@ -1,4 +1,4 @@
-//! Identity numbers that letters or their separators tell.
+//! Identity numbers that are recognized by their letters or separators.
 
 use super::Scheme;
 use crate::checks;
@@ -40,19 +40,19 @@ pub(super) const SCHEMES: [Scheme; 15] = [
     Scheme::text("Chinese identity number", checks::resident_identity),
 ];
 
-/// The value of a digit or letter, 0 to 35.
+/// Returns the base-36 value of a digit or letter.
 fn value(character: char) -> u32 {
     character.to_digit(36).unwrap_or(0)
 }
 
-/// The digits of the part of `text` that is digits.
+/// Returns the digits in `text`, ignoring other characters.
 fn digits(text: &str) -> Option<Digits> {
     let only: String = text.chars().filter(char::is_ascii_digit).collect();
     Digits::of(&only)
 }
 
 fn codice_fiscale(text: &str) -> bool {
-    /// What a digit or letter at an odd place counts, from 0 and from A on.
+    /// The checksum value of a character at an odd position, indexed from `0` or `A`.
     const ODD: [u32; 26] = [
         1, 0, 5, 7, 9, 13, 15, 17, 19, 21, 2, 4, 18, 20, 11, 3, 6, 8, 12, 14, 16, 10, 22, 25, 24,
         23,
@@ -86,12 +86,12 @@ fn hetu(text: &str) -> bool {
         && text.chars().last() == expected
 }
 
-/// New numbers have no check digit any more: the date and the dash must do.
+/// Checks only the date and the dash, because new numbers have no check digit.
 fn danish_dashed(text: &str) -> bool {
     DASHED_10.matches(text) && digits(text).is_some_and(|d| dated(d.number(2, 2), d.number(0, 2)))
 }
 
-/// New numbers have no check digit any more: the date, the dash and the digit for the sex must do.
+/// Checks only the date, the dash and the sex digit, because new numbers have no check digit.
 fn korean(text: &str) -> bool {
     DASHED_13.matches(text)
         && digits(text).is_some_and(|d| d.number(2, 2) <= 12 && d.number(4, 2) <= 31)
@@ -123,7 +123,7 @@ fn nric(text: &str) -> bool {
 }
 
 fn taiwanese(text: &str) -> bool {
-    /// The letters in the order of the numbers from 10 on that they stand for.
+    /// The letters, ordered by their numeric values, which start at 10.
     const LETTERS: &str = "ABCDEFGHJKLMNPQRSTUVXYWZIO";
     let Some(number) = text.get(1..).and_then(Digits::of) else { return false };
     let Some(letter) = text.chars().next().and_then(|c| LETTERS.find(c)) else { return false };
@@ -150,7 +150,8 @@ fn rut(text: &str) -> bool {
     RUT.matches(text) && check.to_uppercase() == expected
 }
 
-/// Thirteen digits with the check digit of goods: the dots tell it from those.
+/// Checks thirteen digits with an EAN-13 check digit. The dots distinguish the number from a
+/// product code.
 fn ahv(text: &str) -> bool {
     let sum = digits(text).map(|d| {
         weighted(d.as_slice(), &[1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1]).is_multiple_of(10)

@@ -1,4 +1,4 @@
-//! Identity numbers of the rest of the world that are digits.
+//! Non-European identity numbers that consist of digits only.
 
 use super::Scheme;
 use crate::digits::{Digits, dated, luhn, weighted};
@@ -14,7 +14,7 @@ pub(super) const SCHEMES: [Scheme; 8] = [
     Scheme::grouped("Ukrainian tax number", 10, ukrainian),
 ];
 
-/// Whether `text` is one whose separators stand where that number has them.
+/// Returns true if `text` is a valid number with its separators in the standard positions.
 pub(super) fn in_text(text: &str) -> bool {
     let sign_at = |place: usize| text.as_bytes().get(place).copied();
     text.len() == 14
@@ -27,7 +27,7 @@ fn brazilian(digits: &Digits) -> bool {
     let all = digits.as_slice();
     let check = |weights: &[u32]| weighted(all, weights) * 10 % 11 % 10;
     let (ninth, tenth) = (all.get(9).copied(), all.get(10).copied());
-    // One digit eleven times passes, and is given to nobody.
+    // Eleven identical digits pass the checksum but are never issued.
     rest.iter().any(|digit| digit != first)
         && ninth.map(u32::from) == Some(check(&[10, 9, 8, 7, 6, 5, 4, 3, 2]))
         && tenth.map(u32::from) == Some(check(&[11, 10, 9, 8, 7, 6, 5, 4, 3, 2]))

@@ -1,4 +1,4 @@
-//! E-mail addresses in text.
+//! Finds e-mail addresses in text.
 
 use super::{Hit, before};
 use crate::tags::Kind;
@@ -7,7 +7,7 @@ use crate::tags::Kind;
 const LOCAL_BYTES_MAX: usize = 64;
 /// The longest domain, in bytes.
 const DOMAIN_BYTES_MAX: usize = 253;
-/// Ends of file names such as `icon@2x.png`, which are no domains.
+/// File extensions that are not top-level domains, as in `icon@2x.png`.
 const FILES: [&[u8]; 8] = [b"png", b"jpg", b"jpeg", b"gif", b"svg", b"webp", b"css", b"js"];
 
 fn is_local(byte: u8) -> bool {
@@ -16,7 +16,7 @@ fn is_local(byte: u8) -> bool {
         || byte >= 0x80
 }
 
-/// The address around the `@` at `at`, not before `floor`.
+/// Matches the address around the `@` at `at`. The match does not start before `floor`.
 pub(super) fn at(text: &[u8], at: usize, floor: usize) -> Hit {
     let first = floor.max(at.saturating_sub(LOCAL_BYTES_MAX));
     let local = text.get(first..at)?;
@@ -35,7 +35,8 @@ pub(super) fn at(text: &[u8], at: usize, floor: usize) -> Hit {
     (!repository).then_some((Kind::Email, start..end))
 }
 
-/// How long the domain is that `text` starts with. What follows in a script without blanks is no part of one in ASCII.
+/// Returns the length of the domain at the start of `text`. An ASCII domain is preferred, so that
+/// adjacent text in a script without spaces is not included.
 fn domain(text: &[u8]) -> Option<usize> {
     domain_of(text, false).or_else(|| domain_of(text, true))
 }
@@ -47,7 +48,7 @@ fn domain_of(text: &[u8], international: bool) -> Option<usize> {
     };
     let length = text.iter().position(|b| !inside(b)).unwrap_or(text.len());
     let whole = text.get(..length)?;
-    // What ends the sentence is not part of it.
+    // Trailing punctuation is not part of the domain.
     let kept = whole.iter().rev().position(|b| !matches!(b, b'.' | b'-'))?;
     let whole = whole.get(..length - kept)?;
     let dot = whole.iter().rposition(|b| *b == b'.')?;

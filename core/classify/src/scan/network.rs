@@ -1,18 +1,19 @@
-//! Addresses of machines in text.
+//! Finds MAC and IPv6 addresses in text.
 
 use std::net::Ipv6Addr;
 
 use super::{Hit, before, is_word};
 use crate::tags::Kind;
 
-/// An address of IPv6 written out is no longer than this, in bytes.
+/// The maximum length of an IPv6 address, in bytes.
 const IPV6_BYTES_MAX: usize = 45;
-/// A shorter one is as likely a path of code such as `a::b`.
+/// The minimum length of an IPv6 address, in bytes. Shorter strings may be code paths such as
+/// `a::b`.
 const IPV6_BYTES_MIN: usize = 8;
-/// Six pairs of digits with signs between them.
+/// The length of a MAC address: six pairs of digits and their separators.
 const MAC_BYTES: usize = 17;
 
-/// An address around the `:` at `at`: MAC or IPv6.
+/// Matches a MAC or IPv6 address around the `:` at `at`.
 pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> Hit {
     let hex = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_hexdigit() || *b == b':');
     if !hex(text.get(at + 1)) || at == 0 || !hex(text.get(at - 1)) {
@@ -39,7 +40,7 @@ pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> Hit {
     (signs >= 2 && clear && address).then(|| (Kind::Ip, start..start + length))
 }
 
-/// A MAC address whose first `-` is at `at`.
+/// Matches a MAC address whose first `-` is at `at`.
 pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
     if text.get(at + 3) != Some(&b'-') {
         return None;
@@ -48,7 +49,7 @@ pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
     mac(text, start, b'-')
 }
 
-/// The MAC address from `start` on, with `sign` between its pairs.
+/// Matches a MAC address at `start` whose separator is `sign`.
 fn mac(text: &[u8], start: usize, sign: u8) -> Hit {
     let whole = text.get(start..start + MAC_BYTES)?;
     let pairs = whole.chunks(3).all(|chunk| match chunk {

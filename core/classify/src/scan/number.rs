@@ -1,20 +1,21 @@
-//! Telephone, card, account and identity numbers in text, from their first digit on.
+//! Finds phone, card, account and identity numbers in text, starting at their first digit.
 
 use super::{Hit, Look, before, is_word, near, secret};
 use crate::tags::Kind;
 use crate::{checks, identity};
 
-/// A run of digits longer than this is none of ours.
+/// The maximum length of a run of digits that can match.
 const RUN_MAX: usize = 19;
-/// The longest text that is tried as an identity number, in bytes.
+/// The maximum length of an identity number, in bytes.
 const IDENTITY_BYTES_MAX: usize = 18;
 
-/// How many digits stand from `at` on.
+/// Returns the number of consecutive digits at `at`.
 pub(super) fn run(text: &[u8], at: usize) -> usize {
     text.get(at..).unwrap_or_default().iter().take_while(|b| b.is_ascii_digit()).count()
 }
 
-/// Whether runs of these lengths stand from `start` on, with a sign that `sign` allows between them, and where they end.
+/// Returns the end offset if digit groups of the given `lengths` begin at `start`, with separators
+/// that `sign` accepts.
 fn grouped(
     text: &[u8],
     start: usize,
@@ -37,7 +38,8 @@ fn grouped(
     Some(at)
 }
 
-/// Whether what stands from `start` to `end` is not part of something longer. A comma or a slash parts the values of a list.
+/// Returns true if `start..end` is not part of a longer token. Commas and slashes count as list
+/// separators.
 fn alone(text: &[u8], start: usize, end: usize) -> bool {
     let joined = |sign: Option<u8>, next: Option<u8>| {
         matches!(sign, Some(b'-' | b'.')) && next.is_some_and(|b| b.is_ascii_digit())
@@ -55,7 +57,8 @@ fn string(text: &[u8], start: usize, end: usize) -> Option<&str> {
     std::str::from_utf8(text.get(start..end)?).ok()
 }
 
-/// Whether anything can start with the `length` digits at `at`: most runs are told by what stands around them.
+/// Returns true if a match could start with the `length` digits at `at`. The adjacent bytes rule
+/// out most runs.
 pub(super) fn can_start(text: &[u8], at: usize, length: usize) -> bool {
     let after_letter = before(text, at).map(|b| (b.is_ascii_uppercase(), b.is_ascii_lowercase()));
     match (after_letter, text.get(at + length)) {
@@ -68,7 +71,8 @@ pub(super) fn can_start(text: &[u8], at: usize, length: usize) -> bool {
     }
 }
 
-/// What starts with the `length` digits at `at`; where nothing does, go on after them.
+/// Matches a value that starts with the `length` digits at `at`. If there is none, scanning resumes
+/// after the digits.
 pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> Look {
     let end = at + length;
     let hit = match (length, text.get(end)) {
@@ -93,7 +97,7 @@ pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> 
     }
 }
 
-/// Numbers in groups.
+/// Matches a number that is written in groups of digits.
 fn grouped_number(text: &[u8], at: usize, length: usize) -> Hit {
     match length {
         1..=3 if text.get(at + length) == Some(&b'.') => {
@@ -135,18 +139,19 @@ fn american_phone(text: &[u8], at: usize) -> Hit {
     (possible && starts && ends).then_some((Kind::Phone, start..end))
 }
 
-/// How many bytes from `at` on are among `of`.
+/// Returns the number of consecutive bytes at `at` that are in `of`.
 fn run_of(text: &[u8], at: usize, of: &[u8]) -> usize {
     text.get(at..).unwrap_or_default().iter().take_while(|b| of.contains(b)).count()
 }
 
-/// The words that stand right before a telephone number.
+/// Keywords that precede a phone number.
 const PHONE_WORDS: [&str; 9] =
     ["phone", "tel", "mobile", "cell", "call", "telefon", "handy", "fax", "whatsapp"];
-/// How far before a number the word may be, in bytes.
+/// The maximum distance between the keyword and the number, in bytes.
 const PHONE_WORD_DISTANCE: usize = 14;
 
-/// A number in groups without a `+`, whose first group has `length` digits. Either a word says what it is, or its form does.
+/// Matches a grouped phone number without a `+`, whose first group has `length` digits. It needs
+/// either a keyword or a distinctive format.
 fn national_phone(text: &[u8], at: usize, length: usize) -> Hit {
     let (end, digits) = spread(text, at);
     if !(9..=17).contains(&digits) || !alone(text, at, end) {
@@ -180,7 +185,7 @@ fn named_phone(text: &[u8], at: usize, end: usize) -> Hit {
     (named && alone(text, at, end)).then_some((Kind::Phone, at..end))
 }
 
-/// Where digits with single separators end, and how many they are.
+/// Returns the end offset and digit count of a sequence of digits and separators.
 fn spread(text: &[u8], start: usize) -> (usize, usize) {
     let (mut at, mut digits) = (start, 0);
     let mut end = start;
@@ -196,12 +201,13 @@ fn spread(text: &[u8], start: usize) -> (usize, usize) {
     (end, digits)
 }
 
-/// The number with a country's code that starts with the `+` at `at`.
+/// Matches an international phone number that starts with the `+` at `at`.
 pub(super) fn at_plus(text: &[u8], at: usize) -> Hit {
     if !text.get(at + 1).is_some_and(|b| matches!(b, b'1'..=b'9')) || is_word(before(text, at)) {
         return None;
     }
-    // What follows with a space may be the next number of the text: a call has no more than fifteen digits.
+    // A phone number has at most fifteen digits. Digits after a space may belong to the next number
+    // in the text.
     let (end, digits) = spread(text, at + 1);
     if (8..=15).contains(&digits) && !is_word(text.get(end).copied()) {
         return Some((Kind::Phone, at..end));
@@ -216,7 +222,7 @@ fn card(text: &[u8], start: usize, end: usize) -> Hit {
     (alone(text, start, end) && checks::card(number)).then_some((Kind::Card, start..end))
 }
 
-/// A card number in groups: rare enough that no word need be near.
+/// Matches a card number written in groups. The format is distinctive, so no keyword is required.
 fn grouped_card(text: &[u8], at: usize) -> Hit {
     let sign = text.get(at + 4).copied().filter(|sign| matches!(sign, b' ' | b'-'))?;
     let same = |_: usize, s: u8| s == sign;
@@ -227,7 +233,7 @@ fn grouped_card(text: &[u8], at: usize) -> Hit {
     })
 }
 
-/// An address of IPv4. Versions stay small: one part must not.
+/// Matches an IPv4 address. One octet must exceed 99, which excludes most version numbers.
 fn ipv4(text: &[u8], at: usize) -> Hit {
     let mut end = at;
     let mut largest = 0_u32;
@@ -250,7 +256,7 @@ fn ipv4(text: &[u8], at: usize) -> Hit {
     (largest > 99 && alone(text, at, end)).then_some((Kind::Ip, at..end))
 }
 
-/// A Spanish DNI: eight digits and their letter.
+/// Matches a Spanish DNI: eight digits and a check letter.
 fn dni(text: &[u8], at: usize) -> Hit {
     let end = at + 8 + usize::from(text.get(at + 8) == Some(&b'-')) + 1;
     let number = string(text, at, end)?;
@@ -258,7 +264,7 @@ fn dni(text: &[u8], at: usize) -> Hit {
     (letter && alone(text, at, end) && checks::dni(number)).then_some((Kind::NationalId, at..end))
 }
 
-/// An identity number whose separators or letters say what it is.
+/// Matches an identity number with distinctive separators or letters.
 fn identity_at(text: &[u8], at: usize) -> Hit {
     let rest = text.get(at..)?;
     let rest = rest.get(..IDENTITY_BYTES_MAX).unwrap_or(rest);
@@ -273,7 +279,8 @@ fn identity_at(text: &[u8], at: usize) -> Hit {
         .then_some((Kind::NationalId, at..end))
 }
 
-/// What has letters before its digits: an account number, a British or an Italian identity number.
+/// Matches a value with letters before its digits, such as an IBAN or a British or Italian identity
+/// number.
 fn after_letters(text: &[u8], at: usize, length: usize, floor: usize) -> Hit {
     let ahead = text.get(floor..at)?;
     let letters = ahead.iter().rev().take_while(|b| b.is_ascii_uppercase()).count();
@@ -301,7 +308,7 @@ fn word_identity(text: &[u8], start: usize, length: usize) -> Hit {
     (ends && identity::in_text(number)).then_some((Kind::NationalId, start..start + length))
 }
 
-/// An IBAN, with or without spaces.
+/// Matches an IBAN, with or without spaces.
 fn iban(text: &[u8], start: usize) -> Hit {
     let length = checks::iban_length(text.get(start..start + 2)?)?;
     let (mut at, mut taken) = (start, 0);

@@ -1,10 +1,10 @@
-//! Passwords, keys and tokens in text.
+//! Finds passwords, keys and tokens in text.
 
 use super::{Hit, OTHERS, before, is_word, near};
 use crate::tags::Kind;
 use crate::tokens::{DASHED, PLAIN, Token, UNDERSCORED, around, jwt_end};
 
-/// What stands before a password or a key, at the end of a word, in small letters.
+/// Lowercase word endings that introduce a password or a key.
 const NAMES: [&str; 16] = [
     "password",
     "passwd",
@@ -23,15 +23,15 @@ const NAMES: [&str; 16] = [
     "accesskey",
     "pin",
 ];
-/// The longest password that is looked for, in bytes.
+/// The maximum length of a password, in bytes.
 const PASSWORD_BYTES_MAX: usize = 200;
 /// The longest part of a URL before its host, in bytes.
 const URL_BYTES_MAX: usize = 200;
 /// The longest private key, in bytes.
 const PRIVATE_KEY_BYTES_MAX: usize = 16 * 1024;
-/// A hash of a password is at least so long, in bytes.
+/// The minimum length of a password hash, in bytes.
 const HASH_BYTES_MIN: usize = 28;
-/// How a hash of a password starts.
+/// Prefixes of password hashes.
 const HASHES: [&[u8]; 16] = [
     b"$2a$",
     b"$2b$",
@@ -56,12 +56,12 @@ fn is_hash(byte: u8) -> bool {
         || matches!(byte, b'$' | b'.' | b'/' | b'=' | b',' | b'+' | b'_' | b'-' | b':')
 }
 
-/// How many bytes from `start` on pass `test`.
+/// Returns the number of consecutive bytes at `start` that pass `test`.
 fn run(text: &[u8], start: usize, test: impl Fn(u8) -> bool) -> usize {
     text.get(start..).unwrap_or_default().iter().take_while(|b| test(**b)).count()
 }
 
-/// The literal with this number was met at `start`.
+/// Matches the secret introduced by the literal with index `number`, which was found at `start`.
 pub(super) fn literal(text: &[u8], start: usize, number: usize) -> Hit {
     let Some(literal) = OTHERS.get(number) else {
         let token = PLAIN.get(number - OTHERS.len())?;
@@ -85,13 +85,13 @@ pub(super) fn literal(text: &[u8], start: usize, number: usize) -> Hit {
     }
 }
 
-/// The token whose start ends with the sign at `at`.
+/// Matches a token whose prefix ends with the separator at `at`.
 pub(super) fn token(text: &[u8], at: usize, floor: usize, forms: &[Token]) -> Hit {
     let (start, end) = around(text, at, forms)?;
     (start >= floor && !is_word(before(text, start))).then_some((Kind::Key, start..end))
 }
 
-/// What a `-` can be part of: a private key, a hash, or the start of a token.
+/// Matches a private key, password hash or token at a `-`.
 pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
     match before(text, at) {
         Some(b) if b.is_ascii_alphabetic() => {
@@ -103,12 +103,12 @@ pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
     }
 }
 
-/// What a `_` can be part of.
+/// Matches a token or password hash at a `_`.
 pub(super) fn at_underscore(text: &[u8], at: usize, floor: usize) -> Hit {
     token(text, at, floor, &UNDERSCORED).or_else(|| marked_hash(text, at, floor, b"pbkdf2_"))
 }
 
-/// The hash of a password that starts with `mark`, which ends at `at`.
+/// Matches a password hash whose prefix `mark` ends at `at`.
 fn marked_hash(text: &[u8], at: usize, floor: usize, mark: &[u8]) -> Hit {
     let start = (at + 1).checked_sub(mark.len()).filter(|start| *start >= floor)?;
     if text.get(start..=at) != Some(mark) {
@@ -149,7 +149,7 @@ fn bearer(text: &[u8], start: usize) -> Hit {
     (length >= 16 && digits).then_some((Kind::Key, start..start + length))
 }
 
-/// The hash of a password that starts with the `$` at `at`.
+/// Matches a password hash that starts with the `$` at `at`.
 pub(super) fn hash(text: &[u8], at: usize) -> Hit {
     let rest = text.get(at..)?;
     if !HASHES.iter().any(|start| rest.starts_with(start)) {
@@ -159,7 +159,7 @@ pub(super) fn hash(text: &[u8], at: usize) -> Hit {
     (length >= HASH_BYTES_MIN).then_some((Kind::Password, at..at + length))
 }
 
-/// The password in the URL whose `@` is at `at`.
+/// Matches the password in a URL whose `@` is at `at`.
 pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> Hit {
     let first = floor.max(at.saturating_sub(URL_BYTES_MAX));
     let ahead = text.get(first..at)?;
@@ -172,7 +172,7 @@ pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> Hit {
     (scheme && at - start >= 3).then_some((Kind::Key, start..at))
 }
 
-/// The password or key that is assigned by the `:` or `=` at `at`.
+/// Matches a password or key that is assigned by the `:` or `=` at `at`.
 pub(super) fn assigned(text: &[u8], at: usize) -> Hit {
     let mut name_end = at;
     while before(text, name_end).is_some_and(|b| matches!(b, b' ' | b'"' | b'\'' | b'-'))
@@ -200,7 +200,8 @@ pub(super) fn assigned(text: &[u8], at: usize) -> Hit {
     password(text, after + spaces).map(|range| (Kind::Key, range))
 }
 
-/// The password from `start` on: what looks chosen or drawn, rather than the next word of the sentence.
+/// Returns the range of the word at `start` if it resembles a password rather than an ordinary
+/// word.
 fn password(text: &[u8], start: usize) -> Option<std::ops::Range<usize>> {
     let start = start + run(text, start, |b| matches!(b, b'"' | b'\'' | b'`'));
     let stop = |b: u8| b.is_ascii_whitespace() || matches!(b, b'"' | b'\'' | b'`' | b',' | b';');
@@ -216,9 +217,9 @@ fn password(text: &[u8], start: usize) -> Option<std::ops::Range<usize>> {
     (chosen && long && !placeholder).then_some(start..start + word.len())
 }
 
-/// Whether a word that stands for a card is near, before `at`.
+/// Returns true if a keyword for payment cards occurs shortly before `at`.
 pub(super) fn card_word_near(text: &[u8], at: usize) -> bool {
-    /// How far before a number the word may be, in bytes.
+    /// The maximum distance between the keyword and the number, in bytes.
     const DISTANCE: usize = 48;
     const WORDS: [&str; 11] = [
         "card",

@@ -84,15 +84,15 @@ fn what_is_found_at_one_end_holds_at_all() {
         tags(keys(), &[("people.code", "pii.national_id")]),
         [
             "people.code pii.national_id: found",
-            "visits.who pii.national_id: it refers to public.people.code",
-            "bills.visitor pii.national_id: it refers to public.visits.who",
+            "visits.who pii.national_id: it references public.people.code",
+            "bills.visitor pii.national_id: it references public.visits.who",
         ]
     );
     assert_eq!(
         tags(keys(), &[("bills.visitor", "pii.email")]),
         [
-            "people.code pii.email: it is referred to by public.visits.who",
-            "visits.who pii.email: it is referred to by public.bills.visitor",
+            "people.code pii.email: it is referenced by public.visits.who",
+            "visits.who pii.email: it is referenced by public.bills.visitor",
             "bills.visitor pii.email: found",
         ]
     );

@@ -53,6 +53,19 @@ fn unknown_names_are_found_by_the_schema() {
 }
 
 #[test]
+fn validation_problems_name_the_rule_by_its_id() {
+    let first = "permit (principal, action, resource);\n";
+    // An error, and a warning that counts as one.
+    for condition in ["context.bonded", "false"] {
+        let rule = format!("forbid (principal, action, resource) when {{ {condition} }};");
+        for found in problems(&format!("{first}@id(\"site.guard\")\n{rule}")) {
+            assert!(found.message.contains("`site.guard`"), "{found}");
+            assert!(!found.message.contains("policy1"), "{found}");
+        }
+    }
+}
+
+#[test]
 fn annotations_are_checked_where_they_stand() {
     let first = "permit (principal, action, resource);\n";
     let held = r#"forbid (principal, action == Action::"WithoutApproval", resource);"#;
@@ -66,9 +79,9 @@ fn annotations_are_checked_where_they_stand() {
         (r#"@approvers("dba") @expires("0m")"#, "\"15m\""),
         (r#"@approvers("dba") @quorom("2")"#, "@quorom is not known"),
         (r#"@approvers("dba") @audit("loose")"#, "write \"strict\""),
-        (r#"@approvers("dba") @mask("blur")"#, "is no kind of mask; write \"redact\""),
+        (r#"@approvers("dba") @mask("blur")"#, "is not a mask kind; write \"redact\""),
         (r#"@approvers("dba") @mask("partial(0)")"#, "write partial(F,L)"),
-        (r#"@approvers("dba") @mask("token")"#, "only means something on"),
+        (r#"@approvers("dba") @mask("token")"#, "is only valid on"),
         (r#"@approvers("dba") @max_rows("10")"#, "write it on a `permit`"),
     ] {
         let (line, text) = problem(&format!("{first}{annotations}\n{held}"));

@@ -60,7 +60,7 @@ fn what_goes_too_deep_is_a_problem_with_a_place() {
     for levels in [DEPTH_MAX + 10, 100_000] {
         for (way, condition) in deep(levels) {
             let problems = connects(rule(&condition)).expect_err(way);
-            assert!(problems[0].message.contains("goes deeper than"), "{way}: {problems:?}");
+            assert!(problems[0].message.contains("nested deeper than"), "{way}: {problems:?}");
             assert!(problems[0].column > DEPTH_MAX, "{way}: {problems:?}");
         }
     }

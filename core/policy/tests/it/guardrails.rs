@@ -156,7 +156,7 @@ fn definitions_are_permitted_by_schema_and_by_kind() {
         assert_eq!(decision.verdict.as_str(), "deny", "{kind:?} {schemas:?} {object}");
         assert_eq!(rules(&decision), ["closed.define"]);
     }
-    assert!(next_step(&define(K::Create, &[None], "table")).contains("with its schema"));
+    assert!(next_step(&define(K::Create, &[None], "table")).contains("schema-qualify"));
     // Control: the pack permits definitions everywhere.
     let mut anywhere = facts(&[K::Create], &[], &[]);
     anywhere.defined.schemas = [Some("public".to_owned()), None].into();
@@ -261,7 +261,7 @@ fn limits_are_checked_where_they_stand() {
         (
             r#"@max_rows("9") permit (principal, action == Action::"Unmasked", resource);"#
                 .to_owned(),
-            "means nothing",
+            "has no effect",
         ),
         (
             r#"@max_rows("9") forbid (principal, action == Action::"Read", resource);"#.to_owned(),
