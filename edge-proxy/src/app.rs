@@ -1,4 +1,5 @@
-//! The edge's composition root: the only place that opens listeners, reads the clock's port and starts tasks.
+//! The edge's composition root. It opens the listeners, wires the components together and starts
+//! the background tasks.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -49,125 +50,126 @@ use crate::telemetry::{self, Exporter, Telemetry};
 use crate::upstream::{Credentials, Opened, Vault, VaultConfig};
 use crate::workers::Workers;
 
-/// How long an edge without a spool waits for the lake to say what its last record was.
+/// Time that an edge with a new, empty spool waits for the lake to report its last sequence number.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// How many databases that were not reached the control plane is told of.
+/// Maximum number of unreachable databases that one heartbeat reports.
 const UNREACHED_TOLD_MAX: usize = 100;
-/// How much of the spool one segment file takes, in bytes: the largest record has to fit into one.
+/// Size of a spool segment file, in bytes. The largest record must fit in one segment.
 const SEGMENT_BYTES: u64 = 32 * 1024 * 1024;
 
-/// How one edge runs.
+/// The configuration of an edge process.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The edge's name; the source of its records.
+    /// The edge's name, which is also the source name in its audit records.
     pub name: EdgeId,
-    /// The environment whose databases it serves.
+    /// The environment whose databases the edge serves.
     pub environment: EnvironmentName,
-    /// Certificate, last known good configuration and spool.
+    /// Directory for the certificate, the last known good configuration and the spool.
     pub data_dir: PathBuf,
-    /// Where PostgreSQL clients connect.
+    /// Address to listen on for PostgreSQL clients.
     pub listen: SocketAddr,
-    /// Names and addresses that clients reach it under.
+    /// Host names and IP addresses that clients use to reach the edge.
     pub host_names: Vec<String>,
-    /// `https://host:port`.
+    /// The control plane's URL, `https://host:port`.
     pub control_plane: String,
-    /// The control plane's CA certificate, PEM.
+    /// Path of the control plane's CA certificate, in PEM format.
     pub ca_file: PathBuf,
-    /// Needed at the first start only.
+    /// Token for enrolling with the control plane. Only the first start needs it.
     pub join_token: Option<String>,
-    /// `host:port` of the lake's ingest; `None`: records stay in the spool.
+    /// `host:port` of the lake's ingest service. If `None`, records stay in the spool.
     pub lake_ingest: Option<String>,
-    /// The most that the spool may take, in bytes.
+    /// Maximum size of the spool, in bytes.
     pub spool_bytes_max: u64,
-    /// Where `/metrics`, `/livez` and `/readyz` are served.
+    /// Address that serves `/metrics`, `/livez` and `/readyz`.
     pub metrics_listen: Option<SocketAddr>,
-    /// Whether clients may come without TLS: for measurements on loopback.
+    /// Allows clients to connect without TLS. Intended for benchmarks on loopback.
     pub plaintext: bool,
-    /// The most sessions at once.
+    /// Maximum number of concurrent sessions.
     pub sessions_max: usize,
-    /// How long sessions may finish what they do when the process is told to end.
+    /// Grace period for sessions to finish their work at shutdown.
     pub drain_patience: Duration,
-    /// Whether to take over from the process that serves with this data directory, where there is one.
+    /// Takes over from the process that is serving from this data directory, if there is one.
     pub take_over: bool,
-    /// What principals may take.
+    /// Resource limits for principals and sessions.
     pub limits: LimitsConfig,
-    /// Where spans are sent; `None`: none are made.
+    /// Trace export settings. If `None`, no spans are created.
     pub traces: Option<telemetry::Settings>,
-    /// What it logs in to databases with.
+    /// Sources of the passwords that the edge uses to log in to databases.
     pub credentials: CredentialsConfig,
-    /// How often each database's server is asked for its own count of sessions.
+    /// Interval at which each database server is polled for its own session count.
     pub census_every: Duration,
-    /// Where the secret is that masks hash with; `None`: one of its own, in the data directory.
+    /// File with the secret for hash masks. If `None`, the edge generates one in its data
+    /// directory.
     pub mask_key_file: Option<PathBuf>,
 }
 
-/// Where passwords of databases are.
+/// Sources of database passwords.
 #[derive(Debug, Clone)]
 pub struct CredentialsConfig {
-    /// The directory that those in files are read below.
+    /// Base directory of password files.
     pub dir: PathBuf,
-    /// Where those are that databases name by `vault`.
+    /// The Vault server, for databases whose credential is a `vault` reference.
     pub vault: Option<VaultConfig>,
 }
 
-/// What the edge takes from outside besides its configuration.
+/// The edge's injected dependencies: the clock and the sources of randomness.
 #[derive(Clone)]
 pub struct Ports {
     /// The current time.
     pub clock: Clock,
-    /// Makes session ids, unique fleet-wide.
+    /// Generates session ids that are unique across the fleet.
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
-    /// Fills with secure random bytes.
+    /// Fills a buffer with cryptographically secure random bytes.
     pub random: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
 }
 
-/// Why an edge cannot start.
+/// An error that prevents an edge from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// An address cannot be listened on.
+    /// Binding a listener failed.
     #[error(
-        "cannot listen on {address}: {source}; is another process there? choose another port in `listen` or `metrics_listen`"
+        "cannot listen on {address}: {source}; check whether another process uses it, or choose another port in `listen` or `metrics_listen`"
     )]
     Listen {
-        /// Which.
+        /// The address to bind.
         address: SocketAddr,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Another process serves with this data directory.
+    /// Another process is serving from this data directory.
     #[error(
-        "another process of this edge serves from {0}; stop it, replace it with --take-over, or give this edge a directory of its own"
+        "another edge process is using the data directory {0}; stop it, replace it with --take-over, or use a different data directory"
     )]
     Busy(PathBuf),
-    /// The running process cannot be taken over from.
+    /// The takeover from the running process failed.
     #[error("take-over: {0}")]
     TakeOver(#[from] TakeOverError),
-    /// The socket for the next process cannot be made.
+    /// Creating the control socket for a later takeover failed.
     #[error(
-        "the socket in {path} for the process that takes over cannot be made: {source}; is it this user's?"
+        "could not create the takeover socket in {path}: {source}; check that the current user owns the directory"
     )]
     Control {
-        /// Where.
+        /// The socket's path.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// No certificate, or no control plane to get one from.
+    /// The edge has no certificate, or cannot get one from the control plane.
     #[error(transparent)]
     Node(#[from] NodeError),
     /// The spool cannot be opened.
     #[error("the audit spool cannot be opened: {0}")]
     Spool(#[from] SpoolError),
-    /// The mask key cannot be had.
+    /// The mask key cannot be loaded.
     #[error(transparent)]
     MaskKey(#[from] MaskKeyError),
-    /// No threads for sessions.
-    #[error("the threads that sessions run on cannot be started: {0}; raise the limit on threads")]
+    /// The session worker threads cannot be started.
+    #[error("could not start the session worker threads: {0}; raise the thread limit")]
     Threads(std::io::Error),
-    /// Spans cannot be sent as configured.
+    /// The trace export settings are unusable.
     #[error("traces: {0}")]
     Traces(String),
-    /// The Vault's configuration is wrong.
+    /// The Vault configuration is invalid.
     #[error("{0}")]
     Vault(String),
     /// The certificate cannot be used.
@@ -177,9 +179,9 @@ pub enum StartError {
 
 /// A running edge.
 pub struct Running {
-    /// Where PostgreSQL clients connect.
+    /// The address on which the edge accepts PostgreSQL clients.
     pub address: SocketAddr,
-    /// Where metrics are served.
+    /// The address of the metrics listener.
     pub metrics_address: Option<SocketAddr>,
     stop: watch::Sender<bool>,
     shipping: CancellationToken,
@@ -194,26 +196,29 @@ pub struct Running {
 }
 
 impl Running {
-    /// Takes no new clients, lets sessions finish what they do, ships what it can, and ends.
+    /// Shuts down gracefully: refuses new clients, drains the sessions, then stops shipping and
+    /// closes the spool.
     pub async fn shutdown(mut self) {
-        // Until the last session is gone, new clients are told why none is taken.
+        // The listener stays open during the drain, so that new clients learn why they are refused.
         self.drain.end(self.drain_patience).await;
         self.stop.send_replace(true);
         self.shipping.cancel();
         self.tasks.abort_all();
         while self.tasks.join_next().await.is_some() {}
-        // Sessions that are still there end with their threads, before the spool does.
+        // Dropping the workers ends any remaining sessions. This must happen before the spool
+        // closes.
         drop(self.workers);
         self.databases.end();
         if let Some(traces) = self.traces {
             traces.end().await;
         }
         if let Err(error) = self.spool.close() {
-            tracing::error!(%error, "the audit spool could not be closed in order");
+            tracing::error!(%error, "could not close the audit spool cleanly");
         }
     }
 
-    /// Returns when another process has taken over and no session is left here: then [`Running::shutdown`] is due.
+    /// Waits until another process has taken over and the last session has ended. The caller should
+    /// then call [`Running::shutdown`].
     pub async fn retired(&mut self) {
         if self.retired.wait_for(|retired| *retired).await.is_err() {
             // Nothing can take over any more.
@@ -221,7 +226,7 @@ impl Running {
         }
     }
 
-    /// Returns when the edge has ended by itself, which it does only on a fault.
+    /// Waits until one of the edge's tasks exits, which happens only on a fault.
     pub async fn wait(&mut self) {
         self.tasks.join_next().await;
     }
@@ -266,7 +271,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     if recovered.torn_bytes > 0 {
         tracing::warn!(
             bytes = recovered.torn_bytes,
-            "the spool's last record was torn and is cut off"
+            "truncated a partially written record at the end of the audit spool"
         );
     }
     let sessions = Arc::new(Sessions::default());
@@ -298,7 +303,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     )?;
     let config_seen = followed.config.clone();
     databases.heard(*followed.last_heard.borrow());
-    // Before anybody is let in. That it is out now and what it hears later go the same way.
+    // Apply a known removal before any client is accepted. A later removal takes the same path.
     if let Some(removal) = *followed.removed.borrow() {
         drain.leave(removal);
     }
@@ -356,7 +361,8 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         usage,
         shipping.clone(),
     ));
-    // Numbering starts after what the lake has: a fresh spool must know that before the first record.
+    // Sequence numbers continue from the lake's last record, so a new spool must learn that number
+    // before its first write.
     let started = {
         let journal = journal.clone();
         let environment = config.environment.to_string();
@@ -379,7 +385,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
             started();
         }
         None => {
-            // Whatever lake comes one day is no older.
+            // No lake is configured. Assume that a future one accepts the current record version.
             spool.note_lake_takes(RECORD_VERSION);
             started();
         }
@@ -393,7 +399,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         sessions,
         limits,
     });
-    // Everything is there: from here on this process serves.
+    // Initialization is complete. From here on this process serves clients.
     if let Some(offered) = offered
         && let Some(before) = offered.finish(|| health.position()).await?
     {
@@ -438,7 +444,7 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     })
 }
 
-/// Spans are made where a collector is named.
+/// Starts the trace exporter if a collector is configured.
 fn start_traces(
     config: &Config,
     ports: &Ports,
@@ -456,10 +462,11 @@ fn listen_error(address: SocketAddr, source: std::io::Error) -> StartError {
     StartError::Listen { address, source }
 }
 
-/// The socket for the next process, in its place. Without it this one serves all the same: clients count on it by now.
+/// Moves the takeover socket to its final path. A failure is only logged, because clients already
+/// depend on this process.
 fn in_place(control: Prepared) -> Option<UnixListener> {
     let placed = control.put_in_place();
-    let failed = |error: &_| tracing::error!(%error, "no process can take over from this one");
+    let failed = |error: &_| tracing::error!(%error, "could not install the takeover socket; --take-over cannot replace this process");
     placed.inspect_err(failed).ok()
 }
 
@@ -467,7 +474,8 @@ fn control_error(data_dir: &std::path::Path, source: std::io::Error) -> StartErr
     StartError::Control { path: control::path(data_dir), source }
 }
 
-/// The running edge's socket for this address, where one is offered, or a new one; a copy goes to the next process.
+/// Returns a listener for `address`: the one inherited from the running process if there is one,
+/// otherwise a new one. Keeps a duplicate in `holdings` for the next takeover.
 async fn listen(
     offered: &mut Option<Offered>,
     holdings: &mut Holdings,
@@ -554,16 +562,16 @@ async fn accept(
                 Ok(stream) => {
                     let door = Arc::clone(&door);
                     workers.spawn(async move {
-                        // The socket's events belong to the thread that the session runs on.
+                        // Register the socket with the event loop of the session's own thread.
                         match TcpStream::from_std(stream) {
                             Ok(stream) => door.receive(stream, address).await,
                             Err(error) => {
-                                tracing::warn!(%error, "a connection could not be taken over")
+                                tracing::warn!(%error, "could not register a connection with its worker thread")
                             }
                         }
                     });
                 }
-                Err(error) => tracing::warn!(%error, "a connection could not be handed on"),
+                Err(error) => tracing::warn!(%error, "could not pass a connection to a worker thread"),
             },
             Err(error) => {
                 // Out of file descriptors: wait for sessions to end rather than spin.

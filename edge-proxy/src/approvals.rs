@@ -1,4 +1,5 @@
-//! Asking the control plane for an approval and following it, for one held statement.
+//! The control plane client for approvals. It submits the request for a held statement and watches
+//! its status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,27 +20,29 @@ use crate::estimates::Estimates;
 use crate::mailbox::EventSender;
 use crate::sessions::SessionEvent;
 
-/// How long after its deadline a request is given up here, where the control plane has not said so.
+/// Time after a request's deadline at which the edge expires the request itself, if the control
+/// plane has not.
 const DEADLINE_GRACE: Duration = Duration::from_secs(2);
-/// How long a statement waits whose transaction others wait for: a yes that comes at once is taken.
+/// Time that a statement waits for approval while its transaction blocks others. It is enough for
+/// an immediate approval.
 const KEEPS_OTHERS_WAITING_MAX: Duration = Duration::from_secs(2);
-/// How long one call may take.
+/// Timeout of one RPC.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The first wait before a call is tried again; doubles up to [`AGAIN_MAX`].
+/// Initial retry delay. It doubles up to [`AGAIN_MAX`].
 const AGAIN_MIN: Duration = Duration::from_millis(500);
-/// The longest wait before a call is tried again: so late may a revocation come after the control plane was away.
+/// Maximum retry delay. After a control plane outage, a revocation can arrive this late.
 const AGAIN_MAX: Duration = Duration::from_secs(10);
 
-/// Who asks, for the approver to see.
+/// Details of the requesting session, shown to the approver.
 #[derive(Debug, Clone)]
 pub struct Requester {
     /// The session's profile.
     pub profile: writ_audit::SessionProfile,
-    /// Who answers for the database.
+    /// The owner of the database.
     pub database_owner: String,
 }
 
-/// Calls to the control plane about approvals.
+/// A client for the control plane's approval RPCs.
 #[derive(Clone)]
 pub struct Approvals {
     control_plane: String,
@@ -47,33 +50,34 @@ pub struct Approvals {
     clock: Clock,
     background: Handle,
     estimates: Estimates,
-    /// Set once the control plane knows that what an earlier process ran is over.
+    /// Set once the control plane knows that the previous process's approved statements have
+    /// finished.
     begun: Arc<OnceCell<()>>,
 }
 
-/// Where a statement's session hears of its request.
+/// Sends updates about an approval request to the session that made it.
 pub struct News {
     /// The statement's number.
     pub number: u64,
-    /// The session's events.
+    /// The session's mailbox.
     pub events: EventSender,
 }
 
 impl News {
     fn tell(&self, news: ApprovalNews) {
-        // Where nobody listens, the session is over.
+        // Sending fails only if the session has ended.
         let _ = self.events.send(SessionEvent::Approval(self.number, news));
     }
 }
 
-/// What a session wants of its request.
+/// A session's instruction to the task that watches its approval request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wish {
-    /// To hear of it.
+    /// Keep reporting status changes.
     Follow,
-    /// To wait for it no more.
+    /// Cancel the request, with this reason.
     GiveUp(&'static str),
-    /// Nothing: what it was for is done.
+    /// Stop watching, because the statement has finished.
     Forget,
 }
 
@@ -82,22 +86,24 @@ async fn other_than_follow(wishes: &mut watch::Receiver<Wish>) -> Wish {
     wish.map_or(Wish::GiveUp("given up by the session"), |wish| *wish)
 }
 
-/// A request under way, for one session; dropping it gives it up.
+/// A session's handle to an open approval request. Dropping it withdraws the session from the
+/// request.
 pub struct Asking {
     /// The statement's number.
     pub number: u64,
-    /// The statement id, by which the control plane knows the session's seat in the request.
+    /// The statement id. It identifies this session among those that wait on the request.
     pub key: String,
     wish: watch::Sender<Wish>,
 }
 
 impl Asking {
-    /// The session waits no more. Where others do, the request goes on.
+    /// Withdraws this session from the request. The request stays open if other sessions wait on
+    /// it.
     pub fn give_up(self, reason: &'static str) {
         self.wish.send_replace(Wish::GiveUp(reason));
     }
 
-    /// The statement is over: its request needs to be followed no longer.
+    /// Stops watching the request, because the statement has finished.
     pub fn forget(self) {
         self.wish.send_replace(Wish::Forget);
     }
@@ -116,18 +122,19 @@ impl Drop for Asking {
     }
 }
 
-/// A session's seat in a request.
+/// The state of an approval request that is watched for one session.
 struct Followed {
     id: ApprovalId,
     key: String,
-    /// Whether the session was told that it may use its grant.
+    /// True once the session was told that it may use its grant.
     granted: bool,
     states: Option<Streaming<v1::Approval>>,
 }
 
 impl Approvals {
-    /// Calls go to `control_plane` with the newest certificate, and run on `background`. `goes_on`: sessions of the process before this
-    /// one are still there.
+    /// Creates a client that calls `control_plane` with the current certificate and runs its tasks
+    /// on `background`. `goes_on` is true after a takeover, when the previous process still has
+    /// sessions.
     #[must_use]
     pub fn new(
         control_plane: String,
@@ -147,7 +154,7 @@ impl Approvals {
         channel.map(EdgeServiceClient::new).map_err(|e| e.to_string())
     }
 
-    /// Asks, and tells the session how it goes until it ends.
+    /// Submits an approval request, and reports its status to the session until the request ends.
     pub fn ask(
         &self,
         ask: ApprovalAsk,
@@ -209,7 +216,8 @@ impl Approvals {
                     };
                     if self.hear(&mut followed, &state, news)? {
                         if followed.granted {
-                            // C4: revoked, and over only once the session has ended what it ran.
+                            // C4: the grant was revoked. Report it as finished only after the
+                            // session has ended the statement.
                             other_than_follow(&mut wishes).await;
                             self.finish(&followed).await;
                         }
@@ -220,7 +228,8 @@ impl Approvals {
                     patient = true;
                     news.tell(ApprovalNews::NotAtOnce);
                 }
-                // C4: revoking ends what runs, however long it runs: a grant is followed to its end.
+                // C4: the deadline does not apply once granted. A revocation must end the statement
+                // however long it runs.
                 () = &mut deadline, if !followed.granted => {
                     self.cancel(&followed, "expired").await;
                     return Err("it expired".into());
@@ -233,7 +242,7 @@ impl Approvals {
         Timestamp(at_micros).since((self.clock)())
     }
 
-    /// Tells the session what is new. Returns whether that was the end.
+    /// Forwards a status change to the session. Returns true if the request has ended.
     fn hear(
         &self,
         followed: &mut Followed,
@@ -242,7 +251,8 @@ impl Approvals {
     ) -> Result<bool, String> {
         let id = approval_id(&state.id)?;
         if id != followed.id {
-            // A voter saw fewer sessions than wait: this one is asked for elsewhere.
+            // A voter saw fewer sessions than are waiting, so this session was moved to another
+            // request.
             followed.id = id.clone();
             let expires = self.time_until(state.expires_at_micros);
             news.tell(ApprovalNews::Pending { id, expires });
@@ -255,7 +265,7 @@ impl Approvals {
                 news.tell(ApprovalNews::Granted);
                 Ok(false)
             }
-            // By this session: nobody else has its key.
+            // This session used it: no other session has its key.
             Said::Used if followed.granted => Ok(false),
             Said::Used => Err("its grant was used already".into()),
             Said::Ended(reason) => {
@@ -265,7 +275,8 @@ impl Approvals {
         }
     }
 
-    /// What the request has become; a broken connection is taken up again. `None`: the control plane does not know it.
+    /// Returns the next state of the request, reconnecting if the stream breaks. Returns `None` if
+    /// the control plane does not know the request.
     async fn next(&self, followed: &mut Followed) -> Option<v1::Approval> {
         let mut wait = AGAIN_MIN;
         loop {
@@ -294,21 +305,23 @@ impl Approvals {
         answer(client.watch_approval(request)).await
     }
 
-    /// Says that what an earlier process of this edge ran is over. Once, and before this one asks for its first approval: so nothing of its
-    /// own is meant.
+    /// Reports that all approved statements of this edge's previous process have finished. This
+    /// happens once, before the first approval request, so it cannot affect this process's own
+    /// grants.
     async fn begin(&self, client: &mut EdgeServiceClient<Again>) -> Result<(), String> {
         let say = || async move {
             let all = v1::FinishApprovalRequest::default();
             match answer(client.finish_approval(all)).await {
                 Err(status) if status.code() != Code::Unimplemented => Err(text(status)),
-                // Earlier versions of the control plane do not want to know.
+                // Older control planes do not implement this call.
                 _ => Ok(()),
             }
         };
         self.begun.get_or_try_init(say).await.copied()
     }
 
-    /// Says that nothing runs with the session's grant any more, until that is heard: what may run is never forgotten.
+    /// Reports that the session's grant is no longer in use. Retries until the report is
+    /// acknowledged, because the control plane tracks the grant as running until then.
     async fn finish(&self, followed: &Followed) {
         let mut wait = AGAIN_MIN;
         loop {
@@ -319,7 +332,8 @@ impl Approvals {
                 Err(reason) => Err(Status::unavailable(reason)),
             };
             match told.map_err(|status| status.code()) {
-                // Who does not know it, or this edge, keeps nothing.
+                // The control plane does not know the request, this edge or this call, so it has
+                // nothing to release.
                 Ok(()) | Err(Code::NotFound | Code::PermissionDenied | Code::Unimplemented) => {
                     return;
                 }
@@ -346,13 +360,14 @@ impl Approvals {
             };
             news.tell(match used {
                 Ok(()) => ApprovalNews::Used,
-                // Not known whether it was used: it is not used here, and cannot be used again.
+                // The outcome is unknown. The statement does not run, and the grant cannot be used
+                // again.
                 Err(reason) => ApprovalNews::Ended(reason),
             });
         });
     }
 
-    /// Tells the control plane that the session waits no more.
+    /// Tells the control plane that the session has stopped waiting.
     async fn cancel(&self, followed: &Followed, reason: &str) {
         let request = v1::CancelApprovalRequest {
             id: followed.id.to_string(),
@@ -364,19 +379,20 @@ impl Approvals {
             Err(reason) => Err(reason),
         };
         if let Err(reason) = told {
-            // It expires by itself; until then nobody here would use its grant.
+            // The request will expire. Until then, no session on this edge would use its grant.
             tracing::warn!(approval = %followed.id, %reason, "could not cancel an approval request");
         }
     }
 }
 
-/// The control plane has no such request, for instance because its log is an older copy.
+/// Handles a request that the control plane does not know, for example after its log was restored
+/// from an older copy.
 fn unknown(followed: &Followed) -> Result<(), String> {
     if followed.granted {
-        tracing::warn!(approval = %followed.id, "the control plane does not know an approval that a statement runs with: nobody can revoke it");
+        tracing::warn!(approval = %followed.id, "the control plane does not know the approval of a running statement, so it cannot be revoked");
         return Ok(());
     }
-    Err("the control plane does not know the request any more; run the statement again".into())
+    Err("the control plane no longer has the approval request; run the statement again".into())
 }
 
 /// A grant that a session is about to use.
@@ -385,14 +401,14 @@ pub struct Using {
     pub id: ApprovalId,
     /// The statement id.
     pub key: String,
-    /// What is about to run.
+    /// The digest of the statement that is about to run.
     pub digest: BindingDigest,
-    /// Under which epoch it was asked for: a control plane of an earlier version compares it.
+    /// The epoch of the request. Older control planes compare it.
     pub epoch: Epoch,
 }
 
 fn approval_id(text: &str) -> Result<ApprovalId, String> {
-    text.parse().map_err(|_| "the control plane gave no usable id".to_owned())
+    text.parse().map_err(|_| "the control plane returned an invalid approval id".to_owned())
 }
 
 async fn answer<T>(
@@ -418,7 +434,7 @@ fn text(status: Status) -> String {
     }
 }
 
-/// What a state of the request means for the session.
+/// The status of an approval request, from the session's point of view.
 enum Said {
     Nothing,
     Granted,
@@ -444,7 +460,7 @@ fn said(approval: &v1::Approval) -> Said {
         v1::ApprovalStatus::Cancelled => because("it was cancelled"),
         v1::ApprovalStatus::Revoked => because("it was revoked"),
         v1::ApprovalStatus::Unspecified => {
-            Said::Ended("the control plane sent a state that this version does not know".into())
+            Said::Ended("the control plane sent an approval status that this edge version does not support".into())
         }
     }
 }
@@ -462,7 +478,7 @@ fn request(
         }
         Purpose::Ahead(ahead) => (Some(ahead), None),
     };
-    // What waits for nobody is joined by nobody.
+    // A request for approval in advance has no waiting session, so other sessions cannot join it.
     let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());
     let (change, place, places_after) = approved.unwrap_or_default();
     v1::ApprovalRequest {

@@ -1,6 +1,9 @@
-//! Bulk data from a server, taken in larger pieces. A server writes results in pieces of 8 KiB, and being woken for each of
-//! them costs more than moving it. Once a result is long, the kernel is told to wake the session only when more is there, and
-//! told otherwise as soon as nothing comes for a moment, something is asked, or the connection goes to another session.
+//! Batches reads of large results by raising the socket's low-water mark (`SO_RCVLOWAT`).
+//!
+//! PostgreSQL writes results in 8 KiB pieces, and a wakeup for each piece costs more than copying
+//! it. Once a result is large, the kernel wakes the session only when a larger chunk has arrived.
+//! The mark is reset when the stream pauses, when a new request is sent, or when the connection
+//! goes to another session.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -11,25 +14,26 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// A result of so many bytes is bulk data: what a moment at its end costs is little beside it.
+/// Result size at which batching starts. At this size, one `LULL` at the end of the result is
+/// negligible.
 const BULK_BYTES_MIN: usize = 4 * 1024 * 1024;
-/// The same where the result was found to be bulk data before, and nothing came for a moment.
+/// Bytes after which batching resumes, following a pause in a result that was already batched.
 const MORE_BYTES_MIN: usize = 256 * 1024;
-/// What is waited for then, in bytes.
+/// The low-water mark while batching, in bytes.
 const PIECE_BYTES: usize = 128 * 1024;
-/// Who waits for a piece looks again when nothing came for so long.
+/// Batching stops if no chunk arrives for this long.
 const LULL: Duration = Duration::from_millis(1);
 
-/// What one connection received since something was last asked in it.
+/// The read batching state of one server connection, since the last request was sent on it.
 #[derive(Default)]
 pub(crate) struct Bulk {
     bytes: usize,
-    /// Pieces are waited for, this long.
+    /// The timer that detects a pause. It is `Some` while batching is on.
     lull: Option<Pin<Box<Sleep>>>,
 }
 
 impl Bulk {
-    /// `count` bytes came.
+    /// Records that `count` bytes arrived, and starts batching if the result is large enough.
     pub(crate) fn received(&mut self, tcp: &TcpStream, count: usize) {
         self.bytes = self.bytes.saturating_add(count);
         match &mut self.lull {
@@ -37,22 +41,23 @@ impl Bulk {
             None if self.bytes < BULK_BYTES_MIN => {}
             None => match wake_at(tcp, PIECE_BYTES) {
                 Ok(()) => self.lull = Some(Box::pin(sleep(LULL))),
-                // It goes on in small pieces.
+                // Continue without batching.
                 Err(_) => self.bytes = 0,
             },
         }
     }
 
-    /// What comes next is looked at as soon as it is there.
+    /// Stops batching, so that the next byte wakes the session.
     pub(crate) fn end(&mut self, tcp: &TcpStream) {
         self.bytes = 0;
         if self.lull.take().is_some() {
-            // The kernel wakes the session if something is there already. It took the other value, and takes this one.
+            // The kernel wakes the session if data is already buffered. It accepted the larger
+            // value, so it accepts this one.
             let _ = wake_at(tcp, 1);
         }
     }
 
-    /// Ends the wait for a piece where nothing comes.
+    /// Stops batching if the stream has paused.
     pub(crate) fn poll_lull(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) {
         if let Some(lull) = &mut self.lull
             && let Poll::Ready(()) = lull.as_mut().poll(cx)
@@ -63,11 +68,13 @@ impl Bulk {
     }
 }
 
-/// Has the kernel call the socket readable at so many bytes, or where its end was received.
+/// Sets `SO_RCVLOWAT`, so that the socket becomes readable only at `bytes` buffered bytes or at end
+/// of stream.
 #[allow(unsafe_code)]
 fn wake_at(tcp: &TcpStream, bytes: usize) -> io::Result<()> {
     let bytes = libc::c_int::try_from(bytes).map_err(io::Error::other)?;
-    // SAFETY: the descriptor is open as long as `tcp` is borrowed, and the value is an int of the size that is told.
+    // SAFETY: the descriptor stays open while `tcp` is borrowed, and the value is an int of the
+    // given size.
     let set = unsafe {
         libc::setsockopt(
             tcp.as_raw_fd(),
@@ -97,7 +104,7 @@ mod tests {
         (server.expect("connected"), accepted.expect("accepted").0)
     }
 
-    /// Reads so many bytes as a session does; returns whether it waited for pieces meanwhile.
+    /// Reads `bytes` bytes as a session does. Returns true if batching was on at some point.
     async fn read(bulk: &mut Bulk, tcp: &mut TcpStream, bytes: usize) -> bool {
         let (mut read, mut waited) = (0, false);
         let mut room = vec![0; PIECE_BYTES];

@@ -1,5 +1,7 @@
-//! Certificates of clients: asked for in the handshake and checked after it, so that a client reads why it is refused,
-//! and not the number of a TLS alert.
+//! Client certificate authentication.
+//!
+//! The TLS handshake only requests the certificate. Its chain is verified afterwards, so that a
+//! rejected client gets a readable error instead of a TLS alert.
 
 use std::sync::Arc;
 
@@ -26,7 +28,8 @@ use crate::startup::ClientStream;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// Asks every client for a certificate, and checks only that it has the key: who has to be trusted, a login asks.
+/// A verifier that requests a certificate and checks only that the client holds its private key.
+/// The login verifies the chain later.
 #[derive(Debug)]
 pub(crate) struct AskOnly(pub(crate) Arc<CryptoProvider>);
 
@@ -45,7 +48,8 @@ impl ClientCertVerifier for AskOnly {
         _: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // Nobody is anybody by this: `proven` checks the chain before the certificate names anyone.
+        // This authenticates nobody. `proven` verifies the chain before the certificate identifies
+        // a principal.
         Ok(ClientCertVerified::assertion())
     }
 
@@ -74,7 +78,8 @@ impl ClientCertVerifier for AskOnly {
     }
 }
 
-/// What a client presented, its own certificate first; it has the key of that one, and nothing more is known.
+/// Returns the client's certificate chain, leaf first. Only possession of the leaf's private key
+/// has been verified.
 pub(crate) fn presented(stream: &ClientStream) -> Option<&[CertificateDer<'static>]> {
     match stream {
         ClientStream::Plain(_) => None,
@@ -82,7 +87,8 @@ pub(crate) fn presented(stream: &ClientStream) -> Option<&[CertificateDer<'stati
     }
 }
 
-/// The principal that a presented certificate proves to be, at `now`, for one that calls itself `user`.
+/// Verifies a certificate chain as of `now` and returns the principal that it names, which must
+/// match `user`.
 pub(crate) fn proven(
     presented: &[CertificateDer<'_>],
     rule: &ClientCertificates,
@@ -92,9 +98,9 @@ pub(crate) fn proven(
 ) -> Result<PrincipalId, Refused> {
     let (own, between) = presented.split_first().ok_or_else(|| refused("is missing", RENEW))?;
     ClientCas::of(rule)?.check(own, between, now)?;
-    let names = names(own).ok_or_else(|| refused("cannot be read", RENEW))?;
+    let names = names(own).ok_or_else(|| refused("cannot be parsed", RENEW))?;
     let hint = format!(
-        "put the URI {URI_PREFIX}KIND:NAME into the certificate; `writ identities list` shows who there is"
+        "add the URI {URI_PREFIX}KIND:NAME to the certificate; `writ identities list` shows the known principals"
     );
     let principal = names
         .principal(rule.names, config)
@@ -104,27 +110,27 @@ pub(crate) fn proven(
     }
     Err(Refused::new(
         sqlstate::AUTHENTICATION,
-        format!("the client certificate is {principal}'s, not {user:?}'s"),
+        format!("the client certificate belongs to {principal}, not to {user:?}"),
         format!("connect with user={}", principal.name()),
     ))
 }
 
-const RENEW: &str = "get a new one from whoever keeps the environment's CA";
-const LEAVE_OUT: &str = "use one from the environment's CA; to log in without one, keep the client from sending it \
-                         (sslcertmode=disable, or sslcert= of no file)";
+const RENEW: &str = "request a new certificate from the administrator of the environment's CA";
+const LEAVE_OUT: &str = "use a certificate from the environment's CA, or stop the client from sending one \
+                         (sslcertmode=disable, or set sslcert to a nonexistent file)";
 
 fn refused(what: &str, hint: &str) -> Refused {
     Refused::new(sqlstate::AUTHENTICATION, format!("the client certificate {what}"), hint)
 }
 
-/// Whose certificates clients may show, as one configuration has it.
+/// The CAs that one configuration trusts for client certificates.
 pub(crate) struct ClientCas {
     verifier: Arc<dyn ClientCertVerifier>,
     names: CertificateNames,
 }
 
 impl ClientCas {
-    /// `Err`: the rule cannot be used.
+    /// Builds the verifier for `rule`. Fails if its CA certificates are unusable.
     pub(crate) fn of(rule: &ClientCertificates) -> Result<Self, Refused> {
         Ok(Self { verifier: verifier(rule)?, names: rule.names })
     }
@@ -140,8 +146,8 @@ impl ClientCas {
         self.verifier.verify_client_cert(own, between, at).map(drop).map_err(why)
     }
 
-    /// Whether they would have let in who showed this `at` that time. Not whether it has expired since: sessions outlast what
-    /// opened them, as with tokens.
+    /// Returns true if these CAs would have accepted the chain at time `at`. Later expiry is
+    /// ignored: as with tokens, a session outlives the credential that opened it.
     pub(crate) fn would_let_in(&self, shown: &[CertificateDer<'_>], at: Timestamp) -> bool {
         let Some((own, between)) = shown.split_first() else { return false };
         let is_named = match self.names {
@@ -155,7 +161,7 @@ impl ClientCas {
 fn verifier(rule: &ClientCertificates) -> Result<Arc<dyn ClientCertVerifier>, Refused> {
     let unusable = |reason: String| {
         tracing::error!(%reason, "the environment's CA for client certificates cannot be used");
-        refused("cannot be checked", "an operator sees why in the edge's log")
+        refused("cannot be checked", "ask an operator to check the edge's log")
     };
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(rule.ca_pem.as_bytes()) {
@@ -177,13 +183,13 @@ fn why(error: Error) -> Refused {
             refused("has expired", RENEW)
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            refused("is not valid yet", "check the clocks of whoever issued it and of the edge")
+            refused("is not valid yet", "check the clocks of the issuer and of the edge")
         }
         CertificateError::UnknownIssuer => {
             refused("is not from a CA that this environment trusts", LEAVE_OUT)
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            refused("is not for clients", "issue it with the extended key usage clientAuth")
+            refused("is not valid for client authentication", "issue it with the extended key usage clientAuth")
         }
         CertificateError::BadSignature => {
             refused("is not signed by the CA that it names", LEAVE_OUT)

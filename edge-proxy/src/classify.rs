@@ -1,4 +1,5 @@
-//! Classification of sampled tables, as the database watch asks for it.
+//! Adapters for `writ_classify`: classification of sampled tables, and detection of sensitive
+//! values in results.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use writ_model::{ColumnRef, Tag};
 
 use crate::database::{Classifier, SampledColumn, TableSample};
 
-/// The kinds of values that give themselves away inside of text.
+/// The kinds of value that can be recognized inside free text.
 const DETECTED: [Kind; 9] = [
     Kind::Email,
     Kind::Phone,
@@ -54,7 +55,7 @@ impl Detect for Detector {
     }
 }
 
-/// Judges columns by name, type and values.
+/// Returns a classifier that tags columns by their name, type and sampled values.
 #[must_use]
 pub fn port() -> Classifier {
     Arc::new(|tables: &[TableSample]| tables.iter().flat_map(table).collect())

@@ -1,4 +1,5 @@
-//! A new client: who it is, whether it may connect, and its database's connection; then its session.
+//! Accepts a client: authenticates and authorizes it, connects it to its database, and runs its
+//! session.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,52 +40,54 @@ mod backend;
 
 pub(crate) use backend::{connect, no_connection};
 
-/// How long a client may take to say who it is.
+/// Timeout for the startup handshake, and separately for authentication.
 pub(crate) const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After this much silence the kernel asks whether a client is still there,
+/// Idle time before the first TCP keepalive probe.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(60);
-/// and so often until it answers or is given up.
+/// Interval between TCP keepalive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
 
-/// Connections that have not said what they want, at most; each has [`STARTUP_TIMEOUT`] to do so.
+/// Maximum number of connections that have not yet sent a startup message. Each has
+/// [`STARTUP_TIMEOUT`] to send it.
 pub const OPENINGS_MAX: usize = 4_096;
 
-/// What every new client meets.
+/// Handles new client connections, from the TLS handshake to the end of the session.
 pub struct Door {
     /// TLS with the edge's own certificate.
     pub tls: tls::Listener,
-    /// Checks who clients are.
+    /// Authenticates clients.
     pub authenticator: Authenticator,
-    /// Whether clients may come without TLS.
+    /// Allows clients to connect without TLS.
     pub plaintext: bool,
-    /// The databases behind it.
+    /// The databases that this edge serves.
     pub databases: Arc<Databases>,
     /// Open sessions.
     pub sessions: Arc<Sessions>,
-    /// Where cancel requests go.
+    /// Routes cancel requests.
     pub cancels: Arc<Cancels>,
-    /// Whether any are taken.
+    /// The drain state, which decides whether new sessions are accepted.
     pub drain: Arc<Drain>,
-    /// The most sessions at once, those that log in included.
+    /// Maximum number of concurrent sessions, including those that are still logging in.
     pub sessions_max: usize,
-    /// Room for so many.
+    /// A semaphore with `sessions_max` permits.
     pub rooms: Arc<Semaphore>,
-    /// Room for [`OPENINGS_MAX`] connections that have not said what they want.
+    /// A semaphore with [`OPENINGS_MAX`] permits, for connections that have not sent a startup
+    /// message.
     pub openings: Arc<Semaphore>,
-    /// What principals may take.
+    /// Resource limits for principals and sessions.
     pub limits: Arc<Limits>,
-    /// What masks hash with.
+    /// The key for hash masks.
     pub mask_key: MaskKey,
-    /// What sessions share.
+    /// The services that all sessions share.
     pub shared: Shared,
-    /// Makes session ids.
+    /// Generates session ids.
     pub session_id: Arc<dyn Fn() -> SessionId + Send + Sync>,
-    /// Fills with secure random bytes.
+    /// Fills a buffer with cryptographically secure random bytes.
     pub random: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
 }
 
-/// Why a client is turned away.
+/// The error that a refused client receives: SQLSTATE, message and hint.
 #[derive(Debug)]
 pub struct Refused {
     pub(crate) code: SqlState,
@@ -98,7 +101,7 @@ impl Refused {
     }
 }
 
-/// A client that proved who it is and may have its database.
+/// A client that is authenticated and allowed to use its database.
 struct Admitted {
     gate: PolicyGate,
     served: Arc<Served>,
@@ -110,7 +113,7 @@ struct Admitted {
     seat: Seat,
 }
 
-/// Its place among the sessions, and what reaches it there.
+/// A new session's entry in the registry, with its cancel key and mailbox.
 struct Entered {
     place: Place,
     key: Secret<Vec<u8>>,
@@ -118,7 +121,7 @@ struct Entered {
     events: (EventSender, EventReceiver),
 }
 
-/// A session that begins.
+/// A session that is ready to run.
 struct Opened {
     connection: Box<Connection>,
     session: SessionId,
@@ -128,16 +131,17 @@ struct Opened {
 }
 
 impl Door {
-    /// Deals with one connection to its end.
+    /// Serves one connection until it closes.
     pub async fn receive(self: Arc<Self>, tcp: TcpStream, address: SocketAddr) {
         let mut login = Login::begin(self.shared.journal.telemetry(), address);
         let _ = tcp.set_nodelay(true);
-        // As the server does: a network that forgets silent connections keeps them, and locks of clients that are gone end.
+        // Use keepalive as PostgreSQL does. It stops the network from dropping idle connections,
+        // and releases the locks of dead clients.
         let keepalive =
             TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
         let _ = SockRef::from(&tcp).set_tcp_keepalive(&keepalive);
         let Ok(opens) = Arc::clone(&self.openings).try_acquire_owned() else {
-            return self.not_a_client(address, "too many connections have not said who they are");
+            return self.not_a_client(address, "too many connections have not sent a startup message");
         };
         let (acceptor, bound_to) = self.handshake();
         let opening = Box::pin(async move { open(tcp, &acceptor).await });
@@ -154,19 +158,20 @@ impl Door {
             }
             Ok(Ok(Opening::Nothing(reason))) => self.not_a_client(address, &reason),
             Ok(Err(error)) => self.not_a_client(address, &error.to_string()),
-            Err(_) => self.not_a_client(address, "nothing was said in time"),
+            Err(_) => self.not_a_client(address, "timed out waiting for the startup message"),
         }
     }
 
-    /// How to shake hands with the next client, and what its login can be bound to then.
+    /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
     fn handshake(&self) -> (TlsAcceptor, scram::Link) {
         let tls = self.tls.current();
         let asks = asks_for_certificates(self.databases.config().as_deref());
         (tls.acceptor(asks).clone(), tls.link.clone())
     }
 
-    /// As at the server, the connection is open until the request has reached what it is for: a client that waits for the
-    /// end can send its next statement without it being hit.
+    /// Handles a cancel request. As in PostgreSQL, the connection stays open until the request has
+    /// been delivered. A client that waits for the close knows that its next statement will not be
+    /// cancelled.
     async fn cancel(&self, request: &CancelRequest, address: SocketAddr) {
         let now = (self.shared.clock)();
         let heard = self.limits.hears_cancel(address.ip(), now);
@@ -190,7 +195,8 @@ impl Door {
         from: (SocketAddr, scram::Link),
         login: Login,
     ) {
-        // What a login takes is given back before the session begins: most of its life it is idle.
+        // Boxed, so that the login's memory is freed before the session starts. Sessions are idle
+        // most of the time.
         let Some(opened) = Box::pin(self.log_in(stream, startup, from, login)).await else {
             return;
         };
@@ -210,7 +216,7 @@ impl Door {
         drop(place);
     }
 
-    /// Lets the client in, or turns it away.
+    /// Logs the client in. Returns `None` if it was refused or has disconnected.
     async fn log_in(
         &self,
         mut stream: ClientStream,
@@ -265,7 +271,8 @@ impl Door {
         Some(Opened { connection, session, at, place, room: (room, seat) })
     }
 
-    /// Takes it in among the sessions. What is said to all of them reaches it from here on; what was said before is asked for.
+    /// Adds the session to the registry, so that it receives broadcasts. Then checks for a
+    /// revocation or drain that it may have missed.
     fn enter(&self, admitted: &Admitted, key_bytes: usize) -> Result<Entered, Refused> {
         let (events, incoming) = mailbox();
         let mut key = vec![0; key_bytes];
@@ -309,7 +316,7 @@ impl Door {
         );
     }
 
-    /// How many connections are not sessions yet.
+    /// Returns the number of connections that have not finished logging in.
     #[must_use]
     pub fn logging_in(&self) -> usize {
         let most = self.sessions_max.min(Semaphore::MAX_PERMITS);
@@ -318,14 +325,14 @@ impl Door {
         opening + in_rooms.saturating_sub(self.sessions.count())
     }
 
-    /// A place among the edge's sessions.
+    /// Takes one of the `sessions_max` permits.
     fn room(&self) -> Result<OwnedSemaphorePermit, Refused> {
         Arc::clone(&self.rooms).try_acquire_owned().map_err(|_| {
             self.shared.metrics.limited(Limit::Sessions);
             Refused::new(
                 SqlState("53300"),
-                format!("this edge has its most sessions, {}", self.sessions_max),
-                "close some, or connect to another edge",
+                format!("this edge has reached its limit of {} sessions", self.sessions_max),
+                "close unused sessions, or connect to another edge",
             )
         })
     }
@@ -341,7 +348,7 @@ impl Door {
             return Err(tls_only());
         }
         self.drain.admit()?;
-        // Taken before anything is asked: logins that come at once count each other.
+        // Take the permit before authentication, so that concurrent logins count towards the limit.
         let room = self.room()?;
         let newest = || self.databases.config();
         let from = (address.ip(), bound_to);
@@ -361,7 +368,7 @@ impl Door {
         let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now)
             .map_err(|denial| Refused::new(sqlstate::REFUSED, denial.reason, denial.next_step))?;
         let session = (self.session_id)();
-        // A connection that sessions share is of none of them.
+        // A pooled connection belongs to no single session, so it carries no session id.
         let own = served.pool().is_none().then_some(&session);
         let label = served.database().label.of(&principal, own);
         let own_path = asked.names_path();
@@ -424,8 +431,8 @@ impl Door {
             let environment = environment.map_or("this environment", |e| e.name.as_str());
             Refused::new(
                 sqlstate::UNKNOWN_DATABASE,
-                format!("there is no database {wanted:?} behind this edge of {environment}"),
-                "`writ databases list` shows what there is",
+                format!("database {wanted:?} does not exist in {environment}"),
+                "`writ databases list` shows the available databases",
             )
         })
     }
@@ -434,7 +441,7 @@ impl Door {
 fn tls_only() -> Refused {
     Refused::new(
         sqlstate::AUTHENTICATION,
-        "this edge speaks TLS only",
+        "this edge requires TLS",
         "connect with sslmode=require or, better, sslmode=verify-full and the CA file",
     )
 }
@@ -442,7 +449,7 @@ fn tls_only() -> Refused {
 fn went_away() -> Refused {
     Refused::new(
         sqlstate::CONNECTION_FAILURE,
-        "the client went away while it waited for a connection to the database",
+        "the client disconnected while waiting for a database connection",
         "connect again",
     )
 }
@@ -450,8 +457,8 @@ fn went_away() -> Refused {
 fn ended_meanwhile() -> Refused {
     Refused::new(
         sqlstate::AUTHENTICATION,
-        "what the client proved itself by was ended while it logged in",
-        "connect again with a new token; `writ login` gets one",
+        "the client's credentials were revoked during login",
+        "run `writ login` to get a new token, then connect again",
     )
 }
 
@@ -459,17 +466,17 @@ pub(crate) fn no_configuration() -> Refused {
     Refused::new(
         sqlstate::UNAVAILABLE,
         "this edge has no configuration yet: it has not reached its control plane",
-        "try again in a moment; an operator sees more in `writ edges list`",
+        "try again in a moment; an operator can check the edge with `writ edges list`",
     )
 }
 
-/// The encoding of texts, as the server told it.
+/// Returns the `client_encoding` that the server reported, or `UTF8` if it reported none.
 pub(crate) fn client_encoding(parameters: &[(String, String)]) -> &str {
     let told = parameters.iter().find(|(name, _)| name == "client_encoding");
     told.map_or("UTF8", |(_, value)| value.as_str())
 }
 
-/// A ParameterStatus message.
+/// Appends a ParameterStatus message to `out`.
 pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
     framed(b'S', out, |out| {
         for text in [name, value] {
@@ -479,7 +486,7 @@ pub(crate) fn put_parameter(name: &str, value: &str, out: &mut BytesMut) {
     });
 }
 
-/// Everything from AuthenticationOk to the first ReadyForQuery.
+/// Encodes the messages from AuthenticationOk to the first ReadyForQuery.
 fn greeting(parameters: &[(String, String)], process_id: i32, key: &Secret<Vec<u8>>) -> BytesMut {
     let mut out = BytesMut::new();
     framed(b'R', &mut out, |out| out.put_i32(0));

@@ -1,4 +1,5 @@
-//! One session's task: moves bytes between two sockets and the session core, and carries out its effects.
+//! The task that runs one session. It moves bytes between the two sockets and the session core, and
+//! executes the core's effects.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -32,78 +33,80 @@ use crate::upstream::{CancelKey, UpstreamStream};
 
 mod effects;
 
-/// How long the last bytes to either side may take.
+/// Timeout for writing the final bytes to the client or the server.
 const FAREWELL: Duration = Duration::from_secs(5);
-/// The same to a client whose session somebody ended: it may not read at all.
+/// Timeout for the final bytes to a client whose session was revoked or killed. That client may not
+/// be reading.
 const FAREWELL_REVOKED: Duration = Duration::from_millis(100);
 
-/// What a client is told whose session ends with its edge.
-const DRAINED: &str = "this edge ends its sessions: it is being drained, or shuts down";
+/// The error message for a session that ends because of a drain or shutdown.
+const DRAINED: &str = "terminating connection because this edge is being drained or is shutting down";
 
-/// What a session's task is made of.
+/// The inputs for building a `Connection`.
 pub struct Parts {
     /// The session core.
     pub session: Session<PolicyGate>,
-    /// The client.
+    /// The connection to the client.
     pub client: ClientStream,
-    /// The server.
+    /// The connection to the server.
     pub link: Link,
     /// The database.
     pub served: Arc<Served>,
-    /// What reaches the session from outside.
+    /// The session's mailbox.
     pub events: (EventSender, EventReceiver),
-    /// What its buffers take of all sessions' room.
+    /// The session's share of the edge's buffer budget.
     pub buffers: BufferShare,
 }
 
-/// What all sessions share.
+/// The services that all sessions share.
 #[derive(Clone)]
 pub struct Shared {
-    /// Records.
+    /// Writes audit records.
     pub journal: SpoolJournal,
-    /// Where they are kept.
+    /// Stores audit records on disk.
     pub spool: Spool,
-    /// Approvals.
+    /// The client for approval requests.
     pub approvals: Approvals,
-    /// All that are open.
+    /// The registry of open sessions.
     pub sessions: Arc<Sessions>,
-    /// Counters.
+    /// The edge's metrics.
     pub metrics: Arc<Metrics>,
-    /// The time.
+    /// The clock.
     pub clock: Clock,
-    /// Where what a session starts besides itself runs: not on its own thread, which other sessions need.
+    /// The runtime for a session's background tasks, which must not occupy the thread that it
+    /// shares with other sessions.
     pub background: Handle,
 }
 
 /// The connection to the server.
 pub enum Link {
-    /// The session's own.
+    /// A dedicated connection.
     Own {
         /// The connection.
         side: Side<UpstreamStream>,
-        /// The server's key for cancelling.
+        /// The server's cancel key.
         cancel_key: CancelKey,
     },
-    /// One that it shares with others.
+    /// A pooled connection, held for one transaction at a time.
     Shared(Sharing),
 }
 
-/// How a session shares connections.
+/// The state of a session that uses transaction pooling.
 pub struct Sharing {
-    /// Those that it may have.
+    /// The pool key, which selects the connections that the session may use.
     pub key: Key,
-    /// What the client was told of the one that greeted it.
+    /// The ParameterStatus values that the client has received.
     pub told: Arc<Vec<(String, String)>>,
-    /// The one that it has.
+    /// The connection that the session currently holds.
     pub(crate) leased: Option<Leased>,
-    /// The one that it waits for.
+    /// The pending wait for a connection.
     pub(crate) acquiring: Option<BoxFuture<'static, Acquired>>,
 }
 
 pub(crate) type Acquired = Result<Leased, AcquireError<Refused>>;
 
 impl Sharing {
-    /// None at first.
+    /// Creates the state of a session that holds no connection yet.
     #[must_use]
     pub fn new(key: Key, told: Arc<Vec<(String, String)>>) -> Self {
         Self { key, told, leased: None, acquiring: None }
@@ -142,20 +145,20 @@ pub(crate) struct Connection {
     pub(crate) buffers: BufferShare,
     end: Option<EndReason>,
     killed: Option<Arc<Killed>>,
-    /// While the session changes what its database defines.
+    /// Held while a transaction of this session that ran DDL is ending.
     redefining: Option<Redefining>,
 }
 
-/// How a session ended.
+/// The summary of a finished session.
 pub(crate) struct Ended {
-    /// Why, as its record has it.
+    /// The reason that the session ended, as written to its audit record.
     pub(crate) reason: String,
-    /// How many statements were decided in it.
+    /// The number of statements that were decided in the session.
     pub(crate) statements: u64,
 }
 
 impl Connection {
-    /// A session that begins, in a place of its own: a task that runs it is small.
+    /// Creates a session. It is boxed to keep the task's future small.
     pub(crate) fn new(parts: Parts, shared: Shared) -> Box<Self> {
         let Parts { session, client, link, served, events: (events, incoming), buffers } = parts;
         let mut journal = shared.journal.of_session(session.profile());
@@ -182,7 +185,7 @@ impl Connection {
         })
     }
 
-    /// Runs the session to its end.
+    /// Runs the session until it ends.
     pub(crate) async fn run(mut self: Box<Self>) -> Ended {
         while self.end.is_none() {
             self.turn().await;
@@ -196,7 +199,7 @@ impl Connection {
         Ended { reason, statements: self.session.statement_count() }
     }
 
-    /// Waits for something to happen, and deals with it.
+    /// Waits for one event and handles it.
     async fn turn(&mut self) {
         match self.something().await {
             Ready::Io(Ok(())) => {}
@@ -218,11 +221,12 @@ impl Connection {
         self.work();
     }
 
-    /// Waits for an event, a connection, a record to be durable, or something to move between the two sides.
+    /// Waits for a mailbox event, a pooled connection, a durable record or socket I/O.
     fn something(&mut self) -> impl Future<Output = Ready> {
         let recorded = self.session.awaits_durable();
         std::future::poll_fn(move |cx| {
-            // A session under load has something to move at every turn: what ends it comes first.
+            // Check the mailbox first. A busy session always has I/O ready, which must not delay a
+            // revocation.
             if let Some(event) = self.incoming.try_recv() {
                 return Poll::Ready(Ready::Event(event));
             }
@@ -245,7 +249,8 @@ impl Connection {
         })
     }
 
-    /// Lets the core deal with what has come, and carries out what it wants, until nothing changes any more.
+    /// Feeds buffered input to the core and executes its effects, until the core makes no more
+    /// progress.
     fn work(&mut self) {
         let before = self.session.statement_count();
         let now = (self.shared.clock)();
@@ -303,7 +308,7 @@ impl Connection {
         }
     }
 
-    /// Sends the client what it should still see, and says goodbye to the server.
+    /// Flushes the remaining output to the client, and sends Terminate to the server.
     async fn farewell(&mut self) {
         if self.held.take().is_some() {
             self.shared.metrics.held.add(-1);
@@ -324,12 +329,13 @@ impl Connection {
             upstream.write_all(b"X\0\0\0\x04").await?;
             upstream.shutdown().await
         };
-        // A client that reads nothing does not keep the server's connection open.
+        // Run both concurrently, so that a client that does not read cannot keep the server
+        // connection open.
         let _ = tokio::join!(told, tokio::time::timeout(FAREWELL, parted));
     }
 }
 
-/// What the session waits for.
+/// Returns the reasons that the session is waiting, for tracing.
 fn waits(session: &Session<PolicyGate>, inbox: &BytesMut, link: &Link) -> Waits {
     let connection = matches!(link, Link::Shared(Sharing { acquiring: Some(_), .. }));
     Waits { in_line: !inbox.is_empty(), held: session.is_held(), connection }
@@ -346,13 +352,13 @@ enum Ready {
 mod tests {
     use super::*;
 
-    /// What an idle session may take here, in bytes: the allocator's size class below the next one.
+    /// Maximum size of a `Connection`, in bytes. It is an allocator size class.
     const IDLE_BYTES_MAX: usize = 2_560;
 
     #[test]
     fn an_idle_session_is_small() {
         assert!(size_of::<Connection>() <= IDLE_BYTES_MAX, "{}", size_of::<Connection>());
-        // Those on their way to a session that is told nothing take no room: see the mailbox.
+        // An empty mailbox allocates no space for events.
         assert!(size_of::<SessionEvent>() <= 64, "{}", size_of::<SessionEvent>());
     }
 }

@@ -1,7 +1,11 @@
-//! Whether the edge takes new sessions. It does not while an operator drains it, which outlives a restart, and while its
-//! process ends. Sessions that are open end as soon as no transaction is, and all of them when the drain's time is over.
+//! Draining: the edge refuses new sessions and closes the existing ones.
 //!
-//! An edge that was removed from the fleet takes none either, and ends all at once: the lake takes no record of what they do.
+//! An edge drains on an operator's order, which persists across restarts, and during shutdown. Each
+//! session ends as soon as it has no open transaction. Those that remain at the deadline are
+//! terminated.
+//!
+//! An edge that was removed from the fleet also refuses new sessions. It terminates the existing
+//! ones immediately, because the lake no longer accepts its audit records.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,35 +22,35 @@ use writ_proto::v1;
 use crate::client::Refused;
 use crate::sessions::{Killed, SessionEvent, Sessions};
 
-/// The file that says that the edge is drained, in its data directory.
+/// The file in the data directory that marks the edge as drained.
 const FILE: &str = "drained.json";
-/// How often it is looked whether all sessions are gone.
+/// Interval for checking whether all sessions have ended.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long sessions have for their last words.
+/// Time that terminated sessions get to send their final error message.
 const LAST_WORDS: Duration = Duration::from_millis(200);
-/// What clients of an edge can do that was removed.
+/// The hint for clients of a removed edge.
 const REMOVED_NEXT_STEP: &str =
-    "connect to another edge; whoever runs this one reads in its log how it comes back";
+    "connect to another edge; this edge's log tells its operator how to enroll it again";
 
-/// What an operator said.
+/// An operator's order to drain the edge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// Who.
+    /// The principal that gave the order.
     pub by: String,
-    /// Why; empty where nobody said.
+    /// The stated reason. It may be empty.
     pub reason: String,
 }
 
-/// Why no sessions are taken.
+/// The conditions under which the edge refuses new sessions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct State {
     order: Option<Order>,
     ending: bool,
-    /// The edge is out of the fleet: what its sessions end with.
+    /// Set if the edge was removed from the fleet. Holds the reason that its sessions end with.
     removed: Option<Arc<Killed>>,
 }
 
-/// One edge's drain.
+/// Tracks whether the edge is draining, and ends its sessions when it is.
 pub struct Drain {
     file: PathBuf,
     sessions: Arc<Sessions>,
@@ -55,21 +59,22 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// As it was left: drained, where it was drained when the last process ended.
+    /// Loads the persisted state, so that a drained edge stays drained after a restart.
     pub fn open(data_dir: &std::path::Path, sessions: Arc<Sessions>) -> Result<Self, NodeError> {
         let file = data_dir.join(FILE);
-        // What cannot be read was written by a drain: the control plane says soon what holds.
+        // Only a drain writes this file, so an unparsable one counts as drained. The control plane
+        // soon sends the real state.
         let unknown = || Order { by: "unknown".to_owned(), reason: String::new() };
         let order = read_file(&file)?
             .map(|bytes| serde_json::from_slice(&bytes).unwrap_or_else(|_| unknown()));
         if let Some(Order { by, .. }) = &order {
-            tracing::warn!(%by, "this edge is drained; `writ edges resume` ends that");
+            tracing::warn!(%by, "this edge is drained; run `writ edges resume` to accept sessions again");
         }
         let (state, _) = watch::channel(State { order, ..State::default() });
         Ok(Self { file, sessions, state, deadline: Mutex::default() })
     }
 
-    /// Does what the control plane says.
+    /// Applies a drain or resume order from the control plane.
     pub fn follow(self: &Arc<Self>, said: v1::Drain) {
         let v1::Drain { draining, ends_in_ms, by, reason } = said;
         if let Some(timer) = self.deadline.lock().take() {
@@ -77,14 +82,14 @@ impl Drain {
         }
         let order = draining.then_some(Order { by, reason });
         if let Err(error) = self.keep(order.as_ref()) {
-            tracing::error!(%error, "the drain cannot be kept: a restart would forget it");
+            tracing::error!(%error, "could not save the drain state; the change will be lost on restart");
         }
         let before = self.state.borrow().order.is_some();
         self.state.send_modify(|state| state.order = order);
         match (before, draining) {
             (false, false) => {}
             (true, false) => {
-                tracing::info!("this edge takes sessions again");
+                tracing::info!("this edge is accepting sessions again");
                 if !self.state.borrow().ending {
                     self.sessions.tell_all(|| SessionEvent::Resume);
                 }
@@ -113,11 +118,12 @@ impl Drain {
         }
     }
 
-    /// The control plane removed this edge: ends all sessions, and takes none until a process starts with a new join token.
+    /// Handles removal from the fleet. Terminates all sessions, and refuses new ones until the edge
+    /// restarts with a new join token.
     pub fn leave(&self, removal: Removal) {
         let killed = Arc::new(Killed {
             by: "the control plane".to_owned(),
-            reason: format!("this edge serves nobody any more: {removal}"),
+            reason: format!("this edge is out of service: {removal}"),
             event: Some(removal.event),
             next_step: REMOVED_NEXT_STEP,
         });
@@ -125,7 +131,8 @@ impl Drain {
         self.sessions.tell_all(|| SessionEvent::Killed(Arc::clone(&killed)));
     }
 
-    /// The process ends: takes no more sessions, and returns when all are gone, at the latest `patience` from now.
+    /// Drains for shutdown. Returns when all sessions have ended, and terminates those that remain
+    /// after `patience`.
     pub async fn end(&self, patience: Duration) {
         self.state.send_modify(|state| state.ending = true);
         self.sessions.tell_all(|| SessionEvent::Drain);
@@ -141,20 +148,20 @@ impl Drain {
         }
     }
 
-    /// Why the edge is out of the fleet; `None`: it is not.
+    /// Returns the reason that the edge was removed from the fleet, if it was.
     #[must_use]
     pub fn removed(&self) -> Option<String> {
         self.state.borrow().removed.as_ref().map(|killed| killed.reason.clone())
     }
 
-    /// What a session has to hear that began while the others were told; `None`: nothing.
+    /// Returns the drain or removal event that a newly registered session may have missed.
     pub(crate) fn missed(&self) -> Option<SessionEvent> {
         let removed = self.state.borrow().removed.clone();
         let drained = || self.reason().map(|_| SessionEvent::Drain);
         removed.map(SessionEvent::Killed).or_else(drained)
     }
 
-    /// Why no sessions are taken; `None`: they are.
+    /// Returns the reason that new sessions are refused, or `None` if they are accepted.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
         let State { order, ending, removed } = &*self.state.borrow();
@@ -162,18 +169,19 @@ impl Drain {
             return Some(killed.reason.clone());
         }
         match order {
-            _ if *ending => Some("this edge shuts down".to_owned()),
+            _ if *ending => Some("this edge is shutting down".to_owned()),
             None => None,
-            // By whom and why is in `writ edges list`: whoever hears this has not said who they are.
+            // The reader is unauthenticated, so omit the operator and the reason. `writ edges list`
+            // shows both.
             Some(_) => Some("this edge is being drained".to_owned()),
         }
     }
 
-    /// Refuses a new client while no sessions are taken.
+    /// Returns an error if the edge is not accepting new sessions.
     pub(crate) fn admit(&self) -> Result<(), Refused> {
         let hint = match self.removed() {
             Some(_) => REMOVED_NEXT_STEP,
-            None => "connect again: another edge, or this one once it is back, serves you",
+            None => "connect to another edge, or try again when this one is back in service",
         };
         let refused = |reason| Refused::new(sqlstate::CANNOT_CONNECT_NOW, reason, hint);
         self.reason().map_or(Ok(()), |reason| Err(refused(reason)))

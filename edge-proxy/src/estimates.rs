@@ -1,4 +1,4 @@
-//! What the planner expects of statements that wait, asked for once where many sessions wait with the same.
+//! Deduplicates planner row estimates when many sessions are held on the same statement.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,12 +10,13 @@ use writ_model::JointDigest;
 
 type Plan = BoxFuture<'static, Option<f64>>;
 
-/// The questions under way: each is a connection to the database, and a storm of sessions must not become one of those.
+/// The estimates in flight. Each opens a database connection, so a burst of held sessions must not
+/// cause a burst of connections.
 #[derive(Clone, Default)]
 pub(crate) struct Estimates(Arc<Mutex<HashMap<JointDigest, WeakShared<Plan>>>>);
 
 impl Estimates {
-    /// The answer to `plan`, or to the same question that somebody else asks at this moment.
+    /// Returns the in-flight estimate for the digest `what`, or `plan` if there is none.
     pub(crate) fn share(
         &self,
         what: JointDigest,

@@ -1,4 +1,5 @@
-//! What policy was asked about statements, in the spool: written once, and named by the intents that follow.
+//! Deduplicates statement facts in the spool. Facts are written once, and later intent records
+//! refer to them by digest.
 
 use std::collections::HashSet;
 
@@ -6,18 +7,19 @@ use parking_lot::Mutex;
 use writ_audit::{EncodedInputs, FactsDigest};
 use writ_model::Timestamp;
 
-/// Facts that are still in use are written again after this long, in microseconds: whoever keeps the records of some days has
-/// their facts too.
+/// Interval after which facts that are still in use are written again, in microseconds. The records
+/// of any retained day then include their facts.
 const PERIOD: i64 = 24 * 3_600 * 1_000_000;
-/// Facts that are known to be written; with more, all are written again.
+/// Maximum number of remembered digests. At this size the set is cleared, and facts are written
+/// again.
 const KNOWN_MAX: usize = 65_536;
 
-/// The period that a moment is in; never 0.
+/// Returns the number of the period that contains `at`. It is never 0.
 pub(crate) fn period(at: Timestamp) -> u64 {
     at.0.div_euclid(PERIOD).unsigned_abs() + 1
 }
 
-/// The facts that one spool has of one period.
+/// The digests of the facts that were written to one spool in the current period.
 #[derive(Debug, Default)]
 pub(crate) struct WrittenFacts(Mutex<Written>);
 
@@ -28,14 +30,16 @@ struct Written {
 }
 
 impl WrittenFacts {
-    /// Has `write` write the facts of `inputs`, unless the spool has them. Afterwards intents may name them.
+    /// Calls `write` unless the facts of `inputs` were already written in this period. After this
+    /// returns `Ok`, intents may refer to them.
     pub(crate) fn write_once<E>(
         &self,
         inputs: &EncodedInputs,
         period: u64,
         write: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        // Locked until they are written: nobody names them before.
+        // Hold the lock during the write, so that no intent can refer to the facts before they are
+        // in the spool.
         let mut written = self.0.lock();
         if written.period != period || written.known.len() >= KNOWN_MAX {
             *written = Written { period, known: HashSet::new() };
@@ -127,7 +131,7 @@ mod tests {
         journal.intent(Timestamp(at), &intent).expect("room");
     }
 
-    /// What is in the spool: facts by their digest, and intents by what they name.
+    /// Returns a summary of each facts record and intent record in the spool.
     fn written(spool: &Spool) -> Vec<String> {
         let records = spool.read_after(0, usize::MAX).expect("read");
         let told = |bytes: &[u8]| match Record::decode(bytes).expect("a record").body {

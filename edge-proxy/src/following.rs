@@ -1,4 +1,5 @@
-//! What the control plane says while the edge runs, and what the edge answers.
+//! Handles the control plane's commands and updates while the edge runs, and sends the edge's
+//! replies.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::sessions::Sessions;
 use crate::shared_usage::{SharedUsage, TELL_EVERY};
 use crate::states::Databases;
 
-/// Passes on what the control plane says, for as long as the edge runs.
+/// Dispatches messages from the control plane, and periodically reports budget usage, until the
+/// edge stops.
 pub(crate) async fn keep_following(
     mut followed: Followed,
     identity: watch::Sender<Arc<NodeIdentity>>,
@@ -41,7 +43,7 @@ pub(crate) async fn keep_following(
                 if changed.is_err() { return; }
                 if let Some(removal) = *followed.removed.borrow_and_update() {
                     drain.leave(removal);
-                    // The lake takes nothing from here any more: what is in the spool stays there.
+                    // The lake no longer accepts this edge's records, so they stay in the spool.
                     shipping.cancel();
                 }
             }
@@ -55,7 +57,7 @@ pub(crate) async fn keep_following(
                     sessions.revoke_ahead(revocation, &|| databases.config());
                 }
                 Some(NodeCommand::ListSessions(ask)) => {
-                    // Beside the loop: whoever is revoked meanwhile must not wait for it.
+                    // Run in a separate task, so that listing sessions cannot delay a revocation.
                     let (sessions, answers) = (Arc::clone(&sessions), followed.answers.clone());
                     asked.spawn(async move { answers.sessions(live::list(&sessions, ask).await) });
                 }

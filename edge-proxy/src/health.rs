@@ -1,4 +1,4 @@
-//! Whether the edge is ready, and what its port shows beside counters.
+//! The edge's readiness check, and the gauges that are computed at scrape time.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::spool::Spool;
 use crate::states::Databases;
 use crate::takeover::Position;
 
-/// How the edge is.
+/// The sources of the edge's readiness and status gauges.
 pub(crate) struct EdgeHealth {
     pub(crate) databases: Arc<Databases>,
     pub(crate) spool: Spool,
@@ -23,7 +23,8 @@ pub(crate) struct EdgeHealth {
     pub(crate) limits: Arc<Limits>,
 }
 
-/// The databases of the configuration whose catalog was not read yet, and the configuration's epoch.
+/// Returns the configuration's epoch, and the names of the databases whose catalog has not been
+/// loaded yet.
 pub(crate) fn unreached(databases: &Databases) -> (u64, Vec<String>) {
     let config = databases.config();
     let unready = |name: &&DatabaseName| !databases.get(name).is_some_and(|one| one.is_ready());
@@ -40,7 +41,8 @@ pub(crate) fn behind_pooler(databases: &Databases, names: &[String]) -> Vec<Stri
 }
 
 impl EdgeHealth {
-    /// What this process knows and can do.
+    /// Returns the process's epoch, its last control plane contact and its unready databases, for
+    /// comparison during a takeover.
     pub(crate) fn position(&self) -> Position {
         let (epoch, unready) = unreached(&self.databases);
         let last_heard = self.databases.last_heard((self.clock)());
@@ -56,18 +58,18 @@ impl Health for EdgeHealth {
         let behind = now.since(self.databases.last_heard(now)).0;
         vec![
             ("epoch", "The configuration's epoch", epoch),
-            ("behind_milliseconds", "Since the control plane was heard", behind),
+            ("behind_milliseconds", "Time since the last contact with the control plane", behind),
             ("spool_bytes", "Bytes in the spool", stats.bytes_used),
-            ("spool_bytes_max", "The spool's room", stats.bytes_max),
-            ("draining", "Takes no new sessions", u64::from(self.drain.reason().is_some())),
+            ("spool_bytes_max", "Maximum size of the spool", stats.bytes_max),
+            ("draining", "1 if the edge refuses new sessions", u64::from(self.drain.reason().is_some())),
             ("buffer_bytes", "Bytes in sessions' buffers", self.limits.buffers().held() as u64),
-            ("records_unshipped", "Records that the lake has not", stats.records_unshipped),
+            ("records_unshipped", "Records not yet acknowledged by the lake", stats.records_unshipped),
         ]
     }
 
     fn not_ready(&self) -> Option<String> {
         if let Some(reason) = self.drain.removed() {
-            return Some(format!("{reason}; its log says how it comes back"));
+            return Some(format!("{reason}; see the edge's log for how to enroll it again"));
         }
         if let Some(reason) = self.drain.reason() {
             let left = self.sessions.count();

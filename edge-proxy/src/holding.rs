@@ -1,4 +1,4 @@
-//! A session whose statement waits for an approval, or runs with one.
+//! The parts of a session that handle a statement that is held for approval or runs under one.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -68,17 +68,18 @@ impl Connection {
             ApprovalNews::Ended(reason) => Some(reason.clone()),
             _ => None,
         };
-        // Where another statement is held, the news are its own.
+        // If the session is holding another statement, the update is about that one.
         let runs = !self.session.is_held() && self.session.runs_approved(number);
         if runs && ended.is_some() {
-            // C4: revoking ends what is running, also where the answer to the cancel would come too late.
+            // C4: a revocation cancels the running statement, and the session ends without waiting
+            // for the cancel to complete.
             self.cancel_running();
         }
         let now = (self.shared.clock)();
         let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
         match ended {
             Some(reason) if runs => {
-                let text = format!("the approval of what this session runs has ended: {reason}");
+                let text = format!("the approval for the running statement has ended: {reason}");
                 let code = sqlstate::ADMIN_SHUTDOWN;
                 self.session.end_with(code, &text, EndReason::Revoked, &mut cx);
             }
@@ -86,7 +87,8 @@ impl Connection {
         }
     }
 
-    /// Counts statements that wait for an approval, and how long they did; stops following one that is over.
+    /// Updates the metrics for held statements, and stops watching the request of a statement that
+    /// has finished.
     pub(crate) fn note_held(&mut self) {
         let metrics = &self.shared.metrics;
         let held = self.session.is_held();

@@ -1,4 +1,4 @@
-//! The session core's journal, on the spool.
+//! The implementation of the session core's `Journal`, which writes audit records to the spool.
 
 use writ_audit::record::{
     ConnectionRefused, FACTS_VERSION, Gap, SERVER_VERSION, SessionClosed, SessionOpened,
@@ -22,45 +22,49 @@ use crate::telemetry::{SessionTrace, Telemetry};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-/// The share of the spool that only outcomes and session records may use: each intent leaves room for its outcome.
+/// Percentage of the spool that intents may not use. It leaves room for their outcomes and for
+/// session records.
 const RESERVE_PERCENT: u64 = 5;
 
-/// As much of the names that an unknown client gives is recorded, in bytes: those of databases and principals are shorter.
+/// Length at which an unauthenticated client's user and database names are truncated in records, in
+/// bytes. Valid names are shorter.
 const STRANGERS_NAME_BYTES_MAX: usize = 256;
 
-/// From one gap that is written down to the next, in microseconds: whoever is refused again and again must not fill the spool by that.
+/// Minimum interval between gap records, in microseconds, so that repeated refusals cannot fill the
+/// spool with them.
 const GAPS_EVERY_US: i64 = 10_000_000;
 
-/// What all sessions' journals have in common.
+/// The state that all sessions' journals share.
 struct Common {
     spool: Spool,
     metrics: Arc<Metrics>,
     shares: Shares,
-    /// Refused connections since the last that was written down.
+    /// Number of refused connections that went unrecorded since the last recorded one.
     refusals_unwritten: AtomicU64,
-    /// Records that had no room since the last gap that was written down.
+    /// Number of records dropped for lack of space since the last gap record.
     lost_unnamed: AtomicU64,
-    /// When that gap was written down, in microseconds of Unix time.
+    /// Time of the last gap record, in microseconds of Unix time.
     lost_named_at: AtomicI64,
     telemetry: Option<Telemetry>,
     facts: WrittenFacts,
-    /// Nothing comes before the record that says so.
+    /// Set once the `SourceStarted` record is written. Server records are rejected until then.
     has_started: AtomicBool,
 }
 
-/// Writes records; cheap to clone.
+/// Writes audit records to the spool. It is cheap to clone.
 #[derive(Clone)]
 pub struct SpoolJournal {
     common: Arc<Common>,
     class: Arc<Class>,
-    /// Of the session's person; outside of sessions, of all who are not known.
+    /// The spool quota of the session's user. Outside a session, it is the quota of all
+    /// unauthenticated clients.
     share: Share,
-    /// Of a session where spans are made.
+    /// The session's trace, if tracing is enabled.
     trace: Option<Box<SessionTrace>>,
 }
 
 impl SpoolJournal {
-    /// A journal on `spool`, that has spans made of what it records where there is `telemetry`.
+    /// Creates a journal on `spool`. With `telemetry`, recorded statements also produce spans.
     #[must_use]
     pub fn new(spool: Spool, metrics: Arc<Metrics>, telemetry: Option<Telemetry>) -> Self {
         let common = Common {
@@ -78,13 +82,13 @@ impl SpoolJournal {
         Self { common: Arc::new(common), class, share, trace: None }
     }
 
-    /// Where spans go, if anywhere.
+    /// Returns the span sink, if tracing is enabled.
     #[must_use]
     pub fn telemetry(&self) -> Option<&Telemetry> {
         self.common.telemetry.as_ref()
     }
 
-    /// The same for one session, whose statements are counted with its class.
+    /// Returns a journal for one session, with that session's metrics, spool quota and trace.
     #[must_use]
     pub fn of_session(&self, profile: &SessionProfile) -> Self {
         let common = Arc::clone(&self.common);
@@ -94,12 +98,12 @@ impl SpoolJournal {
         Self { common, class, share, trace }
     }
 
-    /// What is noted of the session, where spans are made.
+    /// Returns the session's trace, if tracing is enabled.
     pub fn trace(&mut self) -> Option<&mut SessionTrace> {
         self.trace.as_deref_mut()
     }
 
-    /// What the session's statements are counted in.
+    /// Returns the metrics that count the session's statements.
     #[must_use]
     pub fn class(&self) -> &Class {
         &self.class
@@ -123,7 +127,7 @@ impl SpoolJournal {
         }
     }
 
-    /// The process started, and found this in its spool. What is lost by then is named.
+    /// Records the process start, followed by a gap record for any loss that spool recovery found.
     pub fn started(&self, at: Timestamp, environment: &str, recovered: &Recovered) {
         let Recovered { clean, fresh, torn_bytes, .. } = *recovered;
         let begins_at = self.common.spool.last_seq();
@@ -141,7 +145,8 @@ impl SpoolJournal {
         self.common.has_started.store(true, Ordering::Relaxed);
     }
 
-    /// Takes what databases' servers say of themselves, where the lake does too.
+    /// Returns a sink for records about database servers. It rejects them until the start is
+    /// recorded and the lake supports them.
     #[must_use]
     pub fn of_servers(&self, clock: &Clock) -> Records {
         let (journal, clock) = (self.clone(), Arc::clone(clock));
@@ -156,8 +161,11 @@ impl SpoolJournal {
         })
     }
 
-    /// A client was turned away. Nobody is known yet who could be asked to do so less often: all such clients have one share of
-    /// the spool, and beyond it the next record that has room says how many there were.
+    /// Records a refused connection.
+    ///
+    /// Unauthenticated clients cannot be limited individually, so they share one spool quota.
+    /// Refusals beyond the quota are only counted, and the next one that is recorded includes the
+    /// count.
     pub fn refused(&self, at: Timestamp, mut refused: ConnectionRefused) {
         self.common.metrics.connections_refused.add(1);
         for said in [&mut refused.user, &mut refused.database] {
@@ -183,17 +191,17 @@ impl SpoolJournal {
         self.write(at, Body::ConnectionRefused(refused));
     }
 
-    /// A session began.
+    /// Records that a session opened.
     pub fn opened(&self, at: Timestamp, opened: SessionOpened) {
         self.write(at, Body::SessionOpened(opened));
     }
 
-    /// A session ended.
+    /// Records that a session closed.
     pub fn closed(&self, at: Timestamp, closed: SessionClosed) {
         self.write(at, Body::SessionClosed(closed));
     }
 
-    /// Writes the facts that an intent names, where the spool has not got them.
+    /// Writes the facts that an intent refers to, unless the spool already has them.
     #[cold]
     fn write_facts(
         &self,
@@ -217,7 +225,8 @@ impl SpoolJournal {
         })
     }
 
-    /// Writes an intent after the facts that it names. A lake of an earlier version would refuse both.
+    /// Writes an intent, after the facts that it refers to. Omits the facts and the reference if
+    /// the lake is too old to accept them.
     fn append_intent(
         &self,
         at: Timestamp,
@@ -242,7 +251,7 @@ impl SpoolJournal {
         };
         let mut bytes = 0;
         let lies_apart = spool.lake_takes() >= APART_VERSION;
-        // Before the spool is locked.
+        // Compute the seal before the spool is locked.
         let seal = lies_apart.then(|| Seal::of(intent, rand::random())).flatten();
         let encode = |header: Header<'_>, out: &mut Vec<u8>| {
             let before = out.len();
@@ -260,7 +269,8 @@ impl SpoolJournal {
     }
 
     fn lost(&self) {
-        // E6: never silent. The spool's stop is visible in metrics, and statements are refused meanwhile.
+        // E6: a loss is never silent. It shows in the metrics, and statements are refused while the
+        // spool is full.
         self.common.metrics.records_lost.add(1);
         self.common.lost_unnamed.fetch_add(1, Ordering::Relaxed);
         tracing::error!("the audit spool is full: a record was not written");
@@ -272,14 +282,14 @@ impl Common {
         self.spool.bytes_max() / 100 * RESERVE_PERCENT
     }
 
-    /// L1: once there is room again, the next record comes after one that says how many there are not.
+    /// L1: once there is space again, writes a gap record with the number of dropped records.
     fn name_lost(&self, at: Timestamp) {
         if self.lost_unnamed.load(Ordering::Relaxed) == 0 {
             return;
         }
         let named_at = self.lost_named_at.load(Ordering::Relaxed);
         let is_due = at.0.saturating_sub(named_at) >= GAPS_EVERY_US;
-        // Of several threads one does it.
+        // Only one thread writes the gap record.
         let relaxed = Ordering::Relaxed;
         if !is_due || self.lost_named_at.compare_exchange(named_at, at.0, relaxed, relaxed).is_err()
         {
@@ -297,7 +307,7 @@ impl Common {
         }
     }
 
-    /// A statement is refused because it cannot be recorded.
+    /// Counts a statement that is refused because it cannot be recorded.
     fn refuse(&self) -> JournalFull {
         self.metrics.statements_unrecorded.add(1);
         self.lost_unnamed.fetch_add(1, Ordering::Relaxed);
@@ -414,7 +424,7 @@ mod tests {
         assert_eq!(gaps(&spool), expected);
     }
 
-    /// An earlier lake would take nothing after a record that it cannot read.
+    /// An older lake would accept nothing after a record that it cannot decode.
     #[test]
     fn what_servers_say_waits_for_a_lake_that_takes_it() {
         let (_directory, spool, journal) = journal();
@@ -450,7 +460,7 @@ mod tests {
             user: "u".repeat(5_000),
             database: "d".repeat(5_000),
             sqlstate: "28000".into(),
-            reason: "this edge speaks TLS only".into(),
+            reason: "this edge requires TLS".into(),
         };
         for _ in 0..10_000 {
             journal.refused(Timestamp(0), refused());

@@ -1,5 +1,6 @@
-//! The edge: PostgreSQL clients in front, databases behind, the session core in between; records into a spool that is
-//! shipped to the lake.
+//! The edge proxy. It accepts PostgreSQL clients, passes their traffic through the session core,
+//! and forwards it to the databases. Audit records go to a local spool, which is shipped to the
+//! lake.
 
 pub mod app;
 pub mod approvals;

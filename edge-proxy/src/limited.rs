@@ -1,4 +1,4 @@
-//! A session that meets a limit: it waits for its turn, or has no room for what it was sent.
+//! The parts of a session that enforce the statement rate limit and the buffer budget.
 
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use crate::connection::Connection;
 use crate::limits::Limit;
 use crate::sessions::SessionEvent;
 
-/// What a session may hold where all together have no more room, in bytes: enough for messages on their way through.
+/// Buffer space that each session may use when the edge's buffer budget is exhausted, in bytes. It
+/// is enough for messages in transit.
 const ROOM_BYTES: usize = 1024 * 1024;
 
 impl Connection {
-    /// Comes back to the session's next statement at `at`.
+    /// Schedules a wakeup at `at` for a session whose next statement is rate limited.
     pub(crate) fn wake_at(&self, at: Timestamp, refused: bool) {
         let metrics = &self.shared.metrics;
         if refused {
@@ -26,13 +27,14 @@ impl Connection {
         let events = self.events.clone();
         self.shared.background.spawn(async move {
             tokio::time::sleep(Duration::from_micros(wait)).await;
-            // Where nobody listens, the session is over.
+            // Sending fails only if the session has ended.
             let _ = events.send(SessionEvent::Wake);
         });
     }
 
-    /// Counts what the session's buffers hold. Where all sessions hold what they may, larger messages are refused from
-    /// here on, and a session that holds one of the server's ends.
+    /// Charges the session's buffers to the edge's budget. While the budget is exhausted, client
+    /// messages over `ROOM_BYTES` are refused, and a session that is buffering a server message
+    /// over that size is ended.
     pub(crate) fn note_buffers(&mut self) {
         let from_upstream = self.link.side().map_or(0, |side| side.inbox.capacity());
         let bytes = self.client.inbox.capacity()

@@ -1,4 +1,5 @@
-//! What one edge lets its principals take: sessions, statements a second, and room in the buffers of all sessions.
+//! The resource limits of one edge: sessions and statement rate per principal, total buffer memory,
+//! and cancel request rate.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,33 +13,36 @@ use writ_model::{DatabaseName, PrincipalId, PrincipalKind, Timestamp};
 
 use crate::client::Refused;
 
-/// Sessions of one agent at once, at most, where nothing else is said.
+/// Default limit on the concurrent sessions of one agent.
 pub const SESSIONS_PER_AGENT_MAX: usize = 40;
-/// Statements of one agent a second, at most, where nothing else is said.
+/// Default limit on the statements per second of one agent.
 pub const STATEMENTS_PER_SECOND_OF_AGENTS: u32 = 500;
-/// What the buffers of all sessions may take together, in bytes, where nothing else is said.
+/// Default limit on the total size of all sessions' buffers, in bytes.
 pub const BUFFER_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// Principals that are remembered before those without sessions are forgotten.
+/// Number of tracked principals at which those without sessions are evicted.
 const PRINCIPALS_MAX: usize = 10_000;
-/// A session's buffers are counted in units of so many bytes: what a short statement needs is not counted at all.
+/// Unit in which a session's buffers are counted, in bytes. Sizes are rounded down, so short
+/// statements count as zero.
 pub(crate) const COUNTED_BYTES: usize = 64 * 1024;
-/// Cancel requests of one session a second that are looked at; and those of one address that name no session or not its key.
+/// Limit on cancel requests per second for one session, and on invalid cancel requests per second
+/// from one address.
 const CANCELS_PER_SECOND: u32 = 10;
-/// Addresses whose vain cancel requests are counted, at most.
+/// Maximum number of addresses whose invalid cancel requests are tracked.
 const ADDRESSES_MAX: usize = 4_096;
 
-/// The limits of one edge; 0 is none.
+/// The limits of one edge. A value of 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LimitsConfig {
-    /// Sessions of one user or service at once. `None`: three quarters of those that each database can have.
+    /// Concurrent sessions per user or service. If `None`, the limit is three quarters of each
+    /// database's sessions.
     pub sessions_per_principal_max: Option<usize>,
-    /// Sessions of one agent at once.
+    /// Concurrent sessions per agent.
     pub sessions_per_agent_max: usize,
-    /// Statements of one user or service a second.
+    /// Statements per second for each user or service.
     pub statements_per_second: u32,
-    /// Statements of one agent a second.
+    /// Statements per second for each agent.
     pub statements_per_second_of_agents: u32,
-    /// Bytes in the buffers of all sessions.
+    /// Total size of all sessions' buffers, in bytes.
     pub buffer_bytes_max: usize,
 }
 
@@ -54,7 +58,7 @@ impl Default for LimitsConfig {
     }
 }
 
-/// A limit that somebody met, as metrics name it.
+/// The limit that caused a refusal, used as a metric label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
     /// `sessions_max`.
@@ -70,7 +74,7 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The label's value.
+    /// Returns the value of the metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -83,7 +87,7 @@ impl Limit {
     }
 }
 
-/// What one principal has of the edge.
+/// The session counts and the rate limiter of one principal.
 #[derive(Debug)]
 struct Account {
     sessions: AtomicUsize,
@@ -91,12 +95,12 @@ struct Account {
     rate: Option<Arc<Rate>>,
 }
 
-/// A session's place among those of its principal; leaves it when dropped.
+/// A guard that counts a session against its principal's limits until it is dropped.
 #[derive(Debug)]
 pub struct Seat(Arc<Account>, Option<DatabaseName>);
 
 impl Seat {
-    /// What counts the principal's statements; `None`: they are not limited.
+    /// Returns the principal's statement rate limiter, or `None` if the rate is unlimited.
     #[must_use]
     pub fn rate(&self) -> Option<Arc<Rate>> {
         self.0.rate.clone()
@@ -112,7 +116,7 @@ impl Drop for Seat {
     }
 }
 
-/// The limits, and how much of them is taken.
+/// Tracks usage against the configured limits.
 #[derive(Debug)]
 pub struct Limits {
     config: LimitsConfig,
@@ -122,7 +126,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Nothing is taken yet.
+    /// Creates a tracker with no usage.
     #[must_use]
     pub fn new(config: LimitsConfig) -> Self {
         let max = if config.buffer_bytes_max == 0 { usize::MAX } else { config.buffer_bytes_max };
@@ -134,7 +138,8 @@ impl Limits {
         }
     }
 
-    /// A place for one more session of `principal`.
+    /// Counts a new session of `principal`. Fails if the principal is at its session limit or the
+    /// buffer budget is exhausted.
     pub fn enter(&self, principal: &PrincipalId) -> Result<Seat, (Limit, Refused)> {
         if self.buffers.is_full() {
             return Err((Limit::Buffers, self.buffers.refusal()));
@@ -156,12 +161,12 @@ impl Limits {
             let rate = (per_second > 0).then(|| Arc::new(Rate::new(per_second)));
             Arc::new(Account { sessions: AtomicUsize::new(0), by_database: Mutex::default(), rate })
         });
-        // Sessions come only while the map is locked.
+        // The count only increases while the map is locked, so this check cannot race.
         if max > 0 && account.sessions.load(Ordering::Relaxed) >= max {
             let refused = Refused::new(
                 SqlState("53300"),
-                format!("{principal} has {max} sessions on this edge, its most"),
-                "close some, or share connections in the application",
+                format!("{principal} has reached its limit of {max} sessions on this edge"),
+                "close unused sessions, or use a connection pool in the application",
             );
             return Err((Limit::PrincipalSessions, refused));
         }
@@ -190,7 +195,7 @@ impl Limits {
                 format!(
                     "{principal} has {max} of the {available} sessions that {database} allows, the limit for one principal"
                 ),
-                "close some, or ask an operator to set sessions_per_principal_max",
+                "close unused sessions, or ask an operator to set sessions_per_principal_max",
             );
             return Err((Limit::PrincipalSessions, refused));
         }
@@ -199,39 +204,40 @@ impl Limits {
         Ok(())
     }
 
-    /// What counts the buffers of all sessions.
+    /// Returns the buffer budget that all sessions share.
     #[must_use]
     pub fn buffers(&self) -> &Arc<Buffers> {
         &self.buffers
     }
 
-    /// Whether a cancel request from `address` is looked at: not where many of the last were in vain.
+    /// Returns false if `address` recently sent too many invalid cancel requests.
     #[must_use]
     pub fn hears_cancel(&self, address: IpAddr, now: Timestamp) -> bool {
         self.vain_cancels.lock().get(&address).is_none_or(|rate| rate.has_room(now))
     }
 
-    /// A cancel request from `address` named no session, or not its key.
+    /// Records a cancel request from `address` that had an unknown process id or a wrong key.
     pub fn note_vain_cancel(&self, address: IpAddr, now: Timestamp) {
         let mut vain = self.vain_cancels.lock();
         if vain.len() >= ADDRESSES_MAX {
             vain.retain(|_, rate| !rate.is_full(now));
         }
         if vain.len() >= ADDRESSES_MAX {
-            // Somebody has more addresses than that: the others are not kept waiting for it.
+            // An attacker has more addresses than the map holds. Start over rather than block other
+            // clients.
             vain.clear();
         }
         let _ = vain.entry(address).or_insert_with(cancel_rate).take_now(now);
     }
 }
 
-/// What counts the cancel requests of one session.
+/// Returns a new rate limiter for cancel requests.
 #[must_use]
 pub fn cancel_rate() -> Rate {
     Rate::new(CANCELS_PER_SECOND)
 }
 
-/// What the buffers of all sessions hold, in bytes.
+/// The memory budget for the buffers of all sessions.
 #[derive(Debug)]
 pub struct Buffers {
     max: usize,
@@ -239,13 +245,13 @@ pub struct Buffers {
 }
 
 impl Buffers {
-    /// Bytes that sessions hold.
+    /// Returns the number of bytes in use.
     #[must_use]
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// Bytes that they may hold; [`usize::MAX`]: no limit.
+    /// Returns the limit in bytes, or [`usize::MAX`] if there is none.
     #[must_use]
     pub fn max(&self) -> usize {
         self.max
@@ -259,7 +265,7 @@ impl Buffers {
         Refused::new(
             SqlState("53200"),
             format!(
-                "the buffers of this edge's sessions have all that they may, {} bytes",
+                "this edge's session buffers have reached their limit of {} bytes",
                 self.max
             ),
             "try again in a moment, or use another edge; an operator can raise buffer_bytes_max",
@@ -267,7 +273,7 @@ impl Buffers {
     }
 }
 
-/// What one session holds of them; gives it back when dropped.
+/// One session's share of the buffer budget. It is released on drop.
 #[derive(Debug)]
 pub struct BufferShare {
     all: Arc<Buffers>,
@@ -276,13 +282,13 @@ pub struct BufferShare {
 }
 
 impl BufferShare {
-    /// Nothing at first.
+    /// Creates an empty share.
     #[must_use]
     pub fn new(all: &Arc<Buffers>) -> Self {
         Self { all: Arc::clone(all), units: 0 }
     }
 
-    /// The session's buffers hold so many bytes now. Says whether that is more than before.
+    /// Sets the size of the session's buffers. Returns true if the counted size grew.
     pub(crate) fn set(&mut self, bytes: usize) -> bool {
         let units = bytes / COUNTED_BYTES;
         let grows = units > self.units;

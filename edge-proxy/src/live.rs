@@ -1,5 +1,5 @@
-//! What the sessions of this edge do now, for `writ edges top`: each is asked where it runs, so that nothing is kept up to
-//! date that nobody looks at.
+//! Lists and terminates live sessions for the control plane (`writ edges top`). Sessions are
+//! queried on demand, so they maintain no status while nobody is watching.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -14,14 +14,15 @@ use writ_proto::v1::SessionState;
 
 use crate::sessions::{Described, Reach, Sessions};
 
-/// How long sessions may take to answer; one that is busy is listed without what it does.
+/// Time to wait for sessions to reply. A session that is too busy to reply is listed without its
+/// activity.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
-/// The most sessions in one answer; those that do something come first.
+/// Maximum number of sessions in one reply. Active sessions come first.
 pub const SESSIONS_LISTED_MAX: usize = 1_000;
-/// How much of a statement's text is shown, in bytes.
+/// Length at which a statement's SQL is truncated in the list, in bytes.
 pub const SHOWN_TEXT_BYTES_MAX: usize = 200;
 
-/// Answers the control plane's question.
+/// Handles a `ListSessions` request.
 pub async fn list(sessions: &Sessions, ask: v1::ListSessions) -> v1::LiveSessions {
     let v1::ListSessions { number, session, texts_of } = ask;
     let (tell, heard) = mpsc::unbounded_channel();
@@ -58,7 +59,7 @@ async fn gather(
     answers
 }
 
-/// What an operator looks for first.
+/// Returns the sort priority of a state. States that matter most to an operator rank highest.
 fn weight(state: SessionState) -> u8 {
     match state {
         SessionState::Held => 6,
@@ -106,7 +107,7 @@ fn row(reach: &Reach, described: Option<&Described>, shows_text: bool) -> v1::Li
 /// Ends the session that the control plane names.
 pub fn end(sessions: &Sessions, order: v1::EndSession) -> v1::SessionEnded {
     let v1::EndSession { number, session, by, reason, event } = order;
-    let (event, next_step) = (Some(event), "ask them before you connect again");
+    let (event, next_step) = (Some(event), "contact the person who ended the session before you reconnect");
     let killed = Arc::new(crate::sessions::Killed { by, reason, event, next_step });
     let found = session.parse().is_ok_and(|id: SessionId| sessions.kill(&id, &killed));
     v1::SessionEnded { number, found }

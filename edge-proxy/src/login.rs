@@ -1,4 +1,5 @@
-//! Clients prove who they are: asks as `writ_edge_core::login` decides, and checks the answers.
+//! Client authentication. Sends the challenge that `writ_edge_core::login` selects, and verifies
+//! the response.
 
 use std::io;
 use std::net::IpAddr;
@@ -34,9 +35,9 @@ use proven::Evidence;
 pub use proven::Proven;
 pub(crate) use proven::client_cas;
 
-/// The largest answer to a request for a password, in bytes.
+/// Maximum size of a password message or SASL response, in bytes.
 const PASSWORD_BYTES_MAX: usize = 8 * 1024;
-/// The length in front of a message's body, in bytes; it counts itself.
+/// Size of a message's length field, in bytes. The length includes the field itself.
 const LENGTH_BYTES: usize = 4;
 
 impl From<Message> for Refused {
@@ -47,33 +48,35 @@ impl From<Message> for Refused {
     }
 }
 
-/// Lets clients prove who they are, and remembers who failed.
+/// Authenticates clients and throttles repeated failures.
 pub struct Authenticator {
     clock: Clock,
     random: Random,
     metrics: Arc<Metrics>,
     attempts: Mutex<Attempts>,
-    /// For as long as nobody has a password, and so no other edge can be compared with.
+    /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
+    /// has a password, when comparing edges reveals nothing.
     mock_salts: Secret<[u8; KEY_BYTES]>,
 }
 
-/// Fills with secure random bytes.
+/// Fills a buffer with cryptographically secure random bytes.
 type Random = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
-/// The configuration in force. Asked for where it is needed, and never kept while a client is waited for: it may take its time,
-/// and what it shows counts as things are then (C6).
+/// Returns the current configuration. Call it at each use, and never keep the result while waiting
+/// for a client: credentials must be checked against the configuration at the time that they arrive
+/// (C6).
 pub(crate) type Newest<'a> = &'a (dyn Fn() -> Option<Arc<EdgeConfig>> + Sync);
 
-/// One client's login.
+/// The authentication exchange with one client.
 struct Login<'a> {
     by: &'a Authenticator,
     stream: &'a mut ClientStream,
-    /// What it calls itself.
+    /// The `user` startup parameter.
     user: &'a str,
     newest: Newest<'a>,
-    /// What the connection can be bound to.
+    /// The connection's channel binding data.
     link: &'a Link,
-    /// Where it comes from.
+    /// The client's IP address.
     address: IpAddr,
 }
 
@@ -81,13 +84,13 @@ fn logins(config: &EdgeConfig) -> Option<&Logins> {
     config.environment.as_ref().map(|environment| &environment.logins)
 }
 
-/// Whether clients may have a certificate to show.
+/// Returns true if the environment accepts client certificates.
 pub(crate) fn asks_for_certificates(config: Option<&EdgeConfig>) -> bool {
     config.and_then(logins).is_some_and(|logins| logins.certificates.is_some())
 }
 
 impl Authenticator {
-    /// Knows nobody yet.
+    /// Creates an authenticator with no recorded failures.
     #[must_use]
     pub fn new(clock: Clock, random: Random, metrics: Arc<Metrics>) -> Self {
         let mut mock_salts = [0; KEY_BYTES];
@@ -102,7 +105,8 @@ impl Authenticator {
         Self { clock, random, metrics, attempts, mock_salts }
     }
 
-    /// Asks for a proof, and checks it; `link` is what the connection can be bound to over TLS.
+    /// Runs the authentication exchange. `link` is the channel binding data, which is used only
+    /// over TLS.
     pub(crate) async fn authenticate(
         &self,
         stream: &mut ClientStream,
@@ -116,7 +120,7 @@ impl Authenticator {
         tokio::time::timeout(STARTUP_TIMEOUT, login.run()).await.unwrap_or_else(|_| {
             Err(Refused::new(
                 sqlstate::AUTHENTICATION,
-                "no proof of who the client is came in time",
+                "authentication timed out",
                 "connect again, and have the token or password ready",
             ))
         })
@@ -134,7 +138,8 @@ impl Login<'_> {
             Ask::Token => self.token().await?,
             Ask::Sasl(offered) => self.sasl(offered).await?,
         };
-        // Only now: a good token of somebody else's must not end the count of failures under this name.
+        // Reset the failure count only here. Another principal's valid token must not reset it for
+        // this user name.
         let now = (self.by.clock)();
         self.by.attempts.lock().succeeded(self.user, self.address, now);
         Ok(proven)
@@ -144,8 +149,9 @@ impl Login<'_> {
         (self.newest)().ok_or_else(no_configuration)
     }
 
-    /// Whom its certificate proves it to be. `None`: it showed none, or none is asked for; one that is no good is not
-    /// passed over.
+    /// Authenticates by client certificate. Returns `None` if the client sent none or the
+    /// environment accepts none. An invalid certificate is an error: there is no fallback to
+    /// another method.
     fn certificate(&self) -> Result<Option<Evidence>, Refused> {
         let config = self.config()?;
         let rule = logins(&config).and_then(|logins| logins.certificates.as_ref());
@@ -158,30 +164,31 @@ impl Login<'_> {
         Ok(Some(Evidence::Certificate(actor, shown.to_vec(), now)))
     }
 
-    /// Where bearer tokens are from; they go over TLS alone.
+    /// Returns the OAuth issuer, if one is configured and the connection uses TLS.
     fn issuer(&self) -> Result<Option<OauthIssuer>, Refused> {
         let config = self.config()?;
         let issuer = logins(&config).and_then(|logins| logins.oauth.clone());
         Ok(issuer.filter(|_| self.stream.is_tls()))
     }
 
-    /// The one place that says what a token proves.
+    /// Verifies a token. Every login with a token goes through this function.
     fn verified(&self, token: &Secret<String>) -> Result<VerifiedToken, TokenError> {
         let now = (self.by.clock)();
-        // Without an environment there is nothing that a token could be for.
+        // Without an environment, there is no audience that a token could match.
         let config = (self.newest)().ok_or(TokenError::Signature)?;
         let environment = config.environment.as_ref().map(|e| e.name.clone());
         let asked = Audience::Edge(environment.ok_or(TokenError::Signature)?);
         let verified = TokenVerifier::from(&*config).verify(token.expose(), &asked, now);
-        // One that was signed is nobody's guess, whatever else is wrong with it.
+        // A correctly signed token is not a guess, so its other errors do not count as failures.
         if let Err(TokenError::Malformed | TokenError::Signature) = verified {
             self.failed(Failure::Token);
         }
         verified
     }
 
-    /// Whether this try is heard, now that it is there. Asked right before it is looked at: of those that come at once,
-    /// few are looked at before the first ones are counted.
+    /// Applies login throttling, which may delay or refuse the attempt. Call it right before
+    /// verifying a credential, so that few concurrent attempts are verified before the first
+    /// failures are counted.
     async fn heard(&self) -> Result<(), Refused> {
         let now = (self.by.clock)();
         let verdict = self.by.attempts.lock().verdict(self.user, self.address, now);
@@ -196,7 +203,7 @@ impl Login<'_> {
                 Err(Refused::new(
                     sqlstate::AUTHENTICATION,
                     "too many logins failed from this address",
-                    format!("try again in {} s, with what is right", left.0.div_ceil(1_000)),
+                    format!("check your credentials and try again in {} s", left.0.div_ceil(1_000)),
                 ))
             }
         }
@@ -216,7 +223,7 @@ impl Login<'_> {
         let Some(token) = self.password().await? else {
             return Err(Refused::new(
                 sqlstate::BAD_PASSWORD,
-                "no token came as the password",
+                "no token was supplied as the password",
                 "connect with `writ connect`, which gets a token itself, or put one from `writ token issue` into PGPASSWORD",
             ));
         };
@@ -233,7 +240,7 @@ impl Login<'_> {
         if !self.is_called(principal) {
             return Err(Refused::new(
                 sqlstate::AUTHENTICATION,
-                format!("the token is {principal}'s, not {:?}'s", self.user),
+                format!("the token belongs to {principal}, not to {:?}", self.user),
                 format!("connect with user={}", principal.name()),
             ));
         }
@@ -247,7 +254,7 @@ impl Login<'_> {
             Refused::new(
                 sqlstate::PROTOCOL_VIOLATION,
                 "client selected an invalid SASL authentication mechanism",
-                "this is the driver's doing: try another version of it, or another one",
+                "the client driver violated the protocol; try another driver or driver version",
             )
         })?;
         let shown = match method {
@@ -257,7 +264,8 @@ impl Login<'_> {
         Ok(Proven::new(shown, method))
     }
 
-    /// What a password under this name is checked against.
+    /// Returns the SCRAM verifier for the user name, or a mock verifier if the user has no
+    /// password.
     fn verifier(&self) -> Result<Verifier, Refused> {
         let config = self.config()?;
         let known = self.user.parse::<PrincipalId>().ok();
@@ -285,7 +293,7 @@ impl Login<'_> {
             with_next_step(refused)
         })?;
         self.send(&login::sasl_final(proven.message())).await?;
-        // Nobody without an id has a password.
+        // Only a valid principal id can have a password, so parsing succeeds.
         let id = self.user.parse::<PrincipalId>().map_err(|_| not_an_answer())?;
         self.config()?.actor(&id).map_err(may_not_act)
     }
@@ -299,7 +307,7 @@ impl Login<'_> {
                 return Ok(token);
             }
         }
-        // Whatever is wrong with it, the client is told the same: where to get another.
+        // Every failure gets the same reply, which tells the client where to get a new token.
         let Some(issuer) = self.issuer()? else { return Err(not_an_answer()) };
         let failure = oauthbearer::failure(&issuer);
         self.send(&login::sasl_continue(&failure)).await?;
@@ -312,12 +320,12 @@ impl Login<'_> {
         self.stream.flush().await.map_err(broken_off)
     }
 
-    /// The body of the client's answer in an exchange.
+    /// Reads the body of the client's next SASL response.
     async fn response(&mut self) -> Result<Secret<Vec<u8>>, Refused> {
         answer(self.stream).await.map_err(broken_off)?.ok_or_else(not_an_answer)
     }
 
-    /// A password. `None`: the client sent something else.
+    /// Reads a password message. Returns `None` if the client sent something else.
     async fn password(&mut self) -> Result<Option<Secret<String>>, Refused> {
         let body = answer(self.stream).await.map_err(broken_off)?;
         let text = body.as_ref().and_then(|body| body.expose().strip_suffix(&[0]));
@@ -326,17 +334,18 @@ impl Login<'_> {
     }
 }
 
-/// The same for everyone: it tells nothing of who has a password.
+/// Adds a hint to a password failure. It is the same for every user, so it does not reveal who has
+/// a password.
 fn with_next_step(mut message: Message) -> Message {
     if message.code == sqlstate::BAD_PASSWORD {
-        message.hint = "check the service's name and password: an administrator sees what there is with `writ \
+        message.hint = "check the service's name and password; an administrator can list passwords with `writ \
                         identities password list`; with a token, connect with user=NAME, without `service:`"
             .to_owned();
     }
     message
 }
 
-/// It is who it says, and may do nothing.
+/// Returns the error for a principal that is authenticated but is not allowed to act.
 // The error is made here, and has no other use.
 #[allow(clippy::needless_pass_by_value)]
 fn may_not_act(error: ActorError) -> Refused {
@@ -347,7 +356,7 @@ fn not_an_answer() -> Refused {
     Refused::new(
         sqlstate::PROTOCOL_VIOLATION,
         "expected a SASL response",
-        "this is the driver's doing: try another version of it, or another one",
+        "the client driver violated the protocol; try another driver or driver version",
     )
 }
 
@@ -356,12 +365,13 @@ fn not_an_answer() -> Refused {
 fn broken_off(_: io::Error) -> Refused {
     Refused::new(
         sqlstate::AUTHENTICATION,
-        "the connection ended before the login did",
-        "connect again; the client's own message says why it gave up",
+        "the connection closed during authentication",
+        "connect again; see the client's error message for the cause",
     )
 }
 
-/// What the client answers. `None`: something else, or too much.
+/// Reads the body of a `p` message. Returns `None` if the message has another type or an invalid
+/// length.
 async fn answer(stream: &mut ClientStream) -> io::Result<Option<Secret<Vec<u8>>>> {
     let tag = stream.read_u8().await?;
     let length = stream.read_i32().await?;

@@ -1,5 +1,7 @@
-//! What reaches a session from outside its two connections. A session that nothing reaches holds a few words for it, and
-//! looks at one of them at each turn: most sessions are idle, and busy ones are told little.
+//! A lightweight channel for the events that a session receives from outside its two sockets.
+//!
+//! An empty mailbox takes a few words of memory, and checking it is one atomic load. This suits
+//! sessions, which are mostly idle and receive few events even when busy.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,27 +15,28 @@ use crate::sessions::SessionEvent;
 
 #[derive(Debug, Default)]
 struct Mail {
-    /// Something is in `events`, or the session is over.
+    /// True if `events` may be non-empty.
     any: AtomicBool,
-    /// `None`: the session is over.
+    /// The queue, or `None` once the session has ended.
     events: Mutex<Option<VecDeque<SessionEvent>>>,
     waker: AtomicWaker,
 }
 
-/// Tells one session something.
+/// The sending half of a session's mailbox.
 #[derive(Debug, Clone)]
 pub struct EventSender(Arc<Mail>);
 
-/// What one session is told. The session itself can always send: it does not end by itself.
+/// The receiving half of a session's mailbox. The channel never closes from the sending side,
+/// because the session itself holds a sender.
 #[derive(Debug)]
 pub struct EventReceiver(Arc<Mail>);
 
-/// The session is over.
+/// The error for sending to a session that has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the session is over")]
 pub struct SessionOver;
 
-/// A new session's events.
+/// Creates the mailbox for a new session.
 #[must_use]
 pub fn mailbox() -> (EventSender, EventReceiver) {
     let mail = Arc::new(Mail { events: Mutex::new(Some(VecDeque::new())), ..Mail::default() });
@@ -41,7 +44,7 @@ pub fn mailbox() -> (EventSender, EventReceiver) {
 }
 
 impl EventSender {
-    /// Tells the session; never waits.
+    /// Queues an event and wakes the session. It never blocks.
     pub fn send(&self, event: SessionEvent) -> Result<(), SessionOver> {
         self.0.events.lock().as_mut().ok_or(SessionOver)?.push_back(event);
         self.0.any.store(true, Ordering::Release);
@@ -51,7 +54,7 @@ impl EventSender {
 }
 
 impl EventReceiver {
-    /// The next event, where one is there.
+    /// Returns the next event, if there is one.
     pub(crate) fn try_recv(&mut self) -> Option<SessionEvent> {
         if !self.0.any.load(Ordering::Acquire) {
             return None;
@@ -64,14 +67,14 @@ impl EventReceiver {
         event
     }
 
-    /// The next event; where none is there, the task is woken when one comes.
+    /// Polls for the next event, and registers the task to be woken when one arrives.
     pub(crate) fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<SessionEvent> {
         self.0.waker.register(cx.waker());
-        // What was sent before the waker was known is here.
+        // Check after registering, so that an event sent in between is not missed.
         self.try_recv().map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// The next event.
+    /// Waits for the next event.
     #[cfg(test)]
     pub(crate) async fn recv(&mut self) -> Option<SessionEvent> {
         Some(std::future::poll_fn(|cx| self.poll_recv(cx)).await)
@@ -80,7 +83,7 @@ impl EventReceiver {
 
 impl Drop for EventReceiver {
     fn drop(&mut self) {
-        // What was not received is dropped here, and with it whatever waits for an answer to it.
+        // Drop the undelivered events, which releases any sender that waits for a reply.
         self.0.events.lock().take();
     }
 }

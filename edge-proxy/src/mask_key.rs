@@ -1,5 +1,5 @@
-//! The key of masks that hash: made once or given, and told to each session of the database when it starts, where no
-//! statement can read it.
+//! The HMAC key for hash masks. It is read from a file or generated once. Each database connection
+//! receives it in startup parameters that client statements cannot read.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,43 +11,43 @@ use sha2::Sha256;
 use writ_model::Secret;
 use writ_sql::MASK_KEY_SETTINGS;
 
-/// The fewest bytes of a secret that a file may hold.
+/// Minimum length of the secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
-/// The block of HMAC-SHA-256, in bytes.
+/// The block size of HMAC-SHA-256, in bytes.
 const BLOCK_BYTES: usize = 64;
-/// What the secret is used for; anything else made from it would be another key.
+/// The label for key derivation. A key for any other purpose would use another label.
 const PURPOSE: &[u8] = b"writ mask key 1";
-/// The file in the data directory, where no other is named.
+/// The default key file, in the data directory.
 const FILE: &str = "mask.key";
 
-/// Why there is no mask key.
+/// An error in loading the mask key.
 #[derive(Debug, thiserror::Error)]
 pub enum MaskKeyError {
-    /// The file cannot be read or made.
-    #[error("the mask key file {path}: {source}; check `mask_key_file` and its permissions")]
+    /// The key file cannot be read or created.
+    #[error("could not access the mask key file {path}: {source}; check `mask_key_file` and its permissions")]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file holds too little.
+    /// The secret in the file is too short.
     #[error(
-        "the mask key file {0} holds less than {SECRET_BYTES_MIN} bytes; make one with \
-         `head -c 32 /dev/urandom | base64 > FILE`, and give the same to every edge"
+        "the mask key file {0} holds less than {SECRET_BYTES_MIN} bytes; create one with \
+         `head -c 32 /dev/urandom | base64 > FILE`, and use the same file on every edge"
     )]
     Short(PathBuf),
 }
 
-/// The settings that tell the database the key.
+/// The mask key, as the two settings that hold HMAC's inner and outer padded key blocks.
 #[derive(Debug, Clone)]
 pub struct MaskKey {
     settings: [(&'static str, Secret<String>); 2],
 }
 
 impl MaskKey {
-    /// Reads the file named by the configuration. Without one, a key of this edge alone is made and kept in the data
-    /// directory: hashes can then be joined within this edge, and not with those of others.
+    /// Reads the key from `file`. Without a file, the edge generates its own key and stores it in
+    /// the data directory. Hashed values then match within this edge, but not across edges.
     pub fn open(
         file: Option<&Path>,
         data_dir: &Path,
@@ -80,20 +80,22 @@ impl MaskKey {
         Self { settings: [inner, outer] }
     }
 
-    /// Name and value of the start-up parameters that a session of the database gets. `hides`: whether columns are masked in it.
+    /// Returns the startup parameters for a database connection. `hides` is true if the session has
+    /// masked columns.
     pub fn parameters(&self, hides: bool) -> impl Iterator<Item = (String, String)> + '_ {
         let key = self.settings.iter().map(|(n, value)| ((*n).to_owned(), value.expose().clone()));
         key.chain(Self::planner_parameters(hides))
     }
 
-    /// The same without the key. E3: an index alone gives its rows in the order of its columns, so the table is read then, too.
+    /// Returns the planner settings alone, without the key. E3: index-only scans are disabled for
+    /// masked sessions, because their row order reveals the order of the indexed values.
     pub fn planner_parameters(hides: bool) -> impl Iterator<Item = (String, String)> {
         hides.then(|| ("enable_indexonlyscan".to_owned(), "off".to_owned())).into_iter()
     }
 }
 
 fn hmac(key: &[u8], message: &[u8]) -> [u8; 32] {
-    // Any length is a key; the fallback is never taken, and no key at all would only give other hashes.
+    // HMAC accepts keys of any length, so the fallback is unreachable.
     Hmac::<Sha256>::new_from_slice(key)
         .map(|mut mac| {
             mac.update(message);
@@ -172,7 +174,8 @@ mod tests {
         assert!(error.to_string().contains("less than 32 bytes"), "{error}");
     }
 
-    /// With ten rows of one's own in a table, the order of an index on a masked column tells its values digit by digit.
+    /// An attacker who can insert ten rows could use the order of an index on a masked column to
+    /// read its values digit by digit.
     #[tokio::test]
     async fn no_index_alone_gives_the_order_of_what_is_masked() {
         let server = Postgres::start();

@@ -1,4 +1,4 @@
-//! What an edge counts and how long things take, and the port that shows it: `/metrics`, `/livez`, `/readyz`.
+//! The edge's metrics, and the HTTP routes `/metrics`, `/livez` and `/readyz`.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use writ_model::{DatabaseName, PrincipalId};
 use crate::limits::Limit;
 use crate::threads;
 
-/// The format's own name for itself.
+/// The media type of the OpenMetrics text format.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The upper bounds of a histogram's buckets, in microseconds: from what a cached decision takes to what people wait for
-/// an approval.
+/// The upper bounds of histogram buckets, in microseconds. They range from a cached decision to a
+/// wait for a human approval.
 const BOUNDS_US: [u64; 18] = [
     10,
     25,
@@ -43,16 +43,16 @@ const BOUNDS_US: [u64; 18] = [
     3_600_000_000,
 ];
 
-/// Threads that add to a part of their own; those beyond share one.
+/// Number of stripes in a metric. With more threads than this, threads share stripes.
 const STRIPES: usize = 16;
 
-/// What each thread adds to by itself: a core that adds to what another one added to just before waits for it. Aligned to
-/// two cache lines, which processors fetch together.
+/// A value that is padded to prevent false sharing. It is aligned to two cache lines, because
+/// processors fetch lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Apart<T>(T);
 
-/// One of each for the threads.
+/// A value that is striped by thread to avoid contention.
 #[derive(Debug, Default)]
 struct Striped<T>([Apart<T>; STRIPES]);
 
@@ -67,7 +67,7 @@ impl<T> Striped<T> {
     }
 }
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default, Clone)]
 pub struct Counter(Arc<Striped<AtomicU64>>);
 
@@ -77,7 +77,7 @@ impl Counter {
         self.0.mine().fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The number.
+    /// Returns the total.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.sum(|part| part.load(Ordering::Relaxed))
@@ -97,7 +97,7 @@ impl EncodeMetric for Counter {
     }
 }
 
-/// A number that goes up and down.
+/// A value that can go up and down.
 #[derive(Debug, Default, Clone)]
 pub struct Gauge(Arc<AtomicI64>);
 
@@ -107,7 +107,7 @@ impl Gauge {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The number, not below zero.
+    /// Returns the value, or 0 if it is negative.
     #[must_use]
     pub fn get(&self) -> u64 {
         u64::try_from(self.0.load(Ordering::Relaxed)).unwrap_or(0)
@@ -123,7 +123,7 @@ impl EncodeMetric for Gauge {
     }
 }
 
-/// How long something took, in buckets; sessions of all threads add to it without waiting for each other.
+/// A histogram of durations. It is striped, so threads update it without contention.
 #[derive(Debug, Default, Clone)]
 pub struct Histogram(Arc<Striped<Buckets>>);
 
@@ -134,7 +134,7 @@ struct Buckets {
 }
 
 impl Histogram {
-    /// Adds one that took so many microseconds.
+    /// Records a duration in microseconds.
     pub fn observe_us(&self, took: u64) {
         let bucket = BOUNDS_US.partition_point(|bound| *bound < took);
         let mine = self.0.mine();
@@ -144,7 +144,7 @@ impl Histogram {
         mine.sum_us.fetch_add(took, Ordering::Relaxed);
     }
 
-    /// The same of the time since `start`.
+    /// Records the time elapsed since `start`.
     pub fn observe_since(&self, start: std::time::Instant) {
         self.observe_us(u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX));
     }
@@ -172,70 +172,72 @@ impl EncodeMetric for Histogram {
     }
 }
 
-/// A database and what kind of principal: few, whatever the number of people and agents.
+/// The labels for database and principal kind. Their cardinality does not grow with the number of
+/// principals.
 type ClassLabels = [(&'static str, String); 2];
-/// The same, and what was decided.
+/// The labels for database, principal kind and decision.
 type DecisionLabels = [(&'static str, String); 3];
-/// Which limit was met.
+/// The label for the limit that was reached.
 type LimitLabels = [(&'static str, &'static str); 1];
 
-/// What is counted of one class of sessions: of one database, and of users, services or agents.
+/// The statement metrics for one database and one kind of principal.
 #[derive(Debug, Clone, Default)]
 pub struct Class {
-    /// Statements that were allowed as they came.
+    /// Statements that were allowed unchanged.
     pub allowed: Counter,
     /// Statements whose results are masked.
     pub masked: Counter,
-    /// Statements that went on with an approval, or wait for one.
+    /// Statements that were held for approval or ran under one.
     pub held: Counter,
     /// Statements that were refused.
     pub denied: Counter,
-    /// From the decision to the last byte.
+    /// Time from the decision to the last byte of the result.
     pub statement: Histogram,
-    /// From the client's bytes to the decision and its record.
+    /// Time from receiving a statement until it is decided and recorded.
     pub decide: Histogram,
 }
 
-/// What an edge counts.
+/// The metrics of an edge.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Sessions open now.
     pub sessions: Gauge,
     /// Statements that wait for an approval now.
     pub held: Gauge,
-    /// Connections that sessions share now.
+    /// Pooled connections open now.
     pub pool_connections: Gauge,
-    /// Sessions that wait for one now.
+    /// Sessions waiting for a pooled connection now.
     pub pool_waiting: Gauge,
-    /// Sessions that waited for one in vain.
+    /// Waits for a pooled connection that timed out.
     pub pool_timeouts: Counter,
-    /// Sessions since the start.
+    /// Sessions opened since the process started.
     pub sessions_opened: Counter,
-    /// Clients turned away.
+    /// Client connections that were refused.
     pub connections_refused: Counter,
-    /// Passwords and tokens that were not right.
+    /// Logins with an invalid password or token.
     pub logins_failed: Counter,
-    /// Logins that were not looked at, because too many failed before.
+    /// Logins refused because of too many earlier failures.
     pub logins_limited: Counter,
     /// Statements with an intent record.
     pub statements: Counter,
     /// Statements refused because they could not be recorded.
     pub statements_unrecorded: Counter,
-    /// Values in which screening hid something.
+    /// Result values in which screening hid sensitive data.
     pub values_screened: Counter,
-    /// Records that found no room.
+    /// Records dropped because the spool was full.
     pub records_lost: Counter,
-    /// Spans that a collector of traces took.
+    /// Spans that the trace collector accepted.
     pub spans_exported: Counter,
-    /// Spans that found no room, or that no collector took.
+    /// Spans dropped because the queue was full or the export failed.
     pub spans_dropped: Counter,
-    /// From the first byte to the session, logging in and the database's connection included.
+    /// Time from the first byte to an open session, including authentication and connecting to the
+    /// database.
     pub login: Histogram,
-    /// What sessions waited for a shared connection.
+    /// Time that sessions waited for a pooled connection.
     pub pool_wait: Histogram,
-    /// What statements waited for their approval, whatever came of it.
+    /// Time that statements waited for approval, whatever the outcome.
     pub approval_wait: Histogram,
-    /// Statements that waited for their turn.
+    /// Statements delayed by the rate limit.
     pub statements_delayed: Counter,
     limited: Family<LimitLabels, Counter>,
     decisions: Family<DecisionLabels, Counter>,
@@ -244,7 +246,8 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// What a session of `principal` in `database` adds to: looked up once.
+    /// Returns the metrics for sessions of `principal` in `database`. Each session looks them up
+    /// once.
     #[must_use]
     pub fn class(&self, database: &DatabaseName, principal: &PrincipalId) -> Class {
         let class: ClassLabels = [
@@ -266,7 +269,7 @@ impl Metrics {
         }
     }
 
-    /// Counts somebody who was refused something for a limit.
+    /// Counts a refusal that `limit` caused.
     pub fn limited(&self, limit: Limit) {
         self.limited.get_or_create(&[("limit", limit.as_str())]).add(1);
     }
@@ -277,36 +280,36 @@ impl Metrics {
             |name: &str, help: &str, metric: &dyn Shown| metric.add(&mut registry, name, help);
         add("sessions", "Sessions open now", &self.sessions);
         add("held_statements", "Statements waiting for approval", &self.held);
-        add("pool_connections", "Connections that sessions share", &self.pool_connections);
-        add("pool_waiting_sessions", "Sessions waiting for one", &self.pool_waiting);
-        add("pool_timeouts", "Sessions that got none in time", &self.pool_timeouts);
+        add("pool_connections", "Open pooled connections", &self.pool_connections);
+        add("pool_waiting_sessions", "Sessions waiting for a connection", &self.pool_waiting);
+        add("pool_timeouts", "Waits for a pooled connection that timed out", &self.pool_timeouts);
         add("sessions_opened", "Sessions opened", &self.sessions_opened);
-        add("connections_refused", "Clients turned away", &self.connections_refused);
-        add("logins_failed", "Passwords and tokens that were not right", &self.logins_failed);
-        let limited = "Logins not looked at, because too many failed before";
+        add("connections_refused", "Client connections refused", &self.connections_refused);
+        add("logins_failed", "Logins with an invalid password or token", &self.logins_failed);
+        let limited = "Logins refused after too many failures";
         add("logins_limited", limited, &self.logins_limited);
         add("statements", "Statements recorded", &self.statements);
         let unrecorded = "Statements refused because they could not be recorded";
         add("statements_unrecorded", unrecorded, &self.statements_unrecorded);
-        let screened = "Values in results in which something was hidden";
+        let screened = "Result values in which screening hid sensitive data";
         add("values_screened", screened, &self.values_screened);
-        add("records_lost", "Records without room", &self.records_lost);
-        let delayed = "Statements that waited for their turn";
+        add("records_lost", "Audit records dropped because the spool was full", &self.records_lost);
+        let delayed = "Statements delayed by the rate limit";
         add("statements_delayed", delayed, &self.statements_delayed);
-        add("limit_refusals", "What was refused for a limit", &self.limited);
-        add("spans_exported", "Spans that a collector took", &self.spans_exported);
-        add("spans_dropped", "Spans without room or collector", &self.spans_dropped);
-        add("decisions", "Statements by what was decided", &self.decisions);
-        add("login", "From the first byte to the session", &self.login);
-        add("pool_wait", "Waiting for a shared connection", &self.pool_wait);
-        add("approval_wait", "Waiting for an approval", &self.approval_wait);
-        add("statement", "From the decision to the last byte", &self.statement);
-        add("decide", "From the client's bytes to the decision and its record", &self.decide);
+        add("limit_refusals", "Refusals caused by a limit", &self.limited);
+        add("spans_exported", "Spans accepted by the trace collector", &self.spans_exported);
+        add("spans_dropped", "Spans dropped by a full queue or a failed export", &self.spans_dropped);
+        add("decisions", "Statements by decision", &self.decisions);
+        add("login", "Time from the first byte to an open session", &self.login);
+        add("pool_wait", "Time spent waiting for a pooled connection", &self.pool_wait);
+        add("approval_wait", "Time spent waiting for an approval", &self.approval_wait);
+        add("statement", "Time from the decision to the last result byte", &self.statement);
+        add("decide", "Time to decide and record a statement", &self.decide);
         registry
     }
 }
 
-/// A metric of any type, to be registered.
+/// Registers a metric of any type.
 trait Shown {
     fn add(&self, registry: &mut Registry, name: &str, help: &str);
 }
@@ -322,15 +325,15 @@ impl<M: Metric + Clone> Shown for M {
     }
 }
 
-/// What the port shows besides counters.
+/// A source of readiness and of gauges that are computed at scrape time.
 pub trait Health: Send + Sync + 'static {
-    /// Further gauges: name without prefix, help, value.
+    /// Returns additional gauges as (name without prefix, help, value).
     fn gauges(&self) -> Vec<(&'static str, &'static str, u64)>;
-    /// Why the edge is not ready; `None`: it is.
+    /// Returns the reason that the edge is not ready, or `None` if it is ready.
     fn not_ready(&self) -> Option<String>;
 }
 
-/// The metrics in OpenMetrics' text format, which Prometheus reads.
+/// Renders the metrics in the OpenMetrics text format.
 #[must_use]
 pub fn render(metrics: &Metrics, health: &dyn Health) -> String {
     let mut registry = metrics.registry();
@@ -345,7 +348,7 @@ pub fn render(metrics: &Metrics, health: &dyn Health) -> String {
     out
 }
 
-/// The port's routes.
+/// Returns the routes of the metrics listener.
 pub fn router(metrics: Arc<Metrics>, health: Arc<dyn Health>) -> Router {
     let ready = Arc::clone(&health);
     Router::new()

@@ -1,4 +1,5 @@
-//! Start-up parameters: what a client asks its session to begin with, and what the edge begins the database's with.
+//! Validates a client's startup parameters, and builds the ones that the edge sends to the
+//! database.
 
 use writ_edge_core::is_meaningful;
 use writ_edge_core::startup::Startup;
@@ -8,8 +9,9 @@ use writ_model::{PrincipalId, SessionId};
 
 use crate::client::Refused;
 
-/// Start-up parameters that are passed on to the database although names or texts depend on them: the edge asks the server what
-/// they came to. Beside them, whatever may be SET without a question.
+/// Startup parameters that are forwarded even though some affect how names resolve or how SQL is
+/// read. The edge queries the server for their effective values. Settings that any session may SET
+/// are forwarded too.
 const PASSED_PARAMETERS: &[&str] = &[
     APPLICATION_NAME,
     "client_encoding",
@@ -28,13 +30,14 @@ const PASSED_PARAMETERS: &[&str] = &[
     "jit",
 ];
 
-/// The settings that a client asks for, each of which may be passed on: names in lower case, each once. As at the server,
-/// the last of a name holds, and parameters hold over those inside of `options`.
+/// The validated settings from a client's startup message, with unique lower-case names. As in
+/// PostgreSQL, the last value of a name wins, and a parameter overrides the same setting in
+/// `options`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Asked(Vec<(String, String)>);
 
 impl Asked {
-    /// Reads what a client asks for, or says what is not passed on.
+    /// Parses the client's startup parameters. Fails on any parameter that may not be forwarded.
     pub(crate) fn read(startup: &Startup) -> Result<Self, Refused> {
         let mut asked = Self(Vec::new());
         for (name, value) in &startup.parameters {
@@ -51,12 +54,12 @@ impl Asked {
                 "replication" if !matches!(value.as_str(), "false" | "off" | "0" | "no") => {
                     return Err(Refused::new(
                         sqlstate::REFUSED,
-                        "replication connections are not served: nothing in them can be decided on",
+                        "replication connections are not supported because policy cannot be enforced on them",
                         "use a normal connection",
                     ));
                 }
                 "replication" => {}
-                // What is made without a schema would be temporary, and nothing would tell.
+                // Objects created without a schema would silently be temporary.
                 "search_path" if is_temporary(value) => return Err(unknown(name)),
                 known if is_passed(known) => asked.set(known, value.clone()),
                 _ => return Err(unknown(name)),
@@ -74,24 +77,26 @@ impl Asked {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// What texts may do something else by than in other sessions: each setting with its value.
+    /// Returns the settings that can make the same SQL behave differently than in other sessions.
     pub(crate) fn meaningful(&self) -> impl Iterator<Item = &(String, String)> {
         let all = self.0.iter();
         all.filter(|(name, _)| !OF_DRIVERS.contains(&name.as_str()) && is_meaningful(name))
     }
 
-    /// Whether the client says where names are looked for.
+    /// Returns true if the client set `search_path`.
     pub(crate) fn names_path(&self) -> bool {
         self.get("search_path").is_some()
     }
 
-    /// What the client calls itself, as the database gets it, whichever way it was said: policy and records have it so.
+    /// Returns the client's `application_name` as the database would store it, however it was
+    /// supplied. Policy and audit records use this value.
     pub(crate) fn application_name(&self) -> String {
         client_name(self.get(APPLICATION_NAME).unwrap_or_default())
     }
 
-    /// What is passed on, and what the edge adds: the identity, visible to the database. A read-only session begins so at
-    /// the server too: what RESET and DISCARD go back to is what it began with.
+    /// Returns the parameters to send to the database: the client's settings, plus its identity. A
+    /// read-only session also starts read-only on the server, so that RESET and DISCARD restore
+    /// read-only mode.
     pub(crate) fn upstream(
         mut self,
         principal: &PrincipalId,
@@ -115,23 +120,24 @@ impl Asked {
     }
 }
 
-/// Whether a search path names the temporary schema, in whatever letters.
+/// Returns true if a search path mentions `pg_temp`, ignoring case.
 fn is_temporary(path: &str) -> bool {
     path.to_ascii_lowercase().contains("pg_temp")
 }
 
-/// What drivers send by themselves: approved changes run in their sessions, too.
+/// Settings that drivers send automatically. They do not prevent a session from running approved
+/// changes.
 const OF_DRIVERS: [&str; 3] = ["datestyle", "extra_float_digits", "timezone"];
 
-/// Returns whether a client's setting is passed on. The edge sends each as a parameter of the startup message, where some names
-/// are no settings: they choose the login, or contain further options.
+/// Returns true if a client's setting may be forwarded. The edge sends each setting as a startup
+/// parameter, so it must exclude the names that select the login or contain further options.
 fn is_passed(name: &str) -> bool {
     let is_of_protocol = matches!(name, "user" | "database" | "options" | "replication")
         || name.starts_with("_pq_.");
     !is_of_protocol && (PASSED_PARAMETERS.contains(&name) || writ_sql::may_begin_with(name))
 }
 
-/// The words of `options`, as the server splits them: a backslash takes what follows it as it is.
+/// Splits `options` into words as PostgreSQL does. A backslash escapes the next character.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut word) = (Vec::new(), None::<String>);
     let mut letters = text.chars();
@@ -146,7 +152,7 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// The settings in `options`, each of which must be one that may be passed on.
+/// Parses the settings in `options`. Fails on any setting that may not be forwarded.
 fn options(text: &str) -> Result<Vec<(String, String)>, Refused> {
     let mut settings = Vec::new();
     let mut words = words(text).into_iter();
@@ -171,8 +177,8 @@ fn options(text: &str) -> Result<Vec<(String, String)>, Refused> {
 fn unknown(name: &str) -> Refused {
     Refused::new(
         sqlstate::REFUSED,
-        format!("the start-up parameter {name:?} is not passed on to databases"),
-        "leave it out, and use SET after connecting where that is allowed",
+        format!("startup parameter {name:?} is not allowed"),
+        "remove the parameter, and use SET after connecting if policy allows it",
     )
 }
 
@@ -286,7 +292,7 @@ mod tests {
         for (said, expected) in [
             (&[("options", "-c application_name=psql")][..], "writ:user:ada psql"),
             (&[], "writ:user:ada"),
-            // Who calls itself as another labelled one stands behind its own label.
+            // A client that imitates another principal's label still gets its own label first.
             (&[("application_name", "writ:user:bob")], "writ:user:ada writ:user:bob"),
         ] {
             let asked = asked(said).expect("known settings");

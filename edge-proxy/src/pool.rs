@@ -1,5 +1,7 @@
-//! Connections that sessions share, a transaction at a time. A connection is only ever used by sessions of one principal
-//! that began with the same settings, so that nothing of one principal can reach another.
+//! Transaction pooling of database connections.
+//!
+//! A connection is shared only between sessions that have the same principal and the same startup
+//! parameters. No state can leak from one principal to another.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -27,25 +29,26 @@ mod line;
 
 use line::{Held, Line};
 
-/// How long a session waits for a connection.
+/// Maximum time that a session waits for a connection.
 pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
-/// A connection that is older than this is not used again: the server's memory for it grows with its age.
+/// Maximum age at which a connection is reused. A server backend's memory grows over time.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
-/// A connection that nobody used for so long is closed.
+/// Idle time after which a connection is closed. It is checked when another connection of the same
+/// key is returned.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 
-/// So many keys are remembered before those without connections are forgotten.
+/// Number of cached keys at which those without idle connections are evicted.
 const KEYS_MAX: usize = 1_024;
 
-/// What a connection began with: its start-up parameters, the principal among them.
+/// Identifies interchangeable connections by their startup parameters, which include the principal.
 #[derive(Clone)]
 pub struct Key(Arc<Parameters>);
 
 struct Parameters {
-    /// Of all of them, worked out once: a key is looked up for each transaction.
+    /// The precomputed hash of `all`. A key is looked up for every transaction.
     hash: u64,
     all: Vec<(String, String)>,
-    /// Shared by all keys of the principal.
+    /// The principal's permit count, shared by all of its keys.
     held: Arc<Held>,
 }
 
@@ -70,7 +73,7 @@ impl Hash for Key {
     }
 }
 
-/// Keys come with their hash.
+/// A hasher that passes through the precomputed hash of a `Key`.
 #[derive(Default)]
 struct Hashed(u64);
 
@@ -88,7 +91,7 @@ impl Hasher for Hashed {
     }
 }
 
-/// What is kept of keys.
+/// A map that uses the precomputed hash of a `Key`.
 type ByKey<T> = HashMap<Key, T, BuildHasherDefault<Hashed>>;
 
 impl Key {
@@ -96,67 +99,69 @@ impl Key {
         &self.0.held
     }
 
-    /// The start-up parameters.
+    /// Returns the startup parameters.
     #[must_use]
     pub fn parameters(&self) -> &[(String, String)] {
         &self.0.all
     }
 }
 
-/// What a session learns from a connection when it begins.
+/// The values that a session learns from a server connection at startup.
 #[derive(Debug, Clone)]
 pub struct Greeting {
     /// The server's ParameterStatus values.
     pub parameters: Arc<Vec<(String, String)>>,
-    /// What names mean.
+    /// The settings that determine how names resolve.
     pub names: Arc<SessionNames>,
 }
 
-/// One connection of a pool.
+/// A pooled server connection.
 pub struct Pooled {
     /// The connection.
     pub side: Side<UpstreamStream>,
-    /// What cancels a statement in it.
+    /// The server's cancel key.
     pub cancel_key: CancelKey,
-    /// What holds in it.
+    /// The connection's startup values.
     pub greeting: Greeting,
-    /// What sessions left in it.
+    /// The server-side state that earlier sessions left on the connection.
     pub backend: Backend,
-    /// Cancel requests hold it: the connection is nobody else's before they are over.
+    /// Read-locked by each cancel request in flight. The connection is not reused until all have
+    /// finished.
     cancelling: Arc<RwLock<Cancels>>,
     since: Instant,
     slot: Slot,
 }
 
-/// What became of the cancel requests for a connection.
+/// The outcome of the cancel requests for a connection.
 #[derive(Default)]
 struct Cancels {
-    /// The server may still get one.
+    /// True if a cancel request may still reach the server.
     lost: AtomicBool,
 }
 
-/// A cancel request on its way. While it is held, the connection is given to no other session.
+/// A guard for a cancel request in flight. While it exists, no other session gets the connection.
 pub struct Hold(OwnedRwLockReadGuard<Cancels>);
 
 impl Hold {
-    /// It is not known whether the server got it, or gets it yet: no other session's statement may be there then.
+    /// Marks the cancel request's outcome as unknown. The connection is then closed instead of
+    /// reused, so that a late request cannot cancel another session's statement.
     pub fn lost(&self) {
         self.0.lost.store(true, Ordering::Relaxed);
     }
 }
 
-/// A connection while a session has it.
+/// A connection that a session has checked out of the pool.
 pub struct Leased {
-    /// The connection, in a place of its own: it goes from hand to hand with each transaction.
+    /// The connection. It is boxed because it moves with every transaction.
     pub pooled: Box<Pooled>,
 }
 
-/// Why there is no connection.
+/// An error in acquiring a pooled connection.
 #[derive(Debug)]
 pub enum AcquireError<E> {
-    /// All are in use, and none became free in time.
+    /// No connection became free before the timeout.
     Busy,
-    /// A new one could not be made.
+    /// Opening a new connection failed.
     Connect(E),
 }
 
@@ -172,28 +177,29 @@ struct Shelf {
     held: HashMap<PrincipalId, Arc<Held>>,
 }
 
-/// The connections to one database.
+/// The connection pool of one database.
 pub struct Pool {
     connections_max: usize,
     wait_max: Duration,
     shelf: Mutex<Shelf>,
     hasher: RandomState,
-    /// Sessions that wait; changes only while the shelf is locked.
+    /// Number of waiting sessions. It changes only while `shelf` is locked.
     waiting: AtomicUsize,
-    /// Connections that exist, in use or not; grows only while the shelf is locked.
+    /// Number of open connections, idle or in use. It increases only while `shelf` is locked.
     open: AtomicUsize,
     metrics: Arc<Metrics>,
     background: Handle,
 }
 
-/// A connection's place in the count; leaves it when dropped, and with it the right to it.
+/// A guard that counts one open connection. Dropping it lowers the count, and returns the permit if
+/// the connection was checked out.
 struct Slot {
     pool: Weak<Pool>,
     metrics: Arc<Metrics>,
     held: Arc<Held>,
-    /// A session has the connection.
+    /// True while a session has the connection.
     lent: bool,
-    /// The number of the thread on which the connection's events arrive.
+    /// The number of the thread whose event loop owns the socket.
     home: usize,
 }
 
@@ -209,11 +215,12 @@ impl Drop for Slot {
     }
 }
 
-/// The right to a connection before there is one; given back when dropped.
+/// A permit to use one connection, held until a connection is attached to it. It is returned on
+/// drop.
 struct Right<'a>(&'a Pool, &'a Held);
 
 impl Right<'_> {
-    /// The right goes with the connection from now on.
+    /// Transfers the permit to the connection.
     fn lend(self, mut pooled: Box<Pooled>) -> Leased {
         pooled.slot.lent = true;
         std::mem::forget(self);
@@ -227,14 +234,15 @@ impl Drop for Right<'_> {
     }
 }
 
-/// What is tried after a look at the shelf.
+/// The next step in acquiring a connection: reuse an idle one, or open a new one.
 enum Next {
     Take(Idle),
     Connect(Slot, Option<Idle>),
 }
 
 impl Pool {
-    /// A pool of so many connections, for each of which a session waits for `wait_max`; `background` runs what sessions do not wait for.
+    /// Creates a pool of at most `connections_max` connections. Sessions wait up to `wait_max` for
+    /// one. Cleanup tasks run on `background`.
     #[must_use]
     pub fn new(
         connections_max: usize,
@@ -256,8 +264,8 @@ impl Pool {
         }
     }
 
-    /// The key of connections that begin with these parameters: the same one for all sessions, as long as it is known, so
-    /// that finding it compares no parameters.
+    /// Returns the key for these startup parameters. Known keys are interned, so that lookups
+    /// compare pointers instead of parameters.
     #[must_use]
     pub fn key(&self, principal: &PrincipalId, all: Vec<(String, String)>) -> Key {
         let hash = self.hasher.hash_one(&all);
@@ -267,13 +275,13 @@ impl Pool {
         shelf.greetings.get_key_value(&key).map_or(key, |(known, _)| known.clone())
     }
 
-    /// What connections of this key tell, where one was made before.
+    /// Returns the cached greeting of an earlier connection with this key.
     #[must_use]
     pub fn greeting(&self, key: &Key) -> Option<Greeting> {
         self.shelf.lock().greetings.get(key).cloned()
     }
 
-    /// Whether a session waits for a connection that another one has.
+    /// Returns true if any session is waiting for a connection.
     #[must_use]
     pub fn is_contended(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
@@ -288,7 +296,7 @@ impl Pool {
         }
     }
 
-    /// Gives a right back, and wakes the one whose it is now: rather one on thread `home`.
+    /// Returns a permit and wakes the waiter that receives it, preferring one on thread `home`.
     fn give_back(&self, mut shelf: MutexGuard<'_, Shelf>, held: &Held, home: usize) {
         let next = shelf.line.give_back(held, home);
         self.note_waiting(&shelf);
@@ -298,7 +306,7 @@ impl Pool {
         }
     }
 
-    /// A connection that is there already, without waiting.
+    /// Returns an idle connection of the current thread, if one is available without waiting.
     pub fn take(self: &Arc<Self>, key: &Key) -> Option<Leased> {
         loop {
             let mut shelf = self.shelf.lock();
@@ -313,7 +321,8 @@ impl Pool {
         }
     }
 
-    /// A connection: one that is there, or a new one that `connect` makes, in the order in which they are asked for.
+    /// Waits in the queue for a permit, then returns an idle connection or opens a new one with
+    /// `connect`.
     pub async fn acquire<E, F: Future<Output = Result<(Upstream, SessionNames), E>>>(
         self: &Arc<Self>,
         key: &Key,
@@ -354,7 +363,7 @@ impl Pool {
         if let Some(idle) = shelf.take_any(key) {
             return Next::Take(idle);
         }
-        // Whoever holds a permit has a place: another key's connection that nobody uses goes.
+        // A permit guarantees a connection, so evict an idle connection of another key.
         let evicted = shelf.take_oldest();
         Next::Connect(self.slot(key), evicted)
     }
@@ -394,10 +403,10 @@ impl Pool {
         })
     }
 
-    /// Takes back a connection in which nothing is left.
+    /// Returns a connection to the pool. It must have no open transaction or unread data.
     pub fn put(self: &Arc<Self>, key: &Key, leased: Leased) {
         let mut pooled = leased.pooled;
-        // Who cancels has the lock, and with it a share of it.
+        // Each cancel request in flight holds a clone of this `Arc`.
         match Arc::get_mut(&mut pooled.cancelling) {
             Some(cancels) => {
                 let lost = *cancels.get_mut().lost.get_mut();
@@ -438,7 +447,7 @@ impl Pool {
         self.part(stale);
     }
 
-    /// Says goodbye, where nobody waits for it.
+    /// Closes an idle connection in the background.
     fn part(&self, idle: Option<Idle>) {
         if let Some(idle) = idle {
             self.background.spawn(async move { idle.pooled.close().await });
@@ -447,7 +456,7 @@ impl Pool {
 }
 
 impl Shelf {
-    /// Keys come and go with principals and settings.
+    /// Evicts unused keys once there are more than `KEYS_MAX`.
     fn forget_keys(&mut self) {
         let Self { idle, greetings, held, .. } = self;
         if greetings.len() > KEYS_MAX {
@@ -463,7 +472,8 @@ impl Shelf {
         Some(of_key.remove(at))
     }
 
-    /// One whose events arrive on this thread: another's would wake two.
+    /// Takes an idle connection whose socket belongs to thread `here`. Using another thread's
+    /// socket would wake both threads.
     fn take_near(&mut self, key: &Key, here: usize) -> Option<Idle> {
         self.take_where(key, |idle| idle.pooled.slot.home == here)
     }
@@ -484,7 +494,8 @@ impl Shelf {
 }
 
 impl Idle {
-    /// The connection, where the server has said nothing since: what it says unasked is that it ends or changed.
+    /// Returns the connection if the server sent nothing while it was idle. An unsolicited message
+    /// means that the connection is closing or has changed.
     fn into_fresh(mut self) -> Option<Box<Pooled>> {
         let mut byte = [std::mem::MaybeUninit::uninit(); 1];
         let mut buffer = ReadBuf::uninit(&mut byte);
@@ -497,7 +508,7 @@ impl Idle {
 }
 
 impl Pooled {
-    /// Says goodbye to the server.
+    /// Sends Terminate and closes the connection.
     pub async fn close(self) {
         let Pooled { side, cancel_key, .. } = self;
         let upstream = Upstream {
@@ -509,14 +520,15 @@ impl Pooled {
         upstream.close().await;
     }
 
-    /// Before a cancel request is sent. `None`: it is on its way to another session.
+    /// Reserves the connection for a cancel request. Returns `None` if it is already being handed
+    /// to another session.
     #[must_use]
     pub fn hold(&self) -> Option<Hold> {
         Arc::clone(&self.cancelling).try_read_owned().ok().map(Hold)
     }
 }
 
-/// How sessions of a database share connections; `None`: they do not.
+/// Returns the database's pool size, or `None` if it does not use transaction pooling.
 #[must_use]
 pub fn connections_max(database: &Database) -> Option<usize> {
     match database.pooling {

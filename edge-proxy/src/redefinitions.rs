@@ -1,30 +1,31 @@
-//! Definitions of a database that sessions of this edge are changing: whoever sees masks is decided, and answered, on what the
-//! database has after them.
+//! Tracks DDL that sessions of this edge run on a database, so that a masked principal's statements
+//! are decided and answered against the catalog that results from it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use writ_edge_core::gate::Definitions;
 
-/// The changes of one database.
+/// The counters of DDL transactions for one database.
 #[derive(Debug, Default)]
 pub struct Redefinitions {
-    /// Transactions with some whose end is on its way.
+    /// Number of DDL transactions that are committing or rolling back now.
     open: AtomicU64,
-    /// How many are over.
+    /// Number of DDL transactions that have finished.
     changed: AtomicU64,
-    /// How many were over when the catalog in force began to be read.
+    /// The value of `changed` when loading of the cached catalog began.
     read: AtomicU64,
 }
 
 impl Redefinitions {
-    /// Whether the catalog in force has all that are over.
+    /// Returns true if the cached catalog reflects every finished DDL transaction.
     #[must_use]
     pub fn are_read(&self) -> bool {
         self.changed.load(Ordering::Acquire) == self.read.load(Ordering::Acquire)
     }
 
-    /// How definitions are now; `own`: one of the open transactions is that of who asks.
+    /// Returns the state of the cached catalog relative to DDL. `own` is true if one of the ending
+    /// transactions is the caller's.
     #[must_use]
     pub fn now(&self, own: bool) -> Definitions {
         if !self.are_read() {
@@ -36,32 +37,33 @@ impl Redefinitions {
         }
     }
 
-    /// A transaction that changes some ends, until the guard is dropped.
+    /// Marks a DDL transaction as ending, until the guard is dropped.
     #[must_use]
     pub fn begin(self: &Arc<Self>) -> Redefining {
         self.open.fetch_add(1, Ordering::AcqRel);
         Redefining(Arc::clone(self))
     }
 
-    /// To be asked before the catalog is read, and given to [`Redefinitions::note_read`] afterwards.
+    /// Returns the number of finished DDL transactions. Call this before loading the catalog, and
+    /// pass the result to [`Redefinitions::note_read`] afterwards.
     #[must_use]
     pub fn changed(&self) -> u64 {
         self.changed.load(Ordering::Acquire)
     }
 
-    /// The catalog was read.
+    /// Records that the cached catalog reflects the first `changed` DDL transactions.
     pub fn note_read(&self, changed: u64) {
         self.read.fetch_max(changed, Ordering::AcqRel);
     }
 }
 
-/// A transaction that changes definitions, while it ends.
+/// A guard that is held while a DDL transaction commits or rolls back.
 #[derive(Debug)]
 pub struct Redefining(Arc<Redefinitions>);
 
 impl Drop for Redefining {
     fn drop(&mut self) {
-        // In this order, so that there is no moment at which nothing seems to have happened.
+        // Increment first, so that the transaction is always visible in at least one counter.
         self.0.changed.fetch_add(1, Ordering::AcqRel);
         self.0.open.fetch_sub(1, Ordering::AcqRel);
     }

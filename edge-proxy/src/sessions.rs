@@ -1,4 +1,4 @@
-//! The sessions that are open: found by cancel key, by principal, and all of them.
+//! The registry of open sessions. It routes cancel requests, revocations and broadcasts to them.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,115 +21,118 @@ use crate::limits::cancel_rate;
 use crate::login::{Newest, Proven, client_cas};
 use crate::mailbox::EventSender;
 
-/// What reaches a session from outside its two connections.
+/// An event that a session receives from outside its two sockets.
 #[derive(Debug)]
 pub enum SessionEvent {
-    /// The client asked to cancel, over another connection; whoever asked waits until this is dropped.
+    /// The client sent a cancel request on another connection. The requester waits until the sender
+    /// is dropped.
     Cancel(oneshot::Sender<()>),
-    /// The planner was asked how many rows it expects.
+    /// The planner's row estimate is ready.
     Estimate(Option<u64>),
-    /// The turn of a statement that waits for it has come.
+    /// The delay of a rate-limited statement has elapsed.
     Wake,
-    /// A cancel request of its own is over.
+    /// A cancel request that the session itself sent to the server has finished.
     CancelSent,
-    /// News of the approval it waits for.
+    /// An update on the approval request for the statement with this number.
     Approval(u64, ApprovalNews),
-    /// The database was read again.
+    /// The database's catalog was reloaded.
     DatabaseFresh,
-    /// It could not be.
+    /// Reloading the database's catalog failed.
     DatabaseUnread,
-    /// Somebody asks what it does.
+    /// A request for the session's current activity.
     Describe(mpsc::UnboundedSender<Described>),
-    /// Its principal may not go on.
+    /// The session's principal or credential was revoked.
     Revoked,
-    /// An operator ends it, or the control plane ends the edge.
+    /// A principal terminated the session, or the control plane removed the edge.
     Killed(Arc<Killed>),
-    /// The edge is drained or shuts down: end as soon as nothing is under way.
+    /// The edge is draining or shutting down. The session should end as soon as it is idle.
     Drain,
-    /// It is drained no more.
+    /// The drain was cancelled.
     Resume,
-    /// End now.
+    /// The session must end immediately.
     Kill,
 }
 
-/// What a session says of itself.
+/// A session's report of its current activity.
 #[derive(Debug, Clone)]
 pub struct Described {
-    /// Which.
+    /// The session's id.
     pub session: SessionId,
-    /// What it does.
+    /// The session's current activity.
     pub activity: Activity,
-    /// Since when its statement waits for an approval, where one does.
+    /// The time at which its statement began to wait for approval, if it is waiting.
     pub held_since: Option<Timestamp>,
 }
 
 /// Who ended a session, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Killed {
-    /// The principal.
+    /// The principal that ended the session, or "the control plane".
     pub by: String,
-    /// In its words.
+    /// The stated reason.
     pub reason: String,
-    /// The event in the control plane's log; `None`: it does not know.
+    /// The number of the event in the control plane's log, if there is one.
     pub event: Option<u64>,
-    /// What its client may do.
+    /// The hint for the client.
     pub next_step: &'static str,
 }
 
 impl fmt::Display for Killed {
-    /// As the session's record has it.
+    /// Formats the reason as it appears in the session's audit record.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} by {}: {}", EndReason::Killed.as_str(), self.by, self.reason)
     }
 }
 
-/// One session: whose it is, and how to reach it.
+/// A handle to an open session, with its identity and its mailbox.
 #[derive(Clone)]
 pub struct Reach {
-    /// Lets its client cancel; from a secure source of randomness.
+    /// The cancel key. It comes from a secure random source.
     pub key: Secret<Vec<u8>>,
-    /// Whose it is, and by what it was let in.
+    /// The client's verified identity and credential.
     pub proven: Arc<Proven>,
-    /// Who and from where, as records have it.
+    /// The session's profile, as it appears in audit records.
     pub profile: Arc<SessionProfile>,
-    /// When it began.
+    /// The time at which the session opened.
     pub opened_at: Timestamp,
-    /// What reaches it.
+    /// The session's mailbox.
     pub events: EventSender,
 }
 
-/// A session that is open.
+/// A registry entry.
 struct Open {
     reach: Reach,
     cancels: Rate,
 }
 
-/// What became of a cancel request. Its sender is not told.
+/// The outcome of a cancel request. It is not reported to the client.
 #[derive(Debug)]
 pub enum Cancelled {
-    /// The session knows; this ends when the request is over: the database had it, or there was nothing to cancel.
+    /// The session was notified. The receiver completes once the server has the request, or if
+    /// there was nothing to cancel.
     Told(oneshot::Receiver<()>),
-    /// There is no such session, or that is not its key.
+    /// The process id is unknown, or the key is wrong.
     InVain,
-    /// The session had too many in the last second: what they ask for is under way.
+    /// The session's cancel rate limit was exceeded. An earlier request is already cancelling the
+    /// statement.
     TooMany,
 }
 
-/// All open sessions.
+/// The registry of open sessions.
 #[derive(Default)]
 pub struct Sessions {
     next: AtomicI32,
     open: Mutex<HashMap<i32, Open>>,
-    /// Whose certificates let clients in, at the last sweep.
+    /// The client certificate rule at the last sweep.
     swept_for: Mutex<Option<ClientCertificates>>,
-    /// Revocations that came ahead of their configuration.
+    /// Revocations that arrived before the configuration that contains them.
     ahead: Mutex<Vec<v1::Revocation>>,
 }
 
-/// A session's place among the open ones; leaving it takes it out.
+/// A guard that keeps a session in the registry until it is dropped.
 pub struct Place {
     sessions: Arc<Sessions>,
-    /// The number that the client gets as its process id.
+    /// The process id that the client receives.
     pub process_id: i32,
 }
 
@@ -140,12 +143,15 @@ impl Drop for Place {
 }
 
 impl Sessions {
-    /// Takes a session in, unless what let it in has ended since it was looked at. A configuration is in force before its sweep,
-    /// and is asked here after the session is among those that are swept: one of both finds it (C6).
+    /// Registers a session. Returns `None` if its credential was revoked after authentication.
+    ///
+    /// A new configuration takes effect before its sweep, and this function reads the configuration
+    /// after it registers the session. One of the two checks therefore sees every revocation (C6).
     pub(crate) fn enter(self: &Arc<Self>, reach: Reach, newest: Newest<'_>) -> Option<Place> {
         let proven = Arc::clone(&reach.proven);
         let place = self.place(reach);
-        // Before the configuration: a revocation is forgotten only once that says the same.
+        // Check early revocations before the configuration. One is dropped only after the
+        // configuration contains it.
         let is_its = |revoked: &v1::Revocation| proven.grounds().any(|own| own == revoked.ground);
         let is_revoked = self.ahead.lock().iter().any(is_its);
         newest().is_some_and(|config| !is_revoked && proven.stands(&config)).then_some(place)
@@ -163,18 +169,18 @@ impl Sessions {
         Place { sessions: Arc::clone(self), process_id }
     }
 
-    /// Cancels what the session with this key runs. A wrong key does nothing, and nobody is told.
+    /// Cancels the running statement of the session with this key. A wrong key is silently ignored.
     pub fn cancel(&self, request: &CancelRequest, now: Timestamp) -> Cancelled {
         let open = self.open.lock();
         let Some(Open { reach, cancels }) = open.get(&request.process_id) else {
             return Cancelled::InVain;
         };
-        // In constant time, and as a whole: the beginning of a key is none.
+        // Compare the whole key in constant time. A prefix must not match.
         let (key, given) = (reach.key.expose(), request.key.expose());
         if aws_lc_rs::constant_time::verify_slices_are_equal(key, given).is_err() {
             return Cancelled::InVain;
         }
-        // Each is a connection to the database of its own.
+        // Rate limited, because each request opens a database connection.
         if !cancels.take_now(now) {
             return Cancelled::TooMany;
         }
@@ -192,7 +198,8 @@ impl Sessions {
         })
     }
 
-    /// Stops the session with this number as `principal` asks, who or for whom it is. False: there is none.
+    /// Cancels or terminates a session on behalf of `principal`. Returns false unless a session
+    /// that depends on `principal` has that process id.
     pub fn stop(&self, principal: &PrincipalId, stop: Stop, now: Timestamp) -> bool {
         let open = self.open.lock();
         let Some(Open { reach, cancels }) =
@@ -206,12 +213,13 @@ impl Sessions {
             let killed = Killed { by, reason, event: None, next_step };
             return reach.events.send(SessionEvent::Killed(Arc::new(killed))).is_ok();
         }
-        // What a flood of them asks for is under way.
+        // If the rate limit is exceeded, an earlier request is already cancelling the statement.
         !cancels.take_now(now)
             || reach.events.send(SessionEvent::Cancel(oneshot::channel().0)).is_ok()
     }
 
-    /// Ends the sessions of `principal`, of everyone who acts for it, and those by tokens that it issued.
+    /// Ends the sessions of `principal`, those that act on its behalf, and those that use a token
+    /// that it issued.
     pub fn revoke(&self, principal: &PrincipalId) {
         for Open { reach, .. } in
             self.open.lock().values().filter(|o| o.reach.proven.rests_on(principal))
@@ -220,12 +228,13 @@ impl Sessions {
         }
     }
 
-    /// Ends what rests on a principal or a token, and lets nothing begin on it until the configuration is there that says so.
+    /// Ends the sessions that depend on a revoked principal or token. Refuses new ones until the
+    /// configuration with that revocation arrives.
     pub(crate) fn revoke_ahead(&self, revocation: v1::Revocation, newest: Newest<'_>) {
         let (ground, epoch) = (revocation.ground.clone(), revocation.epoch);
         {
             let mut ahead = self.ahead.lock();
-            // It is there already, and its sweep has done all of this.
+            // The configuration has already arrived, and its sweep has ended these sessions.
             if newest().is_some_and(|config| config.epoch.0 >= epoch) {
                 return;
             }
@@ -238,7 +247,8 @@ impl Sessions {
         }
     }
 
-    /// What the open sessions rest on, as the control plane is told.
+    /// Returns digests of the principals and tokens that open sessions depend on, for the
+    /// heartbeat.
     #[must_use]
     pub fn grounds(&self) -> Vec<u32> {
         let all = self.all();
@@ -246,17 +256,18 @@ impl Sessions {
         grounds::bounded(all.map(|ground| grounds::digest(&ground)).collect())
     }
 
-    /// A copy, so that looking through it holds nobody up.
+    /// Returns a snapshot of the sessions, so that the caller can iterate without holding the lock.
     fn all(&self) -> Vec<(Arc<Proven>, EventSender)> {
         let open = self.open.lock();
         open.values().map(|o| (Arc::clone(&o.reach.proven), o.reach.events.clone())).collect()
     }
 
-    /// Ends the sessions of everyone whom `config` lets in no more, whatever was missed of what was said about it (E5):
-    /// also of who was disabled and enabled again in between.
+    /// Ends the sessions that `config` no longer admits, even if the edge missed the revocation
+    /// message (E5). This includes principals that were disabled and then enabled again.
     pub fn sweep(&self, config: &EdgeConfig) {
         let rule = config.environment.as_ref().and_then(|e| e.logins.certificates.clone());
-        // Checking a chain takes some 100 µs: done where it may have another outcome, and without holding anybody up.
+        // Verifying a chain takes about 100 µs, so do it only if the rule changed, and outside the
+        // lock.
         let is_new = std::mem::replace(&mut *self.swept_for.lock(), rule.clone()) != rule;
         let cas = is_new.then(|| client_cas(config));
         self.ahead.lock().retain(|revocation| revocation.epoch > config.epoch.0);
@@ -268,7 +279,8 @@ impl Sessions {
         }
     }
 
-    /// Asks the session of this id, or every one where it is empty, what it does: they tell `answers`. Returns whom it asked.
+    /// Asks the session with this id, or all sessions if `session` is empty, to send their activity
+    /// to `answers`. Returns the sessions that were asked.
     pub fn describe(
         &self,
         session: &str,
@@ -280,13 +292,13 @@ impl Sessions {
         let asked: Vec<Reach> =
             open.values().map(|open| &open.reach).filter(wanted).cloned().collect();
         for reach in &asked {
-            // One that is ending says nothing, and is listed without what it does.
+            // A session that is ending does not reply, and is listed without its activity.
             let _ = reach.events.send(SessionEvent::Describe(answers.clone()));
         }
         asked
     }
 
-    /// Ends one session. False: there is none of this id.
+    /// Terminates one session. Returns false if no session has this id.
     pub fn kill(&self, session: &SessionId, killed: &Arc<Killed>) -> bool {
         let open = self.open.lock();
         let found =
@@ -296,14 +308,14 @@ impl Sessions {
         })
     }
 
-    /// Tells every session.
+    /// Sends an event to every session.
     pub fn tell_all(&self, event: impl Fn() -> SessionEvent) {
         for Open { reach, .. } in self.open.lock().values() {
             let _ = reach.events.send(event());
         }
     }
 
-    /// How many are open.
+    /// Returns the number of open sessions.
     #[must_use]
     pub fn count(&self) -> usize {
         self.open.lock().len()
@@ -355,7 +367,7 @@ pub(crate) mod testing {
         (reach, incoming)
     }
 
-    /// Whatever the configuration says.
+    /// Registers a session without checking the configuration.
     pub(crate) fn take_in(sessions: &Arc<Sessions>, reach: Reach) -> Place {
         sessions.place(reach)
     }

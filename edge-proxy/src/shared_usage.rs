@@ -1,5 +1,5 @@
-//! Budgets are one for all edges, and outlive restarts (E3): what this process counts is told to the control plane and written to the
-//! disk, and what others counted comes back.
+//! Shares budget usage between edges and keeps it across restarts (E3). Each process reports its
+//! counts to the control plane, saves them to disk, and receives the counts of the others.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use writ_proto::node::{Clock, files};
 use writ_proto::usage::{UsageTable, wire_count};
 use writ_proto::v1;
 
-/// How often counts are told.
+/// Interval between usage reports.
 pub(crate) const TELL_EVERY: Duration = Duration::from_secs(2);
-/// Each so many times all of them are: the control plane may have begun anew.
+/// One report in this many contains all counts, in case the control plane has restarted.
 const ALL_EVERY: u32 = 15;
 
-/// What all edges counted, as far as this process knows.
+/// This process's view of the budget usage on all edges.
 pub(crate) struct SharedUsage {
-    /// The name that this process counts under: a new one for each.
+    /// The name under which this process reports its counts. Each process has a new one.
     process: String,
     path: PathBuf,
     ledger: Arc<Ledger>,
@@ -31,20 +31,20 @@ pub(crate) struct SharedUsage {
 #[derive(Default)]
 struct Known {
     table: UsageTable,
-    /// The last change that the control plane was told.
+    /// The number of the last change that was reported to the control plane.
     told: u64,
     times: u32,
 }
 
 impl SharedUsage {
-    /// Goes on with what was known before a restart.
+    /// Loads the usage that was saved before the last restart.
     pub(crate) fn open(
         data_dir: &Path,
         process: String,
         ledger: Arc<Ledger>,
         clock: Clock,
     ) -> Self {
-        // The name is from when only guesses were counted.
+        // The file name dates from when only guesses were counted.
         let path = data_dir.join("guesses.pb");
         let shared = Self { process, path, ledger, clock, known: Mutex::default() };
         let before =
@@ -55,13 +55,13 @@ impl SharedUsage {
         match before {
             Ok(report) => shared.hear(&report),
             Err(error) => {
-                tracing::warn!(%error, "what was used of budgets before the restart is lost");
+                tracing::warn!(%error, "could not load the budget usage that was saved before the restart");
             }
         }
         shared
     }
 
-    /// Others told what they counted.
+    /// Merges counts from other processes into the ledger.
     pub(crate) fn hear(&self, report: &v1::UsageReport) {
         let now = (self.clock)();
         let mut known = self.known.lock();
@@ -70,7 +70,8 @@ impl SharedUsage {
         }
     }
 
-    /// What the control plane may not know of what was counted here; `None`: nothing. What is new is on the disk.
+    /// Saves new local counts to disk, and returns those that the control plane may not have yet.
+    /// Returns `None` if there are none.
     pub(crate) fn report(&self) -> Option<v1::UsageReport> {
         let now = (self.clock)();
         let counts = self.ledger.counted(now).into_iter().flat_map(|(principal, of, steps)| {
@@ -87,7 +88,7 @@ impl SharedUsage {
             report
         });
         if is_new && let Err(error) = files::write(&self.path, &known.table.all().encode_to_vec()) {
-            tracing::warn!(%error, "what was used of budgets is not kept over a restart");
+            tracing::warn!(%error, "could not save budget usage; it will be lost on restart");
         }
         report
     }

@@ -1,4 +1,4 @@
-//! A session that shares connections: when it takes one, and when it gives it back.
+//! The parts of a session that acquire and release pooled connections.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::connection::{Acquired, Connection, Link, Sharing};
 use crate::pool::Leased;
 
 impl Connection {
-    /// Takes a connection that is there, or begins to wait for one.
+    /// Takes an idle connection, or starts to wait for one.
     pub(crate) fn acquire(&mut self) {
         let Link::Shared(sharing) = &mut self.link else { return };
         let Some(pool) = self.served.pool() else { return };
@@ -23,20 +23,20 @@ impl Connection {
             return self.attach(leased);
         }
         let (pool, key, served) = (Arc::clone(pool), sharing.key.clone(), Arc::clone(&self.served));
-        // Making a connection takes much more room than waiting for one, and is seldom what comes of it.
+        // Box the connect future. It is much larger than the wait, and is rarely needed.
         let acquiring =
             async move { pool.acquire(&key, || connect(&served, key.parameters()).boxed()).await };
         sharing.acquiring = Some(acquiring.boxed());
     }
 
-    /// Gives up the place among those who wait.
+    /// Stops waiting for a connection.
     pub(crate) fn stop_acquiring(&mut self) {
         if let Link::Shared(sharing) = &mut self.link {
             sharing.acquiring = None;
         }
     }
 
-    /// The wait is over.
+    /// Attaches the acquired connection, or ends the session if acquiring one failed.
     pub(crate) fn acquired(&mut self, acquired: Acquired) {
         let Link::Shared(sharing) = &mut self.link else { return };
         sharing.acquiring = None;
@@ -72,14 +72,15 @@ impl Connection {
         sharing.leased = Some(leased);
     }
 
-    /// Lets others go first where they wait, between two transactions of a client that sends without a pause.
+    /// Releases the connection between transactions if other sessions are waiting, so that a
+    /// pipelining client cannot starve them.
     pub(crate) fn give_way(&mut self) {
         if self.served.pool().is_some_and(|pool| pool.is_contended()) {
             self.release();
         }
     }
 
-    /// Gives the connection back where nothing in it is this session's.
+    /// Returns the connection to the pool if it holds no state or pending I/O of this session.
     pub(crate) fn release(&mut self) {
         let Link::Shared(Sharing { key, leased, .. }) = &mut self.link else { return };
         let quiet = |leased: &mut Leased| {

@@ -1,8 +1,11 @@
-//! Ships the spool to the lake: asks where the lake is, goes on from there, and frees what is acknowledged.
-//! Reconnects for ever; where the two chains disagree it stops shipping and says so, loudly.
+//! Ships audit records from the spool to the lake.
 //!
-//! Only records that are durable here are sent: after a power loss the lake is never ahead of this disk, so
-//! that no number is ever given twice (L1).
+//! The shipper resumes after the lake's last record, and frees records once they are acknowledged.
+//! It reconnects indefinitely. If the two hash chains diverge, it stops shipping and reports an
+//! error.
+//!
+//! It sends only records that are durable locally. The lake is therefore never ahead of this disk
+//! after a power loss, and no sequence number is used twice (L1).
 
 #[cfg(test)]
 mod tests;
@@ -29,51 +32,55 @@ use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
 use crate::spool::{ReadLimits, Spool, SpoolError};
 
-/// The most bytes of records in one batch; a larger record is a batch by itself.
+/// Maximum size of a batch, in bytes. A larger record is sent in a batch of its own.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// The most records in one batch.
+/// Maximum number of records in a batch.
 pub const BATCH_RECORDS_MAX: usize = 4_096;
-/// Batches sent and not yet acknowledged.
+/// Maximum number of unacknowledged batches.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
-/// How long the first record of a batch waits for others: each batch costs a sync, and the lake needs it within a second.
+/// Time that a batch waits for more records. Each batch costs an fsync, but the lake must get a
+/// record within a second.
 const LINGER: Duration = Duration::from_millis(50);
-/// The first wait before connecting again; doubles up to [`RECONNECT_MAX`].
+/// Initial reconnect delay. It doubles up to [`RECONNECT_MAX`].
 const RECONNECT_MIN: Duration = Duration::from_millis(100);
-/// The longest wait before connecting again.
+/// Maximum reconnect delay.
 const RECONNECT_MAX: Duration = Duration::from_secs(2);
-/// How long the lake may take to say where it is.
+/// Timeout for the lake's reply to `Resume`.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes a channel to the lake, with the certificate of the moment.
+/// Creates a channel to the lake, using the edge's current certificate.
 pub type Connect = Arc<dyn Fn() -> Result<Channel, String> + Send + Sync>;
 
-/// The way to the lake.
+/// The means of connecting to the lake.
 #[derive(Clone)]
 pub struct Route {
-    /// How to reach it; called for every connection.
+    /// Called to open each connection.
     pub connect: Connect,
-    /// Which lakes are enrolled: a connection to one that is out ends.
+    /// The configuration, which lists the enrolled lakes. The shipper reconnects when that list
+    /// changes.
     pub config: watch::Receiver<Arc<EdgeConfig>>,
 }
 
-/// What shipping needs and where it reports.
+/// The shipper's dependencies and outputs.
 #[derive(Clone)]
 pub struct ShipPorts {
-    /// The way to the lake.
+    /// The route to the lake.
     pub route: Route,
-    /// How it goes.
+    /// Publishes the shipper's status.
     pub status: watch::Sender<ShipStatus>,
-    /// What was done so far.
+    /// The shipper's counters.
     pub metrics: Arc<ShipMetrics>,
 }
 
-/// Whether `lake` is enrolled with the key of this SHA-256.
+/// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the
+/// configuration does not list lakes.
 fn is_enrolled(config: &EdgeConfig, lake: &Peer, key: &[u8; 32]) -> bool {
     let known = lake.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     !config.names_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
 }
 
-/// Mutual TLS to an enrolled lake at `https://host:port`, with the newest certificate.
+/// Returns a route that connects to an enrolled lake at `https://host:port` over mutual TLS, using
+/// the edge's current certificate.
 #[must_use]
 pub fn lake_route(
     identity: watch::Receiver<Arc<NodeIdentity>>,
@@ -89,7 +96,7 @@ pub fn lake_route(
     Route { connect: Arc::new(connect), config }
 }
 
-/// Waits until other lakes are enrolled than now.
+/// Waits until the set of enrolled lakes changes.
 async fn others_enrolled(mut config: watch::Receiver<Arc<EdgeConfig>>) {
     let before = Arc::clone(&config.borrow_and_update());
     let lakes = |config: &EdgeConfig| (config.names_lakes, config.nodes.clone());
@@ -98,20 +105,21 @@ async fn others_enrolled(mut config: watch::Receiver<Arc<EdgeConfig>>) {
     }
 }
 
-/// How shipping goes.
+/// The status of the shipper.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum ShipStatus {
-    /// Not connected yet, or not any more.
+    /// The shipper is not connected.
     #[default]
     Connecting,
-    /// The lake and the spool agree; records flow. A fresh spool is numbered from now on.
+    /// The chains match and records are being shipped. A new spool now knows its first sequence
+    /// number.
     Shipping,
-    /// The lake and the spool disagree: nothing is shipped until a person settles it.
+    /// The chains have diverged. Nothing is shipped until an operator resolves this.
     Diverged(Divergence),
 }
 
 impl ShipStatus {
-    /// Why the lake and the spool disagree; empty: they don't.
+    /// Returns a description of the divergence, or an empty string if there is none.
     #[must_use]
     pub fn divergence(&self) -> String {
         match self {
@@ -121,18 +129,18 @@ impl ShipStatus {
     }
 }
 
-/// How the lake's chain of this source and the spool's disagree.
+/// A mismatch between the spool's hash chain and the lake's chain for the same source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Divergence {
     /// The lake lost records that it had acknowledged (L2).
     #[error(
         "the lake was rolled back: it has this edge's records up to {lake}, but it acknowledged {acked}; \
-         bring the newer lake back, or follow \"A lake from a copy\" in docs/operations.md"
+         restore the lake's newer state, or follow \"A lake from a copy\" in docs/operations.md"
     )]
     LakeBehind {
-        /// What the lake has now.
+        /// The lake's last sequence number.
         lake: u64,
-        /// What it had acknowledged.
+        /// The last sequence number that the lake had acknowledged.
         acked: u64,
     },
     /// The lake has records that this spool never wrote.
@@ -141,30 +149,30 @@ pub enum Divergence {
          back, or two edges use one name; restore the spool, or give this edge a new name"
     )]
     LakeAhead {
-        /// What the lake has.
+        /// The lake's last sequence number.
         lake: u64,
-        /// The spool's last record.
+        /// The spool's last sequence number.
         last: u64,
     },
-    /// The same number, another content.
+    /// The lake and the spool have different records with the same sequence number.
     #[error(
         "record {seq} is not the same in the lake and in the spool: one of them was altered, or two edges \
          use one name; compare them with `writ audit verify`"
     )]
     Forked {
-        /// The record.
+        /// The record's sequence number.
         seq: u64,
     },
 }
 
-/// Counters since the start.
+/// The shipper's counters since it started.
 #[derive(Debug, Default)]
 pub struct ShipMetrics {
-    /// Connections on which the lake and the spool agreed.
+    /// Connections on which the chains matched.
     pub connections: AtomicU64,
     /// Connections that failed or ended.
     pub failures: AtomicU64,
-    /// Times that the lake and the spool disagreed.
+    /// Connections on which the chains had diverged.
     pub divergences: AtomicU64,
     /// Batches sent.
     pub batches: AtomicU64,
@@ -189,7 +197,7 @@ enum ShipError {
     #[error(transparent)]
     Spool(#[from] SpoolError),
     #[error(
-        "the lake acknowledged record {acked}, but only {sent} was sent; it must not be trusted"
+        "the lake acknowledged record {acked}, but the last record sent was {sent}; the lake cannot be trusted"
     )]
     FalseAck { acked: u64, sent: u64 },
 }
@@ -201,7 +209,7 @@ impl From<tonic::Status> for ShipError {
     }
 }
 
-/// Ships until `shutdown`.
+/// Ships records until `shutdown` is cancelled.
 pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
     let mut wait = RECONNECT_MIN;
     loop {
@@ -209,9 +217,10 @@ pub async fn run(spool: Spool, ports: ShipPorts, shutdown: CancellationToken) {
         let ended = tokio::select! {
             () = shutdown.cancelled() => return,
             ended = connected(&spool, &ports) => ended,
-            // C6: the certificate was good when it was shown.
+            // C6: the lake's certificate was checked only at the handshake, so reconnect to check
+            // it again.
             () = others_enrolled(ports.route.config.clone()) => {
-                Err(ShipError::Connection("other lakes are enrolled than before".to_owned()))
+                Err(ShipError::Connection("the set of enrolled lakes changed".to_owned()))
             }
         };
         if ports.metrics.connections.load(Ordering::Relaxed) > agreed {
@@ -230,9 +239,9 @@ fn report(ended: Result<(), ShipError>, ports: &ShipPorts) {
     count(&ports.metrics.failures, 1);
     let status = match ended {
         Err(ShipError::Diverged(divergence)) => {
-            // L1, L2: never go on over a disagreement.
+            // L1, L2: never ship across a divergence.
             count(&ports.metrics.divergences, 1);
-            tracing::error!(%divergence, "audit records are not shipped");
+            tracing::error!(%divergence, "audit record shipping has stopped");
             ShipStatus::Diverged(divergence)
         }
         Err(error) => {
@@ -244,14 +253,14 @@ fn report(ended: Result<(), ShipError>, ports: &ShipPorts) {
     ports.status.send_replace(status);
 }
 
-/// What is on its way.
+/// The window of unacknowledged batches.
 struct InFlight {
     room: Semaphore,
-    /// The last numbers of batches that are not acknowledged.
+    /// The last sequence number of each unacknowledged batch.
     sent: Mutex<VecDeque<u64>>,
 }
 
-/// One connection, until it ends.
+/// Ships records over one connection, until it ends.
 async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
     let channel = (ports.route.connect)().map_err(ShipError::Connection)?;
     let mut client = IngestServiceClient::new(channel)
@@ -261,10 +270,10 @@ async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
     let request = v1::ResumeRequest { source: source.to_owned() };
     let reply = tokio::time::timeout(RESUME_TIMEOUT, client.resume(request))
         .await
-        .map_err(|_| ShipError::Connection("the lake does not answer".to_owned()))??
+        .map_err(|_| ShipError::Connection("the lake did not respond in time".to_owned()))??
         .into_inner();
     let from = match settle(spool, source, &reply) {
-        // The answer is about another stream than the spool is by now.
+        // The spool switched to a new stream in the meantime, so the reply does not apply.
         Err(_) if spool.source() != source => return Ok(()),
         settled => settled?,
     };
@@ -288,7 +297,8 @@ async fn connected(spool: &Spool, ports: &ShipPorts) -> Result<(), ShipError> {
     }
 }
 
-/// Compares the lake's chain of `source` with the spool's; returns the number to ship from.
+/// Compares the lake's chain for `source` with the spool's. Returns the sequence number after which
+/// to resume.
 fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, ShipError> {
     let v1::ResumeReply { seq, chain, record_version: _ } = reply;
     let lake = match ChainHash::from_slice(chain) {
@@ -298,7 +308,7 @@ fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, S
     };
     if spool.last_seq() == 0 && lake.seq > 0 {
         spool.resume_from(source, lake.seq, lake.chain)?;
-        tracing::info!(seq = lake.seq, "the spool is empty; numbering goes on after the lake's");
+        tracing::info!(seq = lake.seq, "the spool is empty; resuming after the lake's last sequence number");
         return Ok(lake.seq);
     }
     let (acked, last) = (spool.acknowledged().seq, spool.last_seq());
@@ -311,12 +321,12 @@ fn settle(spool: &Spool, source: &str, reply: &v1::ResumeReply) -> Result<u64, S
     if spool.chain_at(lake.seq) != Some(lake.chain) {
         return Err(Divergence::Forked { seq: lake.seq }.into());
     }
-    // L1: an acknowledgement that was lost on the way is made up for here, not by sending again.
+    // L1: this replaces any acknowledgement that was lost, so records are not sent twice.
     spool.acknowledge(lake.seq);
     Ok(lake.seq)
 }
 
-/// Sends what becomes durable after `from`, for ever.
+/// Sends the records after `from` as they become durable, until the stream ends.
 async fn feed(
     spool: &Spool,
     ports: &ShipPorts,
@@ -344,8 +354,8 @@ async fn feed(
     }
 }
 
-/// Waits until records after `sent` are durable; returns up to where. Once the spool makes nothing durable
-/// any more and all that is durable was sent, there is nothing to wait for.
+/// Waits until records after `sent` are durable, and returns the last durable sequence number.
+/// Never returns if the spool has stopped syncing and all durable records were sent.
 async fn next_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u64>) -> u64 {
     if *durable.borrow() <= sent {
         let wanted = spool.appended_after(sent).await;

@@ -1,4 +1,4 @@
-//! The two sides of a session: what is read from each, and what is written to it.
+//! Buffered socket I/O for the client and server sides of a session.
 
 use std::io;
 use std::pin::Pin;
@@ -13,35 +13,37 @@ use crate::spare::{SPARE_BYTES, lend, take_back};
 use crate::startup::ClientStream;
 use crate::upstream::UpstreamStream;
 
-/// How many bytes may wait for a side before the other is not read any more.
+/// Backpressure limit: one side is not read while this many bytes are queued for the other.
 const BACKLOG_BYTES_MAX: usize = 256 * 1024;
-/// The first size of a read, in bytes; grows where reads fill it, and shrinks where they bring little.
+/// Initial read size, in bytes. The size doubles when a read fills it, and halves when a read
+/// returns little.
 const READ_BYTES_MIN: u32 = SPARE_BYTES as u32;
-/// The largest size of a read, in bytes.
+/// Maximum read size, in bytes.
 const READ_BYTES_MAX: u32 = 128 * 1024;
 
-/// One side of the proxy.
+/// A connection to the client or the server, with its receive buffer.
 pub struct Side<S> {
     pub(crate) stream: S,
-    /// Received and not dealt with.
+    /// Received bytes that have not been processed yet.
     pub(crate) inbox: BytesMut,
     read_bytes: u32,
     pub(crate) eof: bool,
-    /// The last write has to be flushed (TLS buffers).
+    /// True if the last write has not been flushed. TLS buffers its output.
     pub(crate) unflushed: bool,
-    /// Of a long answer.
+    /// The read batching state, while a large result is being received.
     bulk: Option<Box<Bulk>>,
 }
 
-/// Which side's connection failed.
+/// The side whose connection failed.
 pub(crate) enum Broken {
-    /// The client's.
+    /// The client connection.
     Client,
-    /// The server's.
+    /// The server connection.
     Upstream,
 }
 
-/// Writes what waits and reads what has come, on both sides; pending only when nothing could be done.
+/// Writes queued output to both sides and reads their input. Returns `Ready` if a read completed or
+/// a connection failed.
 pub(crate) fn poll_io(
     client: &mut Side<ClientStream>,
     mut upstream: Option<&mut Side<UpstreamStream>>,
@@ -87,7 +89,7 @@ pub(crate) fn poll_io(
     if read {
         return Poll::Ready(Ok(()));
     }
-    // Most sessions are idle most of the time: they keep no room for what may come.
+    // Sessions are idle most of the time, so return empty buffers to the pool.
     take_back(&mut client.inbox);
     if let Some(upstream) = upstream {
         take_back(&mut upstream.inbox);
@@ -98,7 +100,7 @@ pub(crate) fn poll_io(
 }
 
 impl Side<UpstreamStream> {
-    /// What comes next is an answer to something else, or another session's.
+    /// Stops read batching, because the next bytes belong to another request or session.
     pub(crate) fn end_bulk(&mut self) {
         if let Some(mut bulk) = self.bulk.take() {
             bulk.end(self.stream.tcp());
@@ -106,7 +108,7 @@ impl Side<UpstreamStream> {
     }
 
     fn note_bulk(&mut self, count: usize) {
-        // Reads grow where answers are long.
+        // The read size grows only for large results.
         if self.bulk.is_none() && self.read_bytes > READ_BYTES_MIN {
             self.bulk = Some(Box::default());
         }
@@ -123,13 +125,14 @@ impl Side<UpstreamStream> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
-    /// A connection of which these bytes were read already.
+    /// Wraps a stream. `inbox` holds the bytes that were already read from it.
     #[must_use]
     pub fn new(stream: S, inbox: BytesMut) -> Self {
         Self { stream, inbox, read_bytes: READ_BYTES_MIN, eof: false, unflushed: false, bulk: None }
     }
 
-    /// How many bytes may wait here: a whole message must fit, where it is one that is looked at as a whole.
+    /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
+    /// be inspected whole.
     fn room(&self) -> usize {
         match writ_edge_core::frame::scan(&self.inbox) {
             writ_edge_core::frame::Scan::Frame(header)
@@ -191,12 +194,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
         }
     }
 
-    /// Takes in `count` bytes that were read into the spare room.
+    /// Extends the receive buffer by `count` bytes that were read into its spare capacity.
     #[allow(unsafe_code)]
     fn grow_by(&mut self, count: usize) {
         let length = self.inbox.len() + count;
-        // SAFETY: the first `count` bytes of the spare room were filled by the read just before, as its `ReadBuf` says,
-        // and the capacity covers them.
+        // SAFETY: the preceding read initialized the first `count` bytes of the spare capacity, as
+        // its `ReadBuf` reports, so the new length is within the capacity.
         unsafe { self.inbox.set_len(length) };
     }
 }

@@ -1,22 +1,23 @@
-//! Room for the bytes of busy sessions. Idle ones hold none, and most are idle at any moment: what one gives back the next one
-//! on the same thread takes, without the allocator.
+//! A thread-local pool of I/O buffers. Idle sessions hold no buffers, and busy sessions reuse them
+//! without calling the allocator.
 
 use std::cell::RefCell;
 
 use bytes::BytesMut;
 
-/// The room of each, in bytes.
+/// Capacity of a pooled buffer, in bytes.
 pub(crate) const SPARE_BYTES: usize = 4 * 1024;
-/// So many are kept on a thread at most.
+/// Maximum number of pooled buffers per thread.
 const SPARES_MAX: usize = 64;
-/// Larger ones, in bytes, are kept by their session while they are empty: bulk data is on its way.
+/// A buffer with a larger capacity stays with its session even when empty, because it indicates a
+/// bulk transfer.
 const KEPT_BYTES_MIN: usize = 16 * 1024;
 
 thread_local! {
     static SPARES: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Gives room to a buffer that has none.
+/// Replaces `buffer` with a pooled or new one if it has no capacity.
 pub(crate) fn lend(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
         let spare = SPARES.with_borrow_mut(Vec::pop);
@@ -24,7 +25,7 @@ pub(crate) fn lend(buffer: &mut BytesMut) {
     }
 }
 
-/// Takes the room of an empty buffer, where it is soon had again.
+/// Returns `buffer` to the pool if it is empty and small.
 pub(crate) fn take_back(buffer: &mut BytesMut) {
     let room = buffer.capacity();
     if !buffer.is_empty() || room == 0 || room > KEPT_BYTES_MIN {
@@ -32,7 +33,8 @@ pub(crate) fn take_back(buffer: &mut BytesMut) {
     }
     let mut spare = std::mem::take(buffer);
     SPARES.with_borrow_mut(|spares| {
-        // What was read from it left less: the whole room is had again where nobody else holds a part of it.
+        // Consuming bytes shrinks the capacity. Reclaim it, which works unless another handle
+        // shares the allocation.
         if spares.len() < SPARES_MAX && spare.try_reclaim(SPARE_BYTES) {
             spares.push(spare);
         }

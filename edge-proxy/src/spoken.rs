@@ -1,5 +1,5 @@
-//! Which columns people meant when they said what a name holds, kept in the edge's data directory: a process that begins anew goes
-//! on with it, whatever has the names by then.
+//! Persists which column each classification override was bound to, in the edge's data directory.
+//! After a restart, an override still applies to the same column, even if columns were renamed.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, ColumnRef, DatabaseName};
 use writ_proto::node::{read_file, write_file};
 
-/// What is remembered of one database.
+/// The persisted override bindings of one database.
 #[derive(Debug, Default)]
 pub struct Spoken {
     file: Option<PathBuf>,
@@ -17,7 +17,7 @@ pub struct Spoken {
 }
 
 impl Spoken {
-    /// As the last process left it in `dir`.
+    /// Loads the bindings that the previous process saved in `dir`.
     #[must_use]
     pub fn open(dir: &Path, database: &DatabaseName) -> Self {
         let file = dir.join(format!("columns-{database}.json"));
@@ -28,13 +28,13 @@ impl Spoken {
                     .map_err(|error| error.to_string()),
             });
         let known = read.unwrap_or_else(|error| {
-            tracing::warn!(%database, %error, "what people said of columns goes by their names of now");
+            tracing::warn!(%database, %error, "could not load the column bindings of classification overrides; matching them by current column name");
             Vec::new()
         });
         Self { file: Some(file), meant: known.into_iter().collect() }
     }
 
-    /// See [`Meant::follow`].
+    /// Calls [`Meant::follow`], and saves the bindings if they changed.
     pub fn follow(
         &mut self,
         known: &[ColumnClassification],
@@ -45,7 +45,7 @@ impl Spoken {
         if let Some(file) = self.file.as_ref().filter(|_| self.meant != before)
             && let Err(error) = self.keep(file)
         {
-            tracing::error!(%error, "what people said of columns cannot be kept: a restart would go by names");
+            tracing::error!(%error, "could not save the column bindings of classification overrides; after a restart they will be matched by column name");
         }
         all
     }

@@ -1,5 +1,5 @@
-//! Whose records fill the spool. While the lake is away, or slower than what comes in, one person with all agents that act for
-//! them takes their share of it, and the others go on working.
+//! Per-user quotas on spool space. While the lake is unreachable or lagging, one user and their
+//! agents can fill only their own share, so that others can keep working.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,26 +10,26 @@ use writ_model::PrincipalId;
 
 use crate::spool::Spool;
 
-/// Until so much of the spool is used nobody is counted, in percent.
+/// Percentage of the spool that must be in use before quotas apply.
 const FREE_PERCENT: u64 = 50;
-/// What one person's records may take of it beyond that, in percent of the spool.
+/// One user's quota beyond that point, as a percentage of the spool.
 const SHARE_PERCENT: u64 = 10;
-/// People that are remembered before those without sessions are forgotten.
+/// Number of tracked users at which those without sessions are evicted.
 const PEOPLE_MAX: usize = 10_000;
 
-/// What one person wrote since the lake had all of it.
+/// The bytes that one user has written since the lake last caught up with their records.
 #[derive(Debug, Default)]
 struct Written {
     bytes: u64,
     last: u64,
 }
 
-/// One person's share of a spool.
+/// One user's spool quota.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Share(Arc<Mutex<Written>>);
 
 impl Share {
-    /// Whether this person may write one more record now.
+    /// Returns true if the user may write another record.
     pub(crate) fn has_room(&self, spool: &Spool) -> bool {
         let mut written = self.0.lock();
         if written.last <= spool.acknowledged().seq {
@@ -38,7 +38,7 @@ impl Share {
         written.bytes < spool.bytes_max() / 100 * SHARE_PERCENT
     }
 
-    /// A record of so many bytes was written under number `seq`.
+    /// Charges a record of `bytes` bytes with sequence number `seq` to the quota.
     pub(crate) fn take(&self, seq: u64, bytes: usize) {
         let mut written = self.0.lock();
         written.bytes = written.bytes.saturating_add(bytes as u64);
@@ -46,12 +46,12 @@ impl Share {
     }
 }
 
-/// Everybody's shares.
+/// The spool quotas of all users.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shares(Arc<Mutex<HashMap<PrincipalId, Share>>>);
 
 impl Shares {
-    /// The share that a session writes into: of whom its principal acts for in the end.
+    /// Returns a session's quota, which belongs to the last principal in its delegation chain.
     pub(crate) fn of(&self, profile: &SessionProfile) -> Share {
         let person = profile.on_behalf_of.last().unwrap_or(&profile.principal);
         let mut shares = self.0.lock();
@@ -61,7 +61,7 @@ impl Shares {
         shares.entry(person.clone()).or_default().clone()
     }
 
-    /// Whether the spool is so full that it is shared out.
+    /// Returns true if the spool is full enough for quotas to apply.
     pub(crate) fn count(spool: &Spool) -> bool {
         !spool.has_room_beside(spool.bytes_max() / 100 * FREE_PERCENT)
     }

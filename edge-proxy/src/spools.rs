@@ -1,8 +1,11 @@
-//! The spools of one edge: one for each of its processes, of which there are two while one takes over from another. Each
-//! is a stream of its own towards the lake ([`writ_audit::stream`]) in a directory of its own, locked by its process.
+//! The spool directories of one edge.
 //!
-//! What a process leaves behind (it was killed, or the lake was away when it ended) the next one ships: whoever has the
-//! directory's lock may, so nothing is shipped twice (L1).
+//! Each process locks a directory of its own, so two are in use during a takeover. Each spool is a
+//! separate stream to the lake ([`writ_audit::stream`]).
+//!
+//! A process leaves records behind if it is killed, or if it exits while the lake is unreachable. A
+//! later process ships them. Only the holder of a directory's lock ships from it, so nothing is
+//! shipped twice (L1).
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -21,16 +24,18 @@ use writ_proto::node::private_directory;
 use crate::ship::{self, Route, ShipPorts, ShipStatus};
 use crate::spool::{Recovered, Spool, SpoolConfig, SpoolError, all_shipped};
 
-/// Locked by the process that serves: of several with one data directory, one takes connections.
+/// The lock file of the process that accepts connections. Only one process per data directory does.
 const SERVING_FILE: &str = "serving.lock";
-/// In a spool's directory, the name of its stream where that has no number.
+/// The file in a spool directory that holds the stream's name, if the stream has a random id
+/// instead of a number.
 const STREAM_FILE: &str = "stream";
-/// How often it is looked for what other processes left behind.
+/// Interval for scanning for spools that other processes left behind.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How often it is looked whether all of it is shipped.
+/// Interval for checking whether an orphaned spool is fully shipped.
 const SHIPPED_EVERY: Duration = Duration::from_millis(100);
 
-/// Makes this process the one that serves with this data directory, as long as the file is open; `None`: another is.
+/// Takes the data directory's serving lock, which is held while the returned file is open. Returns
+/// `None` if another process holds it.
 pub fn serve_from(data_dir: &Path) -> Result<Option<File>, SpoolError> {
     let path = data_dir.join(SERVING_FILE);
     let opened = private_directory(data_dir).and_then(|()| File::create(&path));
@@ -38,14 +43,14 @@ pub fn serve_from(data_dir: &Path) -> Result<Option<File>, SpoolError> {
     Ok(flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok().then_some(file))
 }
 
-/// Where an edge's spools are and how much each may take.
+/// The location and size limits of an edge's spools.
 #[derive(Debug, Clone)]
 pub struct Spools {
     /// The edge's data directory.
     pub data_dir: PathBuf,
     /// The edge's name.
     pub source: String,
-    /// The bound of each, in bytes.
+    /// Maximum size of each spool, in bytes.
     pub bytes_max: u64,
     /// The size of a segment, in bytes.
     pub segment_bytes: u64,
@@ -59,7 +64,7 @@ impl Spools {
 
     fn config(&self, number: u8) -> SpoolConfig {
         let dir = self.dir(number);
-        // A damaged file names no stream of ours.
+        // Ignore a file that does not name one of this edge's streams.
         let lone = std::fs::read_to_string(dir.join(STREAM_FILE)).ok();
         let lone = lone.filter(|name| is_lone_stream(name) && is_stream_of(name, &self.source));
         SpoolConfig {
@@ -70,7 +75,7 @@ impl Spools {
         }
     }
 
-    /// Opens the first that no process has.
+    /// Opens the first spool that no other process has locked.
     pub fn open(&self) -> Result<(Spool, Recovered), SpoolError> {
         let mut locked = None;
         for number in 1..=STREAMS_MAX {
@@ -79,26 +84,30 @@ impl Spools {
                 other => return other,
             }
         }
-        // All have a process: the last one's error says what to do.
+        // All are locked. The last error tells the operator what to do.
         Err(locked.unwrap_or_else(|| SpoolError::Locked(self.dir(1))))
     }
 
-    /// Makes an empty spool a stream that is certainly new, by this random `id`. The lake may have records of its stream from before, on a
-    /// disk that is gone, and does not say up to which number: these are shipped later like all others (L1).
+    /// Switches an empty spool to a new stream that is named by the random `id`.
+    ///
+    /// This is for a lake that is unreachable at startup. The lake may have records of the usual
+    /// stream from a lost disk, so the next sequence number is unknown. The new stream is shipped
+    /// later like any other (L1).
     pub fn go_alone(&self, spool: &Spool, id: [u8; LONE_ID_BYTES]) -> Result<(), SpoolError> {
         let name = lone_stream_name(&self.source, id);
         // The lake may have answered just now.
         if is_lone_stream(spool.source()) || !spool.rename(name.clone()) {
             return Ok(());
         }
-        tracing::warn!(stream = %name, "the lake does not answer; records are shipped later, as a stream of their own");
-        // Before the first record: the next process has to know whose records they are.
+        tracing::warn!(stream = %name, "the lake is not responding; records will be shipped later as a new stream");
+        // Persist the name before the first record, so that the next process knows which stream the
+        // records belong to.
         let path = spool.directory().join(STREAM_FILE);
         let written = std::fs::write(&path, &name).and_then(|()| File::open(&path)?.sync_all());
         written.map_err(|source| SpoolError::File { path, source })
     }
 
-    /// Those that hold, or may hold, records that the lake has not, whoever has them.
+    /// Returns the numbers of the spools that may hold unshipped records, including locked ones.
     fn with_records(&self) -> Vec<u8> {
         let left = |number: &u8| {
             let dir = self.dir(*number);
@@ -108,7 +117,7 @@ impl Spools {
     }
 }
 
-/// Ships what processes that are gone left behind, for as long as this one runs.
+/// Ships the spools that exited processes left behind, until `shutdown` is cancelled.
 pub async fn ship_left_behind(spools: Spools, route: Route, shutdown: CancellationToken) {
     let mut failed = BTreeSet::new();
     let mut shipping = JoinSet::new();
@@ -120,13 +129,13 @@ pub async fn ship_left_behind(spools: Spools, route: Route, shutdown: Cancellati
             match tokio::task::spawn_blocking(move || Spool::open(config)).await {
                 Ok(Ok((spool, recovered))) => {
                     let records = recovered.last_seq.saturating_sub(spool.acknowledged().seq);
-                    tracing::info!(dir = %dir.display(), records, "a process left records behind; shipping them");
+                    tracing::info!(dir = %dir.display(), records, "shipping records left behind by a previous process");
                     shipping.spawn(ship_all(spool, route.clone(), shutdown.child_token()));
                 }
-                // Its process lives, or it is this one's or being shipped.
+                // A live process owns it, or it is already being shipped.
                 Ok(Err(SpoolError::Locked(_))) => {}
                 Ok(Err(error)) if failed.insert(number) => {
-                    tracing::error!(%error, "records that a process left behind cannot be shipped");
+                    tracing::error!(%error, "could not ship records left behind by a previous process");
                 }
                 Ok(Err(_)) | Err(_) => {}
             }
@@ -138,12 +147,13 @@ pub async fn ship_left_behind(spools: Spools, route: Route, shutdown: Cancellati
     }
 }
 
-/// Ships one spool until the lake has all of it, then closes it.
+/// Ships one spool until the lake has acknowledged all of its records, then closes it.
 async fn ship_all(spool: Spool, route: Route, shutdown: CancellationToken) {
     let (status, seen) = watch::channel(ShipStatus::default());
     let ports = ShipPorts { route, status, metrics: std::sync::Arc::default() };
     let all = async {
-        // An empty spool, too, asks the lake where it is first: numbers must not be given twice.
+        // Even an empty spool must first learn the lake's position, so that no sequence number is
+        // used twice.
         while *seen.borrow() != ShipStatus::Shipping || spool.stats().records_unshipped > 0 {
             tokio::time::sleep(SHIPPED_EVERY).await;
         }
@@ -154,7 +164,7 @@ async fn ship_all(spool: Spool, route: Route, shutdown: CancellationToken) {
     }
     let closed = tokio::task::spawn_blocking(move || spool.close()).await;
     match closed {
-        Ok(Ok(())) => tracing::info!("the lake has all that was left behind"),
+        Ok(Ok(())) => tracing::info!("finished shipping the records left behind by a previous process"),
         Ok(Err(error)) => tracing::error!(%error, "a spool that was shipped could not be closed"),
         Err(_) => {}
     }

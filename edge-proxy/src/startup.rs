@@ -1,4 +1,5 @@
-//! The first bytes of a client: reads and answers what `writ_edge_core::startup` decides; and TLS with clients.
+//! The I/O of the startup handshake, including TLS negotiation. `writ_edge_core::startup` makes the
+//! decisions.
 
 use std::io;
 use std::time::Duration;
@@ -19,29 +20,30 @@ use crate::stream::MaybeTls;
 #[cfg(test)]
 mod tests;
 
-/// How much of what a client that is turned away still sends is read, in bytes.
+/// Maximum number of bytes to read and discard from a refused client.
 const LEFTOVER_BYTES_MAX: u64 = 64 * 1024;
-/// How long it has to send that, and to close.
+/// Time that a refused client gets to finish sending and close the connection.
 const LEFTOVER_WAIT: Duration = Duration::from_secs(1);
 
-/// A client's connection; plain only where the configuration allows it.
+/// A client connection. Plaintext is accepted only if the configuration allows it.
 pub type ClientStream = MaybeTls<TlsStream<TcpStream>>;
 
-/// What a new connection turned out to be.
+/// The result of the startup handshake.
 pub enum Opening {
-    /// A session is wanted; its protocol is negotiated.
+    /// The client requests a session, and the protocol version is negotiated.
     Session(ClientStream, Startup),
-    /// A statement of another session is to be cancelled; then [`part`] tells the client that it was.
+    /// The client sent a cancel request. Close the connection with [`part`] once the request is
+    /// delivered.
     Cancel(ClientStream, CancelRequest),
-    /// It is no PostgreSQL client, it was turned away, or it went away.
+    /// The peer is not a PostgreSQL client, was refused, or disconnected. Holds the reason.
     Nothing(String),
 }
 
-/// Reads up to the StartupMessage, and answers everything before it. The caller bounds the time.
+/// Runs the handshake up to the StartupMessage. The caller must apply a timeout.
 pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Opening> {
     let mut first = [0];
     if tcp.peek(&mut first).await? == 0 {
-        return Ok(Opening::Nothing("closed without a word".into()));
+        return Ok(Opening::Nothing("closed before sending any data".into()));
     }
     let [first] = first;
     let direct_tls = is_direct_tls(first);
@@ -51,7 +53,7 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Opening> {
         if !is_alpn_ours(stream.alpn()) {
             // Closed either way; the client may have gone before it could be told.
             let _ = stream.shutdown().await;
-            return Ok(Opening::Nothing("TLS at once, and not for PostgreSQL by ALPN".into()));
+            return Ok(Opening::Nothing("direct TLS connection without the PostgreSQL ALPN protocol".into()));
         }
     }
     let mut preamble = Preamble::new(direct_tls);
@@ -109,8 +111,8 @@ async fn shake_hands(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<Clie
     }
 }
 
-/// Says why, and closes. What the client still sends is read for a while: a connection that is closed with unread bytes
-/// is reset, and the reason with it.
+/// Sends an error and closes the connection. Remaining input is read for a short time, because
+/// closing with unread data resets the connection and the client would lose the error.
 pub async fn turn_away(stream: &mut ClientStream, message: &Message) -> io::Result<()> {
     let mut out = BytesMut::new();
     message.put(b'E', &mut out);
@@ -123,7 +125,7 @@ pub async fn turn_away(stream: &mut ClientStream, message: &Message) -> io::Resu
     Ok(())
 }
 
-/// Ends a connection that has nothing more to say, TLS first: libpq reports a connection that just breaks off.
+/// Closes a connection with a TLS `close_notify`. Without it, libpq reports an error.
 pub async fn part(mut stream: ClientStream) {
     // Whether the client is still there to hear it does not matter any more.
     let _ = tokio::time::timeout(LEFTOVER_WAIT, stream.shutdown()).await;

@@ -1,5 +1,5 @@
-//! The databases of this edge's environment: each with its connection for the catalog, and with the newest state that
-//! its sessions are decided with.
+//! The databases that this edge serves. Each has a catalog watcher, and a current state that its
+//! sessions' statements are decided against.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -32,16 +32,16 @@ use crate::redefinitions::Redefinitions;
 use crate::spoken::Spoken;
 use crate::upstream::{Credentials, Target};
 
-/// How long a client waits for a database whose catalog has not been read yet.
+/// Time that a client waits for a database whose catalog has not been loaded yet.
 pub const CATALOG_WAIT: Duration = Duration::from_secs(5);
-/// The wait after a catalog could not be read that has changed.
+/// Delay after a failed reload of a catalog that is known to be stale.
 const UNREAD_PAUSE: Duration = Duration::from_millis(200);
-/// The wait before a classification is reported again after it could not be.
+/// Delay before a failed classification report is retried.
 const REPORT_AGAIN: Duration = Duration::from_secs(2);
-/// How long a report may take.
+/// Timeout of a classification report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reports what was found in a database to the control plane.
+/// Reports a database's detected classifications to the control plane.
 pub type ReportPort = Arc<
     dyn Fn(
             DatabaseName,
@@ -51,7 +51,7 @@ pub type ReportPort = Arc<
         + Sync,
 >;
 
-/// What is the same for all databases under one epoch.
+/// The configuration and compiled policies of one epoch, shared by all databases.
 #[derive(Clone)]
 struct Applied {
     config: Arc<EdgeConfig>,
@@ -59,7 +59,7 @@ struct Applied {
     files: Arc<Vec<PolicyFile>>,
 }
 
-/// All databases.
+/// The registry of the databases that this edge serves.
 pub struct Databases {
     served: Mutex<HashMap<DatabaseName, Arc<Served>>>,
     applied: Arc<Mutex<Option<Applied>>>,
@@ -77,10 +77,10 @@ pub struct Databases {
     census: OnceLock<CensusPorts>,
 }
 
-/// One database.
+/// A database that this edge serves, with its catalog watcher, decision state and connection pool.
 pub struct Served {
     database: Database,
-    /// The same with its restricted login, if it has one.
+    /// The same database with the restricted role's login, if it has one.
     restricted: Option<Database>,
     credentials: Arc<Credentials>,
     state: ArcSwapOption<DatabaseState>,
@@ -90,9 +90,9 @@ pub struct Served {
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     ledger: Arc<Ledger>,
     detect: Arc<dyn Detect>,
-    /// What the state in force was built of; locked while another is built.
+    /// The inputs of the current state. The lock also serializes rebuilds.
     built_of: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
-    /// The last catalog whose tables had all been looked at.
+    /// The last catalog in which every table had been classified.
     classified: Mutex<Option<Arc<Catalog>>>,
     ready: watch::Sender<bool>,
     task: Mutex<Option<JoinHandle<()>>>,
@@ -110,7 +110,7 @@ impl Drop for Served {
 }
 
 impl Databases {
-    /// No databases yet.
+    /// Creates an empty registry.
     #[must_use]
     pub fn new(
         classify: Classifier,
@@ -139,17 +139,19 @@ impl Databases {
         }
     }
 
-    /// Where it is kept what people meant by columns' names. To be said before there are databases.
+    /// Sets the directory in which override bindings are persisted. Call this before the first
+    /// configuration is applied.
     pub fn keep_in(&self, dir: &Path) {
         let _ = self.dir.set(dir.to_owned());
     }
 
-    /// Where it is written down what their servers count. To be said before there are databases.
+    /// Enables recording of the servers' own session counts. Call this before the first
+    /// configuration is applied.
     pub fn count_for(&self, census: CensusPorts) {
         let _ = self.census.set(census);
     }
 
-    /// Serves none any more, and says so of what it counted.
+    /// Stops serving all databases, and records the end of their session census.
     pub fn end(&self) {
         let served = std::mem::take(&mut *self.served.lock());
         let databases: Vec<Database> = served.values().map(|one| one.database.clone()).collect();
@@ -158,13 +160,13 @@ impl Databases {
         databases.iter().for_each(|database| end_census(ports, database, &self.credentials));
     }
 
-    /// What principals took, over all databases.
+    /// Returns the ledger of each principal's budget usage across all databases.
     #[must_use]
     pub fn ledger(&self) -> Arc<Ledger> {
         Arc::clone(&self.ledger)
     }
 
-    /// Makes a configuration effective for every database at once, or says why it cannot be (E5).
+    /// Applies a configuration to all databases at once (E5). Fails if its policies do not compile.
     pub fn apply(&self, config: Arc<EdgeConfig>) -> Result<(), String> {
         let mut applied = self.applied.lock();
         let (policies, files) = match applied.as_ref() {
@@ -231,7 +233,8 @@ impl Databases {
         let (views, name) = (served.watch.view(), served.database.name.clone());
         let rebuilt = rebuild_at_each_view(Arc::downgrade(&served), views.clone());
         let reported = report_findings(name, views, Arc::clone(&self.report));
-        // A control plane that does not answer must not keep an old catalog in force.
+        // Rebuild and report concurrently, so that an unresponsive control plane cannot keep a
+        // stale catalog in use.
         let task = tokio::spawn(async move {
             tokio::join!(rebuilt, reported);
         });
@@ -239,37 +242,39 @@ impl Databases {
         served
     }
 
-    /// The database called `name`.
+    /// Returns the database called `name`.
     #[must_use]
     pub fn get(&self, name: &DatabaseName) -> Option<Arc<Served>> {
         self.served.lock().get(name).cloned()
     }
 
-    /// The control plane was heard.
+    /// Records contact with the control plane.
     pub fn heard(&self, heard: Heard) {
         self.last_heard.store(Arc::new(heard));
     }
 
-    /// These approved changes may run, and no others.
+    /// Replaces the set of approved changes that may run.
     pub fn may_run(&self, changes: v1::ApprovedChanges) {
         let changes = changes.changes.into_iter().filter_map(approved_change);
         self.changes.store(Arc::new(changes.map(Arc::new).collect()));
     }
 
-    /// The configuration in force.
+    /// Returns the current configuration.
     #[must_use]
     pub fn config(&self) -> Option<Arc<EdgeConfig>> {
         self.applied.lock().as_ref().map(|a| Arc::clone(&a.config))
     }
 
-    /// When the control plane was last heard, by a clock that says `now`.
+    /// Returns the time of the last contact with the control plane, on a clock that currently reads
+    /// `now`.
     #[must_use]
     pub fn last_heard(&self, now: Timestamp) -> Timestamp {
         self.last_heard.load().by(now)
     }
 }
 
-/// `None`: a later control plane means something by it that this version does not know.
+/// Converts an approved change from protobuf. Returns `None` if a newer control plane used a format
+/// that this version cannot parse.
 fn approved_change(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
     let v1::ApprovedChange {
         id,
@@ -296,7 +301,7 @@ pub fn compile(files: &[PolicyFile]) -> Result<Policies, String> {
     Policies::compile(&writ_policy::with_default_pack(files)).map_err(|e| e.to_string())
 }
 
-/// Puts each new view in force.
+/// Rebuilds the database's state whenever the catalog watcher publishes a new view.
 async fn rebuild_at_each_view(
     served: std::sync::Weak<Served>,
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
@@ -312,7 +317,8 @@ async fn rebuild_at_each_view(
     }
 }
 
-/// Reports what was found, once somebody has looked into all tables: what is not known yet is no news.
+/// Reports detected classifications whenever they change. Views in which some tables are not yet
+/// classified are skipped.
 async fn report_findings(
     database: DatabaseName,
     mut views: watch::Receiver<Option<Arc<DatabaseView>>>,
@@ -345,13 +351,13 @@ async fn report_findings(
 }
 
 impl Served {
-    /// The database.
+    /// Returns the database's configuration.
     #[must_use]
     pub fn database(&self) -> &Database {
         &self.database
     }
 
-    /// The same, with what its credential may have to be asked of.
+    /// Returns the connection target for the main login, with the source of its credential.
     #[must_use]
     pub fn target(&self) -> Target<'_> {
         Target { database: &self.database, credentials: &self.credentials }
@@ -365,19 +371,19 @@ impl Served {
         Some(Target { database, credentials: &self.credentials })
     }
 
-    /// What is observed of its server.
+    /// Returns the watcher of the database's catalog and server.
     #[must_use]
     pub fn watch(&self) -> &DatabaseWatch {
         &self.watch
     }
 
-    /// What its sessions are changing of what it defines.
+    /// Returns the tracker of DDL that this edge's sessions run on the database.
     #[must_use]
     pub fn redefinitions(&self) -> &Arc<Redefinitions> {
         &self.redefinitions
     }
 
-    /// The connections that its sessions share, where they do.
+    /// Returns the connection pool, if the database uses transaction pooling.
     #[must_use]
     pub fn pool(&self) -> Option<&Arc<Pool>> {
         self.pool.as_ref()
@@ -391,7 +397,7 @@ impl Served {
         if !applied.config.databases.contains_key(&self.database.name) {
             return;
         }
-        // The same again would only forget what was decided.
+        // Rebuilding from the same inputs would only discard cached decisions.
         let same = |of: &(Arc<EdgeConfig>, Arc<DatabaseView>)| {
             Arc::ptr_eq(&of.0, &applied.config) && Arc::ptr_eq(&of.1, &view)
         };
@@ -403,7 +409,7 @@ impl Served {
         let configured = configured.map_or(&[][..], Vec::as_slice);
         let configured = self.spoken.lock().follow(configured, &view.catalog);
         let known = KnownColumns::new(&configured, &view.findings);
-        // A table that was renamed is what it was until it has been looked at again.
+        // A renamed table keeps its classification until it is sampled again.
         let mut classified = self.classified.lock();
         let renamed = classified.as_ref().and_then(|before| known.renamed(before, &view.catalog));
         let known = renamed.unwrap_or(known);
@@ -433,15 +439,16 @@ impl Served {
         self.ready.send_replace(true);
     }
 
-    /// Reads the catalog and classifies again; afterwards the new state is in force. Returns whether it could be read:
-    /// otherwise the old state is.
+    /// Reloads and reclassifies the catalog, and installs the new state. Returns false if the
+    /// reload failed, in which case the old state stays in use.
     pub async fn refresh(&self) -> bool {
         let changed = self.redefinitions.changed();
         let was_read = self.read_again().await;
         if was_read {
             self.redefinitions.note_read(changed);
         } else if !self.redefinitions.are_read() {
-            // Whoever sees masks waits, and asks again: not all the time.
+            // Sessions of masked principals retry until the reload succeeds. Pause so that they do
+            // not spin.
             tokio::time::sleep(UNREAD_PAUSE).await;
         }
         was_read
@@ -453,7 +460,7 @@ impl Served {
                 self.rebuild();
                 true
             }
-            // Names that are not known stay closed (E2).
+            // Unknown names continue to fail closed (E2).
             Err(reason) => {
                 tracing::warn!(database = %self.database.name, %reason, "the catalog could not be read");
                 false
@@ -461,7 +468,8 @@ impl Served {
         }
     }
 
-    /// Waits until there is a state. `false`: there is none in time.
+    /// Waits until the first state is built. Returns false on timeout, or if the database is behind
+    /// a pooler.
     pub async fn wait_ready(&self) -> bool {
         if self.watch.is_behind_pooler() {
             return false;
@@ -471,7 +479,7 @@ impl Served {
         matches!(waited, Ok(Ok(_)))
     }
 
-    /// Whether there is a state.
+    /// Returns true once the first state is built.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         *self.ready.borrow()

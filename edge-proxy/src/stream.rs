@@ -1,4 +1,4 @@
-//! A connection that may be encrypted, on either side.
+//! A TCP stream with optional TLS, used for both client and server connections.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
-/// TCP, or TLS over it.
+/// A plain TCP stream, or a TLS stream over TCP.
 #[derive(Debug)]
 pub enum MaybeTls<T> {
     /// TCP.
@@ -18,7 +18,7 @@ pub enum MaybeTls<T> {
 }
 
 impl<T> MaybeTls<T> {
-    /// Whether it is encrypted.
+    /// Returns true if the stream uses TLS.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
@@ -26,7 +26,7 @@ impl<T> MaybeTls<T> {
 }
 
 impl MaybeTls<tokio_rustls::client::TlsStream<TcpStream>> {
-    /// The connection beneath.
+    /// Returns the underlying TCP stream.
     pub(crate) fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
@@ -35,7 +35,7 @@ impl MaybeTls<tokio_rustls::client::TlsStream<TcpStream>> {
     }
 }
 
-/// How soon it is noticed that a client went away behind bytes that nobody has read.
+/// Interval for checking whether a client has disconnected while its data is still unread.
 const CLOSED_LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
@@ -46,19 +46,19 @@ impl MaybeTls<tokio_rustls::server::TlsStream<TcpStream>> {
         }
     }
 
-    /// Until the other side is gone. Reads nothing: what it sent is there for whoever reads it afterwards.
+    /// Waits until the peer disconnects, without consuming any data.
     pub async fn closed(&self) {
         loop {
             match self.tcp().ready(Interest::READABLE).await {
                 Ok(ready) if !ready.is_read_closed() => {}
                 _ => return,
             }
-            // It sent something, which stays ready until it is read: nothing else wakes this task.
+            // Unread data keeps the socket ready, so the close must be polled for.
             tokio::time::sleep(CLOSED_LOOK_EVERY).await;
         }
     }
 
-    /// The protocol that client and edge agreed on in the handshake.
+    /// Returns the protocol that was negotiated by ALPN.
     #[must_use]
     pub fn alpn(&self) -> Option<&[u8]> {
         match self {

@@ -1,5 +1,5 @@
-//! A number for each thread: what sessions of different threads write at every statement is kept apart by it, so that no
-//! core waits for what another one wrote.
+//! Assigns each thread a small number. It selects the thread's own stripe of data that is written
+//! for every statement, which avoids contention between cores.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,7 +9,7 @@ thread_local! {
     static NUMBER: usize = NEXT.fetch_add(1, Ordering::Relaxed);
 }
 
-/// The number of the thread that asks; small, and no other thread's.
+/// Returns the current thread's unique number.
 pub(crate) fn number() -> usize {
     NUMBER.with(|number| *number)
 }

@@ -1,4 +1,5 @@
-//! TLS with clients: the edge's own certificate, the newest for each connection, and what ties a login to it.
+//! TLS for client connections: acceptors for the edge's current certificate, and its channel
+//! binding data.
 
 use std::sync::Arc;
 
@@ -14,16 +15,16 @@ use writ_proto::node::NodeIdentity;
 use crate::certificates::AskOnly;
 use crate::upstream::end_point;
 
-/// Shakes hands with clients by one certificate.
+/// The TLS acceptors for one server certificate.
 pub struct ServerTls {
     plain: TlsAcceptor,
     asking: TlsAcceptor,
-    /// What a login over it can be bound to.
+    /// The SCRAM channel binding data of the certificate.
     pub link: Link,
     identity: Arc<NodeIdentity>,
 }
 
-/// The newest of them.
+/// Provides the `ServerTls` for the edge's newest certificate.
 pub struct Listener {
     identity: watch::Receiver<Arc<NodeIdentity>>,
     current: ArcSwap<ServerTls>,
@@ -43,7 +44,7 @@ impl ServerTls {
         Ok(Self { plain, asking, link, identity })
     }
 
-    /// The handshake; with `asks`, clients are asked for a certificate, and may have none.
+    /// Returns the acceptor. If `asks` is true, it requests an optional client certificate.
     #[must_use]
     pub fn acceptor(&self, asks: bool) -> &TlsAcceptor {
         if asks { &self.asking } else { &self.plain }
@@ -69,13 +70,14 @@ fn acceptor(
 }
 
 impl Listener {
-    /// Follows the edge's certificate.
+    /// Creates a provider that follows renewals of the edge's certificate.
     pub fn new(identity: watch::Receiver<Arc<NodeIdentity>>) -> Result<Self, String> {
         let newest = Arc::clone(&identity.borrow());
         Ok(Self { identity, current: ArcSwap::from_pointee(ServerTls::new(newest)?) })
     }
 
-    /// For the next connection. Where a renewed certificate cannot be used, the one before it.
+    /// Returns the TLS configuration for the next connection. If a renewed certificate is unusable,
+    /// the previous one stays in use.
     #[must_use]
     pub fn current(&self) -> Arc<ServerTls> {
         let newest = Arc::clone(&self.identity.borrow());

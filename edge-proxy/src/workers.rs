@@ -1,5 +1,7 @@
-//! The threads that sessions run on. Each has an event loop of its own and keeps a session to its end, so that one
-//! statement's bytes never wait for another core; everything that is not a session runs elsewhere.
+//! The worker threads that run sessions.
+//!
+//! Each thread has its own event loop, and a session stays on one thread until it ends. A statement
+//! therefore never waits for another core. All other work runs on the main runtime.
 
 use std::io;
 use std::sync::Arc;
@@ -9,27 +11,27 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
-/// So many sessions come to one thread before the next one is used: what arrives for several at once is dealt with in one
-/// waking, and a thread that is not needed costs nothing.
+/// Number of sessions assigned to a thread before the next thread is used. Packing lets one wakeup
+/// serve several sessions, and an unused thread costs nothing.
 const SESSIONS_TOGETHER: usize = 16;
-/// Stack of each thread, in bytes: deep SQL is analysed on it.
+/// Stack size of each thread, in bytes. Analyzing deeply nested SQL needs a large stack.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
 
-/// One thread.
+/// One worker thread.
 struct Worker {
     handle: Handle,
-    /// How many tasks it was given that have not ended.
+    /// Number of unfinished tasks on the thread.
     load: Arc<AtomicUsize>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// All of them; they end when this is dropped, with what still runs on them.
+/// The set of worker threads. Dropping it stops the threads and their remaining tasks.
 pub struct Workers {
     workers: Vec<Worker>,
     stop: CancellationToken,
 }
 
-/// Takes a task off its worker's load when it ends, however it ends.
+/// A guard that decrements a worker's load when its task ends, even by panic or cancellation.
 struct Counted(Arc<AtomicUsize>);
 
 impl Drop for Counted {
@@ -55,7 +57,8 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Runs a task on the first thread that has few, or else on the one that has the fewest.
+    /// Runs a task on the first thread with fewer than `SESSIONS_TOGETHER` tasks, or else on the
+    /// least loaded thread.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let load = |worker: &&Worker| worker.load.load(Ordering::Relaxed);
         let first = self.workers.iter().find(|worker| load(worker) < SESSIONS_TOGETHER);

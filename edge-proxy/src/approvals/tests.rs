@@ -1,4 +1,4 @@
-//! How a request is followed, against a control plane that says what each test wants.
+//! Tests of watching an approval request, against a scripted control plane.
 
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
@@ -12,17 +12,18 @@ use v1::edge_service_server::{EdgeService, EdgeServiceServer};
 use super::*;
 use crate::mailbox::{EventReceiver, mailbox};
 
-/// Longer than anything here takes.
+/// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 type Stream<T> = ReceiverStream<Result<T, Status>>;
 type Finished = (String, String);
 
-/// What the control plane answers, and what it heard.
+/// The fake control plane's scripted replies, and the calls that it received.
 struct Plane {
-    /// What it says of the request, one state for each time that it is followed anew; then it does not know it.
+    /// One status for each `watch_approval` call. Once they are used up, the call returns
+    /// `NotFound`.
     states: Mutex<Vec<v1::ApprovalStatus>>,
-    /// How often it does not hear that something is over.
+    /// Number of `finish_approval` calls that fail before one succeeds.
     deaf: Mutex<u32>,
     watched: mpsc::UnboundedSender<()>,
     finished: mpsc::UnboundedSender<Finished>,
@@ -119,7 +120,8 @@ impl EdgeService for Fake {
     }
 }
 
-/// A certificate for localhost and its key, signed by a CA of its own; all PEM.
+/// Returns a certificate for localhost, its key and the certificate of its new CA, all in PEM
+/// format.
 fn certified() -> (String, String, String) {
     let ca_key = KeyPair::generate().expect("a key");
     let mut ca = CertificateParams::new(vec![]).expect("params");
@@ -135,7 +137,7 @@ fn certified() -> (String, String, String) {
     (certificate.pem(), key.serialize_pem(), ca_pem)
 }
 
-/// An edge's approvals with their control plane.
+/// An approval client connected to a fake control plane.
 struct World {
     approvals: Approvals,
     watched: mpsc::UnboundedReceiver<()>,
@@ -143,7 +145,7 @@ struct World {
 }
 
 impl World {
-    /// The states are told in their order.
+    /// Starts a control plane that reports `states` in order.
     async fn new(states: &[v1::ApprovalStatus], deaf: u32) -> Self {
         // Another test of this process may have been first.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -182,7 +184,8 @@ impl World {
         Self { approvals, watched, finished }
     }
 
-    /// Follows a request of a session, which says what it wishes and hears how it goes.
+    /// Watches one request. Returns the sender for the session's instructions, and the session's
+    /// mailbox.
     fn follow(&self) -> (watch::Sender<Wish>, EventReceiver) {
         let (wish, wishes) = watch::channel(Wish::Follow);
         let (events, session) = mailbox();
@@ -225,7 +228,7 @@ async fn the_control_plane_hears_when_a_statement_is_over_even_if_it_was_away() 
     assert_eq!(hears(&mut session).await, ApprovalNews::Granted);
     wish.send_replace(Wish::Forget);
     assert_eq!(next(&mut world.finished).await, finished("apr-1", "st-1"));
-    // Another one: that the process began anew is said once.
+    // A second request does not report the process start again.
     let (_wish, mut session) = world.follow();
     assert!(matches!(hears(&mut session).await, ApprovalNews::Pending { .. }));
     assert!(world.finished.try_recv().is_err());
@@ -246,7 +249,7 @@ async fn a_revoked_statement_is_over_once_its_session_says_so() {
     assert_eq!(next(&mut world.finished).await, finished("apr-1", "st-1"));
 }
 
-/// It asked twice a second, for ever.
+/// Regression test: the edge used to retry twice a second, forever.
 #[tokio::test]
 async fn what_the_control_plane_does_not_know_is_not_followed() {
     let mut world = World::new(&[v1::ApprovalStatus::Pending], 0).await;

@@ -1,4 +1,4 @@
-//! Certificates of every wrong kind, with a right one as the control; and the proof that the client has the key.
+//! Tests of each kind of invalid client certificate, with a valid one as the control.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -32,7 +32,7 @@ pub(crate) fn issued(params: &CertificateParams, issuer: &Issuer) -> Certificate
     params.signed_by(&key, issuer).expect("a certificate").into()
 }
 
-/// What comes of a chain for `user`, at a time of so many seconds.
+/// Verifies a chain for `user` at Unix time `seconds`. Returns the principal or the error message.
 fn outcome(
     chain: &[CertificateDer<'_>],
     trusted: &Issuer,
@@ -64,7 +64,7 @@ fn only_a_good_certificate_proves_its_own_name() {
     let refusal = |chain: &[_], user| said(chain, user).expect_err("refused");
     assert_eq!(
         refusal(&[good.clone()], "dana"),
-        "the client certificate is service:batch's, not \"dana\"'s"
+        "the client certificate belongs to service:batch, not to \"dana\""
     );
     let foreign = issued(&params("writ://principal/service:batch"), &theirs);
     let unknown = "the client certificate is not from a CA that this environment trusts";
@@ -75,7 +75,7 @@ fn only_a_good_certificate_proves_its_own_name() {
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     assert_eq!(
         refusal(&[issued(&server, &ours)], "batch"),
-        "the client certificate is not for clients"
+        "the client certificate is not valid for client authentication"
     );
     let mut short = params("writ://principal/service:batch");
     short.not_before = rcgen::date_time_ymd(2023, 11, 1);

@@ -17,13 +17,14 @@ use crate::side::Side;
 use crate::states::Served;
 use crate::upstream::{ConnectError, ConnectLimits, Upstream};
 
-/// The setting of the role that a session acts as.
+/// The startup parameter that sets the session's role.
 const ROLE: &str = "role";
 /// Marks the parameters of a session that logs in as the restricted role. It is part of a pool's key, so the two logins never
 /// share a connection. The server gets the name from the database entry.
 const RESTRICTED: &str = "user";
 
-/// Returns the startup parameters that follow from who the session is.
+/// Returns the startup parameters that depend on the session's principal: its role and the masking
+/// settings.
 pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, String)> {
     if gate.is_restricted() {
         // Its masks are constants, so it needs no key.
@@ -34,7 +35,8 @@ pub(super) fn parameters(gate: &PolicyGate, mask_key: &MaskKey) -> Vec<(String, 
     mask_key.parameters(gate.hides_data()).chain(role).collect()
 }
 
-/// Checks that the server agrees about the session's role, whatever stands between the edge and it.
+/// Checks that the server reports the expected role, in case an intermediary dropped or changed the
+/// parameter.
 pub(super) fn acts_as(
     gate: &PolicyGate,
     database_role: &str,
@@ -44,7 +46,7 @@ pub(super) fn acts_as(
     let restricted = database.restricted.as_ref().filter(|_| gate.is_restricted());
     match (gate.role(), restricted) {
         (Some(role), _) if role != database_role => {
-            Err(not_acting(database.name.as_str(), "it did not become that role"))
+            Err(not_acting(database.name.as_str(), "the server reports a different role"))
         }
         // A hosted service may route by a suffix of the user name, as in `role@server` or `role.project`.
         (_, Some(login)) if !is_login_of(&login.username, database_role) => {
@@ -67,12 +69,12 @@ fn not_restricted(served: &Served, reason: &str) -> Refused {
             "this session must use the restricted role of the database {database}, and that role cannot log in"
         ),
         format!(
-            "an administrator finds the reason with `writ databases harden {database} --check`, or in the edge's log"
+            "ask an administrator to run `writ databases harden {database} --check`, or to check the edge's log"
         ),
     )
 }
 
-/// Why a database that has not been read yet is not served.
+/// Returns the error for a database whose catalog has not been loaded yet.
 pub(super) fn not_ready(served: &Served) -> Refused {
     let database = served.database().name.as_str();
     if !served.watch().is_behind_pooler() {
@@ -81,7 +83,7 @@ pub(super) fn not_ready(served: &Served) -> Refused {
     Refused::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!("the database {database} cannot be served: {BEHIND_POOLER}"),
-        "an administrator has to add it again with the address of PostgreSQL itself",
+        "ask an administrator to add the database again with the address of PostgreSQL itself",
     )
 }
 
@@ -89,21 +91,22 @@ fn unreachable(database: &str) -> Refused {
     Refused::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!("the database {database} cannot be reached from this edge"),
-        "try again in a moment; its owner or an operator sees the reason in the edge's log",
+        "try again in a moment; the database owner or an operator can find the cause in the edge's log",
     )
 }
 
-/// The role that the principal has to act as cannot be had.
+/// Logs and returns the error for a session that cannot assume its role.
 fn not_acting(database: &str, reason: &str) -> Refused {
     tracing::warn!(database, reason, "a session could not act as its role");
     Refused::new(
         sqlstate::UPSTREAM_UNREACHABLE,
         format!("the database {database} does not let this session act as its role: {reason}"),
-        "its owner has to make the role, and grant it to the one that the edge logs in with",
+        "ask the database owner to create the role and grant it to the edge's login role",
     )
 }
 
-/// The connection of a session to its database, or its place among those that share some.
+/// Opens the session's own database connection or, with transaction pooling, gets its pool key and
+/// greeting.
 pub(super) async fn link(
     served: &Arc<Served>,
     principal: &PrincipalId,
@@ -130,7 +133,7 @@ pub(super) async fn link(
     Ok((Link::Shared(Sharing::new(key, Arc::clone(&greeting.parameters))), greeting))
 }
 
-/// Why a session that shares connections has none.
+/// Returns the error for a session that could not get a pooled connection.
 pub(crate) fn no_connection(served: &Served, error: AcquireError<Refused>) -> Refused {
     let database = &served.database().name;
     match error {
@@ -138,38 +141,38 @@ pub(crate) fn no_connection(served: &Served, error: AcquireError<Refused>) -> Re
         AcquireError::Busy => Refused::new(
             SqlState("53300"),
             format!(
-                "no connection to {database} became free in {} s: all that this principal can use are in use",
+                "no connection to {database} became free in {} s: all pooled connections available to this principal are in use",
                 QUEUE_WAIT_MAX.as_secs()
             ),
-            "end transactions sooner, or give the database more with `writ databases add --connections-max`",
+            "keep transactions shorter, or enlarge the pool with `writ databases add --connections-max`",
         ),
     }
 }
 
-/// A new connection to the database, and what names mean in it.
+/// Opens a database connection, and queries the settings that determine how names resolve in it.
 pub(crate) async fn connect(
     served: &Served,
     parameters: &[(String, String)],
 ) -> Result<(Upstream, SessionNames), Refused> {
     let name = served.database().name.as_str();
     let failed = |reason: String| {
-        tracing::warn!(database = name, %reason, "could not connect a client's session");
+        tracing::warn!(database = name, %reason, "could not connect a session to the database");
         unreachable(name)
     };
     let is_restricted = parameters.iter().any(|(name, _)| name == RESTRICTED);
     let target = served.session_target(is_restricted);
-    let target = target.ok_or_else(|| not_restricted(served, "the entry names none"))?;
+    let target = target.ok_or_else(|| not_restricted(served, "no restricted role is configured"))?;
     let mut upstream = crate::upstream::connect(target, parameters, &ConnectLimits::default())
         .await
         .map_err(|e| match e {
             ConnectError::Server(server) if parameters.iter().any(|(name, _)| name == ROLE) => {
                 not_acting(name, &server.to_string())
             }
-            // The server read the client's parameters and did not like one.
+            // The server rejected the value of one of the client's startup parameters.
             ConnectError::Server(server) if server.sqlstate.starts_with("22") => Refused::new(
                 SqlState("22023"),
                 server.message,
-                "correct the start-up parameter, or leave it out",
+                "correct or remove the startup parameter",
             ),
             error if is_restricted && error.is_everywhere() => {
                 not_restricted(served, &error.to_string())
@@ -177,7 +180,7 @@ pub(crate) async fn connect(
             other => failed(other.to_string()),
         })?;
     let rows = upstream.query(NAMES_QUERY).await.map_err(|e| failed(e.to_string()))?;
-    let row = rows.first().ok_or_else(|| failed("no names".into()))?;
+    let row = rows.first().ok_or_else(|| failed("the search path query returned no row".into()))?;
     let columns: Vec<Option<&[u8]>> = row.iter().map(|c| c.as_deref()).collect();
     let names = parse_names(&columns).map_err(|e| failed(e.to_string()))?;
     Ok((upstream, names.into()))

@@ -1,4 +1,4 @@
-//! What reaches a session from outside its two connections, and what its core wants done outside of them.
+//! Handles a session's mailbox events, and executes the effects that its core requests.
 
 use std::sync::Arc;
 
@@ -14,20 +14,21 @@ use crate::pool::Hold;
 use crate::sessions::{Described, SessionEvent};
 
 impl Connection {
-    /// Asks the server to cancel what runs, where something does.
+    /// Asks the server to cancel the running statement, if there is one.
     pub(crate) fn cancel_running(&self) {
         if self.session.running_since().is_some() {
             self.cancel_upstream(|| {});
         }
     }
 
-    /// Deals with one event.
+    /// Handles one mailbox event.
     pub(super) fn on_event(&mut self, event: SessionEvent) {
         if let SessionEvent::Describe(answers) = event {
             return self.describe(&answers);
         }
         if matches!(event, SessionEvent::Revoked | SessionEvent::Killed(_) | SessionEvent::Kill) {
-            // C4: what runs is ended, and does not run on behind a connection that is gone.
+            // C4: cancel the running statement, so that it does not continue after the connection
+            // closes.
             self.cancel_running();
         }
         let now = (self.shared.clock)();
@@ -46,7 +47,7 @@ impl Connection {
             SessionEvent::DatabaseUnread => self.session.on_database_unread(),
             SessionEvent::Revoked => {
                 let text =
-                    "access was revoked: this session's principal, or what it logged in with";
+                    "access was revoked for this session's principal or its credentials";
                 self.session.end_with(sqlstate::ADMIN_SHUTDOWN, text, EndReason::Revoked, &mut cx);
             }
             SessionEvent::Killed(killed) => {
@@ -75,19 +76,19 @@ impl Connection {
         }
     }
 
-    /// Says what the session does.
+    /// Replies with the session's current activity.
     fn describe(&self, answers: &mpsc::UnboundedSender<Described>) {
         let held_since = self.held.map(|since| {
             let micros = i64::try_from(since.elapsed().as_micros()).unwrap_or(i64::MAX);
             Timestamp((self.shared.clock)().0.saturating_sub(micros))
         });
         let activity = self.session.activity(SHOWN_TEXT_BYTES_MAX);
-        // Who asked may have given up.
+        // The requester may have timed out.
         let session = self.session.id().clone();
         let _ = answers.send(Described { session, activity, held_since });
     }
 
-    /// Does what the core wants done.
+    /// Executes one effect.
     pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Sync(_) => self.shared.spool.request_sync(),
@@ -115,7 +116,7 @@ impl Connection {
             }
             Effect::CancelUpstream => {
                 let events = self.events.clone();
-                // Where nobody listens, the session is over.
+                // Sending fails only if the session has ended.
                 self.cancel_upstream(move || {
                     let _ = events.send(SessionEvent::CancelSent);
                 });
@@ -149,7 +150,8 @@ impl Connection {
         }
     }
 
-    /// Asks the server to cancel what it runs, and calls `then` afterwards, however that went.
+    /// Sends a cancel request to the server, then calls `then` whether or not the request
+    /// succeeded.
     fn cancel_upstream(&self, then: impl FnOnce() + Send + 'static) {
         let served = Arc::clone(&self.served);
         let (key, hold) = match &self.link {
@@ -161,12 +163,12 @@ impl Connection {
         };
         let Some(key) = key.cloned() else { return then() };
         self.shared.background.spawn(async move {
-            // The next session in this connection comes after it.
+            // Keep the connection from going to another session until the cancel request is done.
             let hold = hold;
             let asked = crate::upstream::cancel(served.target(), &key).await;
             if let Err(reason) = asked {
                 hold.iter().for_each(Hold::lost);
-                tracing::warn!(%reason, "a cancel request could not be passed on");
+                tracing::warn!(%reason, "could not forward a cancel request");
             }
             then();
         });

@@ -1,4 +1,4 @@
-//! Writes down what a database's server says of itself: how many sessions it counted, and who could log in there.
+//! Records a database server's session count and login roles in the audit log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,44 +12,47 @@ use writ_model::config::Database;
 use super::{ReadFailure, ask};
 use crate::upstream::{Credentials, Row, Upstream, opened_name};
 
-/// A server may count a new session so much later than it lets it in.
+/// The longest delay between a server accepting a session and counting it in its statistics.
 const COUNTED_WITHIN: Duration = Duration::from_secs(11);
-/// The roles are written down again after so long, though none changed.
+/// The interval at which the roles are recorded again, even if none has changed.
 const ROLES_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Its count, and since when it counts: after a crash all its counts begin anew, and only those without a database say when. Servers that count no
-/// sessions say nothing.
+/// Selects the database's session count and the time of the last statistics reset. A crash resets
+/// all statistics, but only the cluster-wide ones record when. The count is NULL on servers that do
+/// not count sessions.
 const SESSIONS: &str = "SELECT to_jsonb(d) ->> 'sessions', \
     (extract(epoch FROM greatest(d.stats_reset, b.stats_reset)) * 1000000)::int8 \
     FROM pg_stat_database d LEFT JOIN pg_stat_bgwriter b ON true WHERE d.datname = current_database()";
-/// The role that asks, and all that can log in.
+/// Selects all roles that can log in, and marks the session's own role.
 const ROLES: &str = "SELECT rolname, rolname = session_user, rolsuper, \
     CASE WHEN isfinite(rolvaliduntil) THEN (extract(epoch FROM rolvaliduntil) * 1000000)::int8 END \
     FROM pg_roles WHERE rolcanlogin ORDER BY rolname";
 
-/// Takes records, once the lake takes such and the process has begun its own; says whether it did.
+/// Appends an audit record, and returns true if it did. Records are accepted only once the lake
+/// supports their type and this process has started its own records.
 pub type Records = Arc<dyn Fn(Body) -> bool + Send + Sync>;
 
-/// What each database's census has in common.
+/// Settings and dependencies shared by the censuses of all databases.
 #[derive(Clone)]
 pub struct CensusPorts {
-    /// Where records go.
+    /// The sink for audit records.
     pub records: Records,
-    /// When this process began to count what it opens.
+    /// The time at which this process started counting the connections that it opens.
     pub process_since: Timestamp,
-    /// How often servers are asked.
+    /// The interval between queries to a server.
     pub every: Duration,
 }
 
-/// The counts of one database.
+/// The periodic session and role census of one database.
 pub(super) struct Census {
     ports: CensusPorts,
     database: Database,
     credentials: Arc<Credentials>,
-    /// What was open, and when: the newest that a server must have counted comes first.
+    /// Recent values of this process's connection count, oldest first. The front is the newest
+    /// value that the server must already have counted.
     before: VecDeque<(Timestamp, u64)>,
     asked: Option<Timestamp>,
-    /// The roles as they were written down, and when.
+    /// The roles that were last recorded, and when.
     roles: Option<(Timestamp, ServerRoles)>,
 }
 
@@ -75,7 +78,7 @@ impl Census {
         Self { ports, database, credentials, before, asked, roles }
     }
 
-    /// Asks the server where that is due.
+    /// Queries the server and records the result, if a census is due.
     pub(super) async fn look(
         &mut self,
         upstream: &mut Upstream,
@@ -148,7 +151,7 @@ fn place(database: &Database, server: &str) -> ServerDatabase {
     }
 }
 
-/// Says of each server of a database that this process opens no more connections there.
+/// Records, for each server of a database, that this process opens no more connections to it.
 pub(crate) fn end(ports: &CensusPorts, database: &Database, credentials: &Credentials) {
     for server in database.servers().unwrap_or_default() {
         let place = place(database, &opened_name(&server, &database.dbname));

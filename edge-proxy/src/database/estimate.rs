@@ -1,4 +1,4 @@
-//! What the database's planner expects of a statement, without running it.
+//! Asks the database's planner for a statement's row estimate, without running the statement.
 
 use std::time::Duration;
 
@@ -7,28 +7,29 @@ use serde::Deserialize;
 use super::{ReadFailure, ask, only_text, open, quoted};
 use crate::upstream::{ConnectLimits, Parameters, Row, Target};
 
-/// The server's own bound on planning.
+/// The `statement_timeout` for planning.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the whole estimate may take, connecting included.
+/// The timeout for a whole estimate, including connecting.
 const ESTIMATE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The most parameters that a Bind message has room for.
+/// The maximum number of parameters in a Bind message.
 const PARAMETERS_MAX: u32 = 65_535;
 
 /// One statement to estimate.
 #[derive(Debug, Clone, Copy)]
 pub struct EstimateRequest<'a> {
-    /// The session's schemas in the order of look-up, as `current_schemas(true)` says.
+    /// The session's search path, as returned by `current_schemas(true)`.
     pub search_path: &'a [String],
-    /// The role that plans, which may run functions; `None`: the one that the edge logs in with.
+    /// The role to plan as, since planning may run functions. `None` means the edge's login role.
     pub role: Option<&'a str>,
-    /// The statement: exactly one.
+    /// The SQL of exactly one statement.
     pub sql: &'a str,
-    /// Its parameters; the default where it has none.
+    /// The statement's parameters, or the default value if it has none.
     pub parameters: Parameters<'a>,
 }
 
-/// How many rows the planner expects `sql` to touch; `bind_tail` as in [`Parameters::bind_tail`].
+/// Returns the number of rows that the planner expects `sql` to touch. For `bind_tail`, see
+/// [`Parameters::bind_tail`].
 pub async fn estimate_rows(
     target: impl Into<Target<'_>>,
     role: Option<&str>,
@@ -40,9 +41,11 @@ pub async fn estimate_rows(
     estimate(target, EstimateRequest { search_path, role, sql, parameters }).await
 }
 
-/// How many rows the planner expects a statement to change, or to yield where it changes none.
+/// Returns the number of rows that the planner expects a statement to modify, or to return if it
+/// modifies none.
 ///
-/// `None` where the planner does not know within the time, such as for DDL, or for a session's temporary tables.
+/// Returns `None` on a timeout or if the statement cannot be planned, such as DDL or a statement on
+/// a session's temporary tables.
 pub async fn estimate(target: impl Into<Target<'_>>, request: EstimateRequest<'_>) -> Option<f64> {
     let target = target.into();
     let answer = tokio::time::timeout(ESTIMATE_WAIT_MAX, explain(target, request)).await;
@@ -56,7 +59,8 @@ pub async fn estimate(target: impl Into<Target<'_>>, request: EstimateRequest<'_
     }
 }
 
-/// How many rows the planner expects of `sql`; with a generic plan where it has parameters, whose values are not known.
+/// Returns the planner's row estimate for `sql`. Uses a generic plan if the statement has
+/// parameters, because their values are unknown.
 pub async fn expected_rows(
     target: impl Into<Target<'_>>,
     role: Option<&str>,
@@ -118,7 +122,8 @@ fn planned_rows(rows: Vec<Row>) -> Result<f64, ReadFailure> {
     Ok(plan.changed_rows().unwrap_or(plan.rows))
 }
 
-/// What makes names mean what they mean to the session; and its role, so that planning runs nothing as another.
+/// Returns SQL that sets the session's search path and role, so that names resolve as in the
+/// session and planning runs no code as another role.
 fn begin_as(request: EstimateRequest<'_>) -> String {
     let path = set_search_path(request.search_path);
     match request.role {
@@ -127,7 +132,8 @@ fn begin_as(request: EstimateRequest<'_>) -> String {
     }
 }
 
-/// Another session's temporary schema means nothing here: it is left out.
+/// Returns SQL that sets the search path. Temporary schemas belong to another session and are
+/// omitted.
 fn set_search_path(schemas: &[String]) -> String {
     let schemas = schemas.iter().filter(|schema| !schema.starts_with("pg_temp"));
     let mut list: Vec<String> = schemas.map(|schema| quoted(schema)).collect();
@@ -156,7 +162,8 @@ struct Plan {
 }
 
 impl Plan {
-    /// The rows that reach every ModifyTable of the plan, those in WITH included; `None` where nothing is changed.
+    /// Returns the total number of input rows of all ModifyTable nodes, including those in WITH.
+    /// Returns `None` if the plan modifies nothing.
     fn changed_rows(&self) -> Option<f64> {
         let below = self.children.iter().filter_map(Self::changed_rows);
         let here = (self.node == "ModifyTable").then(|| {

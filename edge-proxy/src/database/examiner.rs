@@ -1,5 +1,5 @@
-//! Looks into the tables of a database, on a connection of its own: what a database contains is known at once, however many
-//! tables are new and whoever has locked them.
+//! Samples a database's tables in the background, on a separate connection. New or locked tables
+//! therefore never delay the catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +16,20 @@ use super::sample::{Findings, look_into};
 use super::{Classifier, ReadFailure, open_reader};
 use crate::upstream::{Credentials, Target, Upstream};
 
-/// How often tables that had no rows are looked at again.
+/// The interval at which empty tables are sampled again.
 const EMPTY_TABLES_AGAIN: Duration = Duration::from_secs(60);
-/// How often the database is asked which tables were filled.
+/// The interval at which the server's statistics are checked for tables that have grown.
 const GROWTH_EVERY: Duration = Duration::from_secs(1);
 
 type Seen = Option<Arc<Catalog>>;
 
-/// What was found in the tables, and the task that goes on looking. It ends when this is dropped.
+/// A handle to the sampling task and its findings. Dropping it aborts the task.
 #[derive(Debug)]
 pub(super) struct Examination {
     findings: Arc<Mutex<Findings>>,
     catalogs: watch::Sender<Seen>,
-    /// The catalog whose tables were all looked at last; told again after each look at tables that were filled.
+    /// The latest catalog whose tables have all been sampled. Also signalled whenever tables that
+    /// have grown are sampled again.
     done: watch::Receiver<Seen>,
     task: JoinHandle<()>,
 }
@@ -61,33 +62,34 @@ impl Examination {
         Self { findings, catalogs, done, task: tokio::spawn(examiner.run()) }
     }
 
-    /// Has the tables of a new catalog looked at, and waits for it so long. The looks go on after that.
+    /// Starts sampling the tables of a new catalog, and waits up to `wait` for it to finish.
+    /// Sampling continues after the timeout.
     pub(super) async fn look_into(&mut self, catalog: &Arc<Catalog>, wait: Duration) {
         self.catalogs.send_replace(Some(Arc::clone(catalog)));
         let is_it = |done: &Seen| done.as_ref().is_some_and(|done| Arc::ptr_eq(done, catalog));
-        // What nobody has looked at by then is not known.
+        // Tables that have not been sampled by then stay unclassified.
         let _ = tokio::time::timeout(wait, self.done.wait_for(is_it)).await;
     }
 
-    /// Waits until there is something new to say; for ever where there never will be.
+    /// Waits until there are new findings. Never returns if the task has ended.
     pub(super) async fn goes_on(&mut self) {
         if self.done.changed().await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// Counts the looks: what was found is the same as long as this is.
+    /// Returns a counter that increases whenever the findings may have changed.
     pub(super) fn looks(&self) -> u64 {
         self.findings.lock().looks()
     }
 
-    /// What is known of the tables of a catalog, and whether somebody has looked at all of them.
+    /// Returns the findings for a catalog's tables, and whether all of them have been sampled.
     pub(super) fn of(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
         self.findings.lock().of(catalog)
     }
 }
 
-/// The task.
+/// The background task that samples tables.
 struct Examiner {
     database: Database,
     credentials: Arc<Credentials>,
@@ -113,7 +115,7 @@ impl Examiner {
                 },
             };
             let Some(catalog) = self.wanted.borrow_and_update().clone() else { continue };
-            // A connection that was lost while nobody looked says nothing of the database.
+            // The connection may have been lost while idle, so retry once on a new one.
             let was_open = self.connection.is_some();
             let mut looked = self.look(&catalog, is_tick).await;
             if looked.is_err() && was_open {
@@ -123,7 +125,7 @@ impl Examiner {
                 && !trouble
             {
                 let database = self.database.name.as_str();
-                tracing::warn!(database, %error, "tables cannot be looked at: what is new stays unclassified");
+                tracing::warn!(database, %error, "could not sample tables; new columns stay unclassified");
             }
             trouble = looked.is_err();
         }
@@ -149,7 +151,7 @@ impl Examiner {
         let wanted = &self.wanted;
         let is_over = || wanted.has_changed().unwrap_or(true);
         look_into(&self.findings, &mut upstream, catalog, &self.classifier, is_over).await?;
-        // Only after success: an error may have left the session anywhere.
+        // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(upstream);
         if !self.wanted.has_changed().unwrap_or(true) {
             let looks = self.findings.lock().looks();

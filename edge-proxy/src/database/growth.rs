@@ -1,4 +1,5 @@
-//! Which tables were filled since somebody looked into them. What a few rows showed says little of those that came later.
+//! Detects tables that have grown since they were last sampled. A sample says little about rows
+//! that were written after it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,41 +10,41 @@ use writ_model::Catalog;
 use super::{ReadFailure, ask};
 use crate::upstream::{Row, Upstream};
 
-/// The first look at a table that was filled comes so long after the last one at least; while looks change nothing, each
-/// wait is twice the one before it.
+/// The minimum delay before a table that has grown is sampled again. The delay doubles with each
+/// sample that changes no finding.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// The longest of these waits: a table that is written all the time is looked at so often.
+/// The upper bound of that delay. A table that is written continuously is sampled at this interval.
 const AGAIN_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// Yields the oid of each table, how many rows were ever written to it, and how many it has, as the server's statistics have
-/// it. They are some seconds late at most.
+/// Selects each table's OID, its total number of written rows and its number of live rows from the
+/// server's statistics. These lag by a few seconds at most.
 const ROWS_QUERY: &str = r#"
 SELECT c.oid, pg_stat_get_tuples_inserted(c.oid) + pg_stat_get_tuples_updated(c.oid), pg_stat_get_live_tuples(c.oid)
 FROM pg_class AS c
 WHERE c.oid >= 16384::oid AND c.relkind = ANY ('{r,m}'::"char"[]) AND c.relpersistence <> 't'::"char"
 "#;
 
-/// Rows of one table.
+/// The row statistics of one table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Rows {
-    /// Inserted and updated ever, or since the statistics began anew.
+    /// Rows inserted or updated since the last statistics reset.
     pub(super) written: u64,
-    /// There now.
+    /// Live rows.
     pub(super) live: u64,
 }
 
-/// Rows of all tables, by oid.
+/// The row statistics of all tables, by OID.
 #[derive(Debug, Default)]
 pub(super) struct RowCounts(BTreeMap<u32, Rows>);
 
 impl RowCounts {
-    /// Asks the server.
+    /// Reads the statistics from the server.
     pub(super) async fn ask(upstream: &mut Upstream) -> Result<Self, ReadFailure> {
         let rows = ask(upstream, ROWS_QUERY).await?;
         Ok(Self(rows.iter().filter_map(count).collect()))
     }
 
-    /// The rows that a query of the relation reads: those of its partitions and heirs are among them.
+    /// Returns the statistics of a relation, including its partitions and inheritance children.
     pub(super) fn of(&self, catalog: &Catalog, oid: u32) -> Rows {
         let mut sum = Rows::default();
         let mut open = vec![oid];
@@ -68,58 +69,59 @@ fn count(row: &Row) -> Option<(u32, Rows)> {
     Some((u32::try_from(number(0)?).ok()?, Rows { written: number(1)?, live: number(2)? }))
 }
 
-/// The last look at a table.
+/// The time and table size of the last sample, used to schedule the next one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Look {
     at: Instant,
-    /// As of before the look.
+    /// The number of rows written before the sample.
     written: u64,
-    /// How many rows there were.
+    /// The number of rows in the table at that time.
     rows: u64,
-    /// How many looks in a row changed nothing.
+    /// The number of consecutive samples that changed no finding.
     quiet: u32,
 }
 
 impl Look {
-    /// A look that begins now; `sampled` rows were seen.
+    /// Records a sample of `sampled` rows that is taken now.
     pub(super) fn new(rows: Rows, sampled: usize) -> Self {
         let sampled = u64::try_from(sampled).unwrap_or(u64::MAX);
         Self { at: Instant::now(), written: rows.written, rows: rows.live.max(sampled), quiet: 0 }
     }
 
-    /// The same after another one, which it changed nothing of.
+    /// Increases the backoff, because this sample changed none of the findings of `before`.
     pub(super) fn after(self, before: &Self) -> Self {
         Self { quiet: before.quiet.saturating_add(1), ..self }
     }
 
-    /// When it began.
+    /// Returns the time of the sample.
     pub(super) fn at(&self) -> Instant {
         self.at
     }
 
-    /// How many rows there were.
+    /// Returns the number of rows in the table at the time of the sample.
     pub(super) fn rows(&self) -> u64 {
         self.rows
     }
 
-    /// The same look, where another one came to nothing just now.
+    /// Restarts and increases the backoff after a failed attempt to sample again.
     pub(super) fn put_off(self) -> Self {
         Self { at: Instant::now(), quiet: self.quiet.saturating_add(1), ..self }
     }
 
-    /// Whether the last look came to nothing long enough ago.
+    /// Returns true if the backoff has elapsed.
     pub(super) fn is_worth_another(&self) -> bool {
         self.at.elapsed() >= self.wait()
     }
 
-    /// Whether the table is due for another look.
+    /// Returns true if the table has grown enough to be sampled again.
     pub(super) fn is_outgrown(&self, now: Rows) -> bool {
         self.is_outgrown_after(now, self.at.elapsed())
     }
 
-    /// Whether as many rows were written since as there were: half of what is there now, or more, nobody has seen.
+    /// Returns true if the backoff has elapsed and at least as many rows were written since the
+    /// sample as the table had then. At least half of the current rows are then new.
     fn is_outgrown_after(&self, now: Rows, passed: Duration) -> bool {
-        // The server's counts begin anew after a crash.
+        // A crash resets the server's statistics.
         let since = now.written.checked_sub(self.written).unwrap_or(now.written);
         since > 0 && since >= self.rows && passed >= self.wait()
     }

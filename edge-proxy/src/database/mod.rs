@@ -1,4 +1,5 @@
-//! What a database contains and what its columns hold, kept up to date; and what its planner expects of a statement.
+//! Tracks each database's catalog and column classifications, and gets row estimates from its
+//! planner.
 
 mod census;
 mod estimate;
@@ -25,29 +26,30 @@ pub use census::{CensusPorts, Records};
 pub use estimate::{EstimateRequest, estimate, estimate_rows, expected_rows};
 pub use watch::DatabaseWatch;
 
-/// The longest that we wait for the answer to one of our own queries, where the server's own bound does not hold.
+/// The client-side timeout for the edge's own queries, in case the server's timeout does not fire.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How our own sessions call themselves in `pg_stat_activity`.
+/// The `application_name` of the edge's own sessions, as shown in `pg_stat_activity`.
 const APPLICATION_NAME: &str = "writ edge";
-/// The server's own bound on each statement that reads a database.
+/// The `statement_timeout` of sessions that read a database.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long such a statement waits for what somebody has locked.
+/// The `lock_timeout` of the edge's own sessions.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long connecting may take to read a database.
+/// The connect timeout of sessions that read a database.
 const CONNECT: ConnectLimits = ConnectLimits { connect: Duration::from_secs(5) };
 
-/// What is known of one database at one moment. Everything in it belongs together.
+/// A consistent snapshot of one database's catalog, grants and classifications.
 #[derive(Debug, Clone)]
 pub struct DatabaseView {
-    /// Counts the views of this process, 1 for the first.
+    /// The view's sequence number within this process, starting at 1.
     pub version: u64,
-    /// What the database contains.
+    /// The database's catalog.
     pub catalog: Arc<Catalog>,
-    /// What its restricted role may read, if it has one.
+    /// The column privileges of the restricted role, if the database has one.
     pub grants: Arc<Grants>,
-    /// What its columns hold, in the order of relations' oids.
+    /// The detected column classifications, ordered by relation OID.
     pub findings: Arc<Vec<ColumnClassification>>,
-    /// Whether somebody has looked into all tables. Otherwise the texts in the others count as sensitive.
+    /// True if all tables have been sampled. Until then, text columns of unsampled tables count as
+    /// sensitive.
     pub is_classified: bool,
 }
 
@@ -56,11 +58,11 @@ pub struct DatabaseView {
 pub struct SampledColumn {
     /// The exact name.
     pub name: String,
-    /// As `format_type` prints it.
+    /// The type name, as printed by `format_type`.
     pub type_name: String,
     /// `pg_type.typcategory`.
     pub type_category: char,
-    /// Values that are not NULL, as text, each cut to its first 2,000 characters.
+    /// The non-NULL values as text, each truncated to 2,000 characters.
     pub values: Vec<String>,
 }
 
@@ -72,7 +74,7 @@ impl std::fmt::Debug for SampledColumn {
     }
 }
 
-/// What a classifier sees of one table.
+/// The sample of one table that a classifier receives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TableSample {
     /// The schema's exact name.
@@ -83,10 +85,11 @@ pub struct TableSample {
     pub columns: Vec<SampledColumn>,
 }
 
-/// Says what columns hold. Pure, but may take its time: it runs on a thread where it may.
+/// Classifies the columns of sampled tables. Must be pure. May be slow, because it runs on a
+/// blocking thread.
 pub type Classifier = Arc<dyn Fn(&[TableSample]) -> Vec<ColumnClassification> + Send + Sync>;
 
-/// Why a database could not be read. Texts are for operators.
+/// An error while reading a database. The messages are meant for operators.
 #[derive(Debug, thiserror::Error)]
 enum ReadFailure {
     #[error(transparent)]
@@ -99,7 +102,7 @@ enum ReadFailure {
     Silent,
     #[error(transparent)]
     Catalog(#[from] writ_edge_core::catalog::CatalogError),
-    #[error("the database's answer has another shape than asked for")]
+    #[error("the database returned a result in an unexpected format")]
     Shape,
     #[error("the classifier failed")]
     Classifier,
@@ -147,7 +150,8 @@ async fn open_reader(target: Target<'_>) -> Result<Upstream, ReadFailure> {
     open(target, &CONNECT, STATEMENT_TIMEOUT).await
 }
 
-/// One simple query, with a bound on the wait. After an error, drop the connection unless it says it is usable.
+/// Runs one simple query with a timeout. After an error, drop the connection unless the error
+/// reports it as usable.
 async fn ask(upstream: &mut Upstream, sql: &str) -> Result<Vec<Row>, ReadFailure> {
     match tokio::time::timeout(ANSWER_WAIT_MAX, upstream.query(sql)).await {
         Ok(answer) => Ok(answer?),
@@ -155,14 +159,14 @@ async fn ask(upstream: &mut Upstream, sql: &str) -> Result<Vec<Row>, ReadFailure
     }
 }
 
-/// The only text of an answer of one row and one column.
+/// Returns the text value of a result that has exactly one row and one column.
 fn only_text(rows: Vec<Row>) -> Result<String, ReadFailure> {
     let [row]: [Row; 1] = rows.try_into().map_err(|_| ReadFailure::Shape)?;
     let [value]: [Option<Vec<u8>>; 1] = row.try_into().map_err(|_| ReadFailure::Shape)?;
     String::from_utf8(value.ok_or(ReadFailure::Shape)?).map_err(|_| ReadFailure::Shape)
 }
 
-/// `name` as a quoted identifier.
+/// Returns `name` as a quoted identifier.
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

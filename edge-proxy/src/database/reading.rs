@@ -1,4 +1,4 @@
-//! Reads what a database contains without waiting for what clients have locked.
+//! Reads a database's catalog without waiting for locks that clients hold.
 
 use std::sync::Arc;
 
@@ -11,12 +11,14 @@ use writ_model::Catalog;
 use super::{ReadFailure, ask, only_text};
 use crate::upstream::{QueryError, Upstream};
 
-/// How often the catalog is asked for with all definitions that can be had; after that without any.
+/// The number of attempts to read the catalog with all unlocked definitions. After that, it is read
+/// without any definitions.
 const TRIES_MAX: u32 = 3;
-/// What the server says where a statement took too long.
+/// The SQLSTATE of a statement timeout.
 const TIMED_OUT: &str = "57014";
 
-/// The catalog as it is now. `before`: the one until now; `unread`: what could not be read of that.
+/// Reads the current catalog. `before` is the previous catalog, and `unread` lists the definitions
+/// that could not be read for it.
 pub(super) async fn read_catalog(
     upstream: &mut Upstream,
     before: Option<Arc<Catalog>>,
@@ -31,9 +33,9 @@ pub(super) async fn read_catalog(
         let without = (tries < TRIES_MAX).then_some(&left_out);
         match ask(upstream, &catalog_query_without(without)).await {
             Ok(rows) => break only_text(rows)?,
-            // Somebody has locked what a definition names, or has dropped it meanwhile.
+            // An object that a definition references is locked, or was dropped concurrently.
             Err(ReadFailure::Query(error)) if tries < TRIES_MAX && error.connection_is_usable() => {
-                tracing::debug!(%error, tries, "the catalog is asked for with fewer definitions");
+                tracing::debug!(%error, tries, "retrying the catalog query with fewer definitions");
                 tries = if is_timeout(&error) { TRIES_MAX } else { tries + 1 };
                 left_out.extend(locked(upstream).await?);
             }
@@ -46,7 +48,7 @@ pub(super) async fn read_catalog(
     Ok(parsed.map_err(|_| ReadFailure::Shape)??)
 }
 
-/// The definitions that name what others have locked.
+/// Returns the definitions that reference objects locked by other sessions.
 pub(super) async fn locked(upstream: &mut Upstream) -> Result<Definitions, ReadFailure> {
     Ok(parse_definitions(&only_text(ask(upstream, LOCKED_QUERY).await?)?)?)
 }

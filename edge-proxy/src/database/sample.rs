@@ -1,4 +1,4 @@
-//! A few values of each column, for the classifier.
+//! Samples a few values of each column for the classifier, and keeps the findings.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,49 +15,54 @@ use super::growth::{Look, RowCounts, Rows};
 use super::{Classifier, ReadFailure, SampledColumn, TableSample, ask, quoted};
 use crate::upstream::{QueryError, Row, Upstream};
 
-/// How many rows are looked at per table.
+/// The maximum number of rows sampled per table.
 const SAMPLE_ROWS_MAX: u32 = 200;
-/// How much of a value is looked at, in characters.
+/// The maximum length of a sampled value, in characters.
 const SAMPLE_VALUE_CHARS_MAX: u32 = 2_000;
-/// From this many rows on, whole pages are picked, and not rows one by one.
+/// Tables with at least this many rows are sampled by page instead of by row.
 const PAGES_ROWS_MIN: f32 = 20_000.0;
-/// How many rows a scattered sample picks from: some rows of many pages say more than all rows of a few.
+/// The number of rows that `TABLESAMPLE` selects before the limit applies. A few rows from many
+/// pages are more representative than all rows from a few pages.
 const SCATTER_ROWS: f32 = 4_000.0;
-/// How many filled tables are looked at again in one reading: sessions may wait for it.
+/// The maximum number of grown tables that are sampled again in one round, since sessions may be
+/// waiting for it.
 const OUTGROWN_MAX: usize = 8;
 /// How many empty tables are sampled again in one round, in case the statistics missed their first rows.
 const EMPTY_AGAIN_MAX: usize = 200;
-/// What was found among fewer rows than this may turn out otherwise.
+/// A finding that is based on fewer rows than this is provisional.
 const SETTLED_ROWS_MIN: u64 = 100;
-/// What the server says where it waited too long for a lock.
+/// The SQLSTATE of a lock timeout.
 const LOCKED: &str = "55P03";
-/// The same where a statement took too long.
+/// The SQLSTATE of a statement timeout.
 const TIMED_OUT: &str = "57014";
 
-/// What could be seen of a table.
+/// The outcome of sampling a table. Only `Rows` provides values; otherwise just the column names
+/// and types are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Seen {
     Rows,
-    /// Nothing but names and types: worth another look.
+    /// The table is empty and should be sampled again later.
     Empty,
-    /// The same, because the edge's login may not read it. Somebody may grant that at any moment, and to others at once.
+    /// The edge's login may not read the table. The privilege may be granted at any time, to the
+    /// edge and to others at once.
     Refused,
-    /// The same, and there may be rows all the same: row-level security hides them, or nothing would report their arrival.
+    /// No rows were returned, but some may exist: row-level security hides them, or the statistics
+    /// would not report their arrival.
     Hidden,
-    /// The same, because it takes too long. That says nothing of what is in it.
+    /// The query timed out, so the table's contents are unknown.
     Busy,
-    /// The same, because somebody has locked it, who may want to read it meanwhile.
+    /// Another session has locked the table, and may read it in the meantime.
     Locked,
 }
 
 impl Seen {
-    /// Whether another look may say more.
+    /// Returns true if the sample was inconclusive and should be retried.
     fn is_put_off(self) -> bool {
         matches!(self, Self::Busy | Self::Locked | Self::Refused | Self::Hidden)
     }
 }
 
-/// What was found in one table, and what the table looked like then.
+/// The findings for one table, with its name and columns at the time of the sample.
 #[derive(Debug)]
 struct Examined {
     schema: String,
@@ -75,14 +80,14 @@ impl Examined {
             && self.columns == relation.columns
     }
 
-    /// What was found in the same column, whatever it was called then.
+    /// Returns the finding for the same column, even if it has been renamed since.
     fn finding(&self, column: &Column) -> Option<&ColumnClassification> {
         let same =
             |known: &Column| known.number == column.number && known.type_name == column.type_name;
         self.columns.iter().zip(&self.findings).find(|(known, _)| same(known)).map(|(_, f)| f)
     }
 
-    /// What is known of a relation that may have changed since the look.
+    /// Returns the findings for a relation whose definition may have changed since the sample.
     fn finding_now(&self, relation: &Relation) -> Vec<ColumnClassification> {
         let personal = self.findings.iter().any(|finding| finding.tag.is_some());
         let now = |column: &Column| match self.finding(column) {
@@ -94,9 +99,10 @@ impl Examined {
         relation.columns.iter().map(now).collect()
     }
 
-    /// This look, after an earlier one at the same table.
+    /// Merges this result with an earlier one for the same table.
     fn after(mut self, before: &Self) -> Self {
-        // An empty table said nothing about the rows that cannot be read now. Who holds a lock is the only one who writes.
+        // An earlier empty sample says nothing about rows that cannot be read now. The exception is
+        // a locked table, to which only the lock holder can write.
         if self.seen.is_put_off() && (before.seen != Seen::Empty || self.seen == Seen::Locked) {
             self.findings.iter_mut().zip(&self.columns).for_each(|(finding, column)| {
                 if let Some(known) = before.finding(column) {
@@ -127,8 +133,9 @@ impl Examined {
     }
 }
 
-/// Whether what was found of a column stands after another look. Who may write to a table could otherwise bury what is in it
-/// under rows of another sort; and what only says the same in other words would make everybody decide anew.
+/// Returns true if a column's earlier finding is kept after a new sample. Otherwise, anyone who can
+/// write to the table could hide sensitive values among harmless rows. Replacing a finding with an
+/// equivalent one would also invalidate cached decisions needlessly.
 fn stands(known: &ColumnClassification, now: &ColumnClassification, settled: bool) -> bool {
     match (&known.tag, &now.tag) {
         (None, None) => is_sure(known) == is_sure(now),
@@ -138,7 +145,7 @@ fn stands(known: &ColumnClassification, now: &ColumnClassification, settled: boo
     }
 }
 
-/// What is known of a column, under the name that it has in a newer finding.
+/// Returns `known` with the column name from the newer `finding`.
 fn under_name_of(
     finding: &ColumnClassification,
     known: &ColumnClassification,
@@ -158,8 +165,8 @@ fn reference(relation: &Relation, column: &Column) -> ColumnRef {
     }
 }
 
-/// What holds of a column that nobody has looked at: it may be anything that it can hold, and beside personal data anything
-/// may be personal.
+/// Returns the finding for a column that has not been sampled. It is tagged as unclassified if its
+/// type can hold personal data, or if `personal` says that its table does.
 fn unseen(relation: &Relation, column: &Column, personal: bool) -> ColumnClassification {
     let closed = personal || can_be_personal(column.type_category);
     ColumnClassification {
@@ -171,20 +178,22 @@ fn unseen(relation: &Relation, column: &Column, personal: bool) -> ColumnClassif
     }
 }
 
-/// The findings of all tables of a database, by oid.
+/// The findings for all tables of a database, by OID.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     examined: BTreeMap<u32, Examined>,
-    /// Tables to look at again, because they were filled since, or were empty.
+    /// Tables to sample again, because they have grown or were empty.
     outgrown: BTreeSet<u32>,
-    /// Tables that were there at the start and that nobody has looked at since: what was reported of them earlier holds.
+    /// Tables that existed at startup and have not been sampled since. Their previously reported
+    /// classifications still apply.
     from_before: Option<BTreeSet<u32>>,
-    /// Counts the looks.
+    /// Increases whenever the findings may have changed.
     looks: u64,
 }
 
 impl Findings {
-    /// Tables that are new, changed or outgrown, the newest first: somebody may wait for it. Those that are gone are forgotten.
+    /// Returns the tables that are new, changed or grown, newest first, because a session may be
+    /// waiting for a new table. Forgets tables that were dropped.
     pub(super) fn due<'a>(&mut self, catalog: &'a Catalog) -> Vec<&'a Relation> {
         let seen = |oid: &u32| catalog.relation_by_oid(*oid).is_some_and(has_rows_to_see);
         self.examined.retain(|oid, _| seen(oid));
@@ -205,7 +214,8 @@ impl Findings {
         due
     }
 
-    /// A partition holds what its table does, whatever its own rows say, and goes on to once it is detached: who makes one could fill it
+    /// Copies the tags of partitioned tables to their partitions, regardless of a partition's own
+    /// rows. A partition keeps these tags after it is detached. Otherwise its creator could fill it
     /// with harmless rows first.
     fn inherit(&mut self, catalog: &Catalog) {
         for part in catalog.relations() {
@@ -246,17 +256,18 @@ impl Findings {
         }
     }
 
-    /// Whether a look at a table came to nothing before, for the same reason.
+    /// Returns true if the table's previous sample had the same outcome.
     fn is_still(&self, oid: u32, seen: Seen) -> bool {
         self.examined.get(&oid).is_some_and(|known| known.seen == seen)
     }
 
-    /// How many looks there were: what was found is the same as long as this is.
+    /// Returns a counter that increases whenever the findings may have changed.
     pub(super) fn looks(&self) -> u64 {
         self.looks
     }
 
-    /// Notes tables that have doubled, and those that could not be read and are worth another try.
+    /// Schedules tables that have doubled in size, and unreadable tables whose backoff has elapsed,
+    /// to be sampled again.
     pub(super) fn note_growth(&mut self, counts: &RowCounts, catalog: &Catalog) {
         self.inherit(catalog);
         let outgrown = self.examined.iter().filter(|(oid, examined)| match examined.seen {
@@ -276,7 +287,8 @@ impl Findings {
         self.outgrown.extend(empty.into_iter().take(EMPTY_AGAIN_MAX).map(|(_, oid)| oid));
     }
 
-    /// What is known of all tables of a catalog, in the order of their oids; and whether somebody has looked at all of them.
+    /// Returns the findings for all tables of a catalog in OID order, and whether all tables have
+    /// been sampled.
     pub(super) fn of(&self, catalog: &Catalog) -> (Vec<ColumnClassification>, bool) {
         let tables = catalog.relations().iter().filter(|relation| has_rows_to_see(relation));
         let mut tables: Vec<&Relation> = tables.collect();
@@ -298,9 +310,9 @@ impl Findings {
     }
 }
 
-/// Looks at the tables that are due, until all are done or `is_over` says that there is something newer.
+/// Samples the tables that are due, until all are done or `is_over` reports a newer catalog.
 ///
-/// What was found before an error stays: the next attempt goes on from there.
+/// Findings made before an error are kept, and the next attempt resumes from there.
 pub(super) async fn look_into(
     findings: &Mutex<Findings>,
     upstream: &mut Upstream,
@@ -316,14 +328,15 @@ pub(super) async fn look_into(
     for relation in due {
         let rows = counts.of(catalog, relation.oid);
         let sampled = sample(upstream, relation, rows.live).await;
-        // A table that ends the connection comes to its turn like a locked one, and not always first.
+        // If sampling a table breaks the connection, back off as for a locked table, so that it
+        // does not always come first.
         let (seen, sampled, lost) = match sampled {
             Ok((seen, sampled)) => (seen, sampled, None),
             Err(error) => (Seen::Busy, Vec::new(), Some(error)),
         };
         if seen.is_put_off() && !findings.lock().is_still(relation.oid, seen) {
             let table = format_args!("{}.{}", relation.schema, relation.name);
-            tracing::warn!(%table, why = ?seen, "no sample: closed where its names and types do not say what it holds");
+            tracing::warn!(%table, why = ?seen, "could not sample table; columns not identified by name or type are treated as sensitive");
         }
         let examined = examine(relation, seen, &sampled, rows, classifier).await?;
         findings.lock().add(relation.oid, examined);
@@ -392,13 +405,14 @@ async fn examine(
     })
 }
 
-/// Rows to look at; none where the server refuses: then names and types must do.
+/// Reads sample rows. Returns no rows if the server refuses; the table is then classified by column
+/// names and types alone.
 async fn sample(
     upstream: &mut Upstream,
     relation: &Relation,
     live: u64,
 ) -> Result<(Seen, Vec<Row>), ReadFailure> {
-    // Where picking from all over takes too long, the start has to do.
+    // If sampling across the whole table times out, fall back to its first rows.
     for scatter in scatter(relation, live).into_iter().chain([String::new()]) {
         match ask(upstream, &sample_query(relation, &scatter)).await {
             Ok(rows) if rows.is_empty() => {}
@@ -439,8 +453,9 @@ fn is_key_or_flag(column: &Column) -> bool {
         || (is_named_id && (column.type_category == 'N' || column.type_name == "uuid"))
 }
 
-/// How rows are picked from all over a table, whose start may be older than what it is used for now; `None`: it is small.
-/// They are the same each time, so that every edge says the same of a table that stays as it is.
+/// Returns the `TABLESAMPLE` clause that picks rows from the whole table, or `None` if the table is
+/// small. The first rows may not reflect how the table is used now. The selection is repeatable, so
+/// all edges classify an unchanged table the same way.
 fn scatter(relation: &Relation, live: u64) -> Option<String> {
     let can = matches!(
         relation.kind,
@@ -457,7 +472,7 @@ fn scatter(relation: &Relation, live: u64) -> Option<String> {
     Some(format!(" TABLESAMPLE {method} ({percent}) REPEATABLE (0) ORDER BY {order}"))
 }
 
-/// `scatter`: what follows the table's name.
+/// Builds the sampling query. `scatter` is the SQL that follows the table name.
 fn sample_query(relation: &Relation, scatter: &str) -> String {
     let mut sql = "SELECT ".to_owned();
     for (index, column) in relation.columns.iter().enumerate() {

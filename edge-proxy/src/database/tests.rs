@@ -1,4 +1,4 @@
-//! Views of a real PostgreSQL: what the queries say, what changes them, and what is looked at again.
+//! Tests against a real PostgreSQL: catalog queries, change detection and resampling.
 
 mod census;
 mod locks;
@@ -183,7 +183,8 @@ async fn names_follow_the_session() {
     }
 }
 
-/// What a session sees in the middle of its transaction has to read as what the edge sees by itself.
+/// The catalog that a session reads inside its transaction must match the one that the edge reads
+/// on its own connection.
 #[tokio::test]
 async fn a_sessions_own_catalog_is_printed_as_the_shared_one() {
     const SETTINGS: &str = "SELECT concat_ws('|', current_setting('search_path'), \
@@ -212,7 +213,8 @@ async fn a_sessions_own_catalog_is_printed_as_the_shared_one() {
     assert_eq!(before, "\"shop\", \"public\"|on|off");
 }
 
-/// What a question locks in a client's transaction is not locked to its end: others would wait with what they define.
+/// An internal query in a client's transaction must release its locks, or they would block other
+/// sessions' DDL until the transaction ends.
 #[tokio::test]
 async fn a_question_in_a_transaction_leaves_nothing_behind() {
     const LOCKED: &str = "SELECT pg_catalog.count(*)::text FROM pg_catalog.pg_locks
@@ -242,7 +244,7 @@ async fn a_question_in_a_transaction_leaves_nothing_behind() {
     assert_ne!(one(&mut own, LOCKED).await, before, "control: to print a view locks what it reads");
 }
 
-/// A session that defines something is told what it changed itself, and waits for nobody's locks.
+/// A session that runs DDL sees its own changes, without waiting for other sessions' locks.
 #[tokio::test]
 async fn ones_own_definitions_are_told_whatever_others_lock() {
     let server = Postgres::start();
@@ -274,7 +276,8 @@ async fn ones_own_definitions_are_told_whatever_others_lock() {
     own.query(CATALOG_QUERY).await.expect_err("control: the whole catalog waits");
 }
 
-/// Code of users behind a temporary table runs like that behind any other, and only the session sees the table.
+/// User code attached to a temporary table runs as it does for any other table, but only the
+/// session can see the table.
 #[tokio::test]
 async fn temporary_tables_with_code_behind_them_are_told() {
     let server = Postgres::start();
@@ -317,7 +320,8 @@ async fn temporary_tables_with_code_behind_them_are_told() {
     );
 }
 
-/// Calls a column `pii.email` where any value holds an `@`, and counts the tables that it saw.
+/// Returns a classifier that tags a column `pii.email` if any value contains `@`, and records its
+/// input in `seen`.
 fn at_signs(seen: &Arc<Mutex<Vec<TableSample>>>) -> Classifier {
     let seen = Arc::clone(seen);
     Arc::new(move |tables| {
@@ -462,7 +466,7 @@ async fn a_table_that_was_filled_is_looked_at_again() {
     let fill = |table: &str| {
         format!("INSERT INTO {table} SELECT n || '@example.com' FROM generate_series(1, 500) AS n")
     };
-    // A connection that ends has told all that it wrote.
+    // A connection flushes its statistics when it closes.
     server
         .connect()
         .await

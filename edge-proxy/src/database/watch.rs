@@ -1,7 +1,7 @@
-//! Keeps the view of what a database contains up to date.
+//! Keeps a database's `DatabaseView` up to date.
 //!
-//! Nobody can hold it up: definitions that somebody has locked are left out until they can be read (`reading`), and tables are
-//! looked into by another task (`examiner`), which is waited for only so long.
+//! Clients cannot block updates. Definitions that depend on locked objects are omitted until they
+//! can be read. Tables are sampled by a separate task, which is awaited only for a bounded time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
@@ -23,29 +23,33 @@ use super::reading::{locked, read_catalog};
 use super::{CONNECT, Classifier, DatabaseView, ReadFailure, ask, grants, only_text, open};
 use crate::upstream::{Credentials, Target, Upstream};
 
-/// How often the database is asked whether its catalog changed.
+/// The interval at which the database is polled for catalog changes.
 const POLL_EVERY: Duration = Duration::from_secs(1);
-/// That check reads a row for each column. In a larger database it runs proportionally less often, up to [`POLL_EVERY_MAX`].
+/// A poll reads one row per column. A database with more columns than this is polled proportionally
+/// less often, up to [`POLL_EVERY_MAX`].
 const COLUMNS_PER_POLL: u32 = 40_000;
 const POLL_EVERY_MAX: Duration = Duration::from_secs(10);
-/// The server's bound on reading the catalog. With 10,000 tables that takes about two seconds.
+/// The `statement_timeout` for reading the catalog, which takes about two seconds with 10,000
+/// tables.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a new catalog waits for what is in its new tables. Who made one is waiting, and so may be others.
+/// The maximum time that a new catalog waits for its new tables to be sampled. The session that
+/// created them is waiting, and others may be too.
 const LOOK_WAIT_MAX: Duration = Duration::from_millis(500);
-/// The same for the first catalog: no statement is decided without it. Less than sessions wait for it.
+/// The maximum sampling wait for the first catalog, without which no statement can be decided. It
+/// is shorter than the time that sessions wait for that catalog.
 const FIRST_LOOK_WAIT_MAX: Duration = Duration::from_secs(4);
-/// How many refreshes may wait for the reader.
+/// The maximum number of queued refresh requests.
 const REFRESH_QUEUE_MAX: usize = 1_024;
-/// How long a refresh may take.
+/// The timeout of a refresh.
 const REFRESH_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Yields how many connections the edge's login can have at once.
+/// Selects the maximum number of concurrent connections that the edge's login may have.
 const CONNECTIONS_QUERY: &str = "
 SELECT LEAST(current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int,
   (SELECT NULLIF(rolconnlimit, -1) FROM pg_roles WHERE rolname = SESSION_USER),
   (SELECT NULLIF(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
 
-/// What the reader has observed of the server.
+/// The reader task's latest observations of the server.
 #[derive(Debug, Default)]
 struct Observed {
     as_of: AtomicI64,
@@ -57,7 +61,7 @@ struct Observed {
 type Answer = Result<Arc<DatabaseView>, String>;
 type Reply = oneshot::Sender<Answer>;
 
-/// A database under watch, until this is dropped.
+/// A handle to the task that watches a database. Dropping it aborts the task.
 #[derive(Debug)]
 pub struct DatabaseWatch {
     view: watch::Receiver<Option<Arc<DatabaseView>>>,
@@ -73,7 +77,8 @@ impl Drop for DatabaseWatch {
 }
 
 impl DatabaseWatch {
-    /// Starts watching `database`. Needs a tokio runtime. Errors only show in the log: the watch goes on for ever.
+    /// Starts watching `database`. Requires a tokio runtime. Errors are logged, and the task
+    /// retries indefinitely.
     #[must_use]
     pub fn start(
         database: Database,
@@ -103,19 +108,20 @@ impl DatabaseWatch {
         Self { view, refreshes, observed, task: tokio::spawn(reader.run(requests)) }
     }
 
-    /// The newest view; `None` until the database has been read once. It stays while the database is away.
+    /// Returns a receiver for the latest view, which is `None` until the database has been read
+    /// once. The last view is kept while the database is unreachable.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Option<Arc<DatabaseView>>> {
         self.view.clone()
     }
 
-    /// When the database was last asked whether it is as the newest view says, and was.
+    /// Returns the time at which the latest view was last confirmed to match the database.
     #[must_use]
     pub fn as_of(&self) -> Timestamp {
         Timestamp(self.observed.as_of.load(Ordering::Relaxed))
     }
 
-    /// How long it took to ask that the last time.
+    /// Returns the duration of the last check for catalog changes.
     #[must_use]
     pub fn look_takes(&self) -> DurationMs {
         Timestamp(self.observed.took_micros.load(Ordering::Relaxed)).since(Timestamp(0))
@@ -133,10 +139,11 @@ impl DatabaseWatch {
         self.observed.is_behind_pooler.load(Ordering::Relaxed)
     }
 
-    /// A view at least as new as this call. Calls that come while the reader works share its next reading.
+    /// Returns a view that is at least as new as this call. Calls that arrive during a read share
+    /// the next read.
     pub async fn refresh(&self) -> Result<Arc<DatabaseView>, String> {
         let (reply, answer) = oneshot::channel();
-        let gone = |_| "the watch over the database has ended".to_owned();
+        let gone = |_| "the database is no longer being watched".to_owned();
         let answer = async {
             self.refreshes.send(reply).await.map_err(|_| gone(()))?;
             answer.await.map_err(|_| gone(()))?
@@ -156,19 +163,19 @@ fn longer_pause(catalog: &Catalog) -> Option<Duration> {
     (pause > POLL_EVERY).then(|| pause.min(POLL_EVERY_MAX))
 }
 
-/// The one task that asks the database what it contains.
+/// The task that reads the database's catalog.
 struct Reader {
     database: Database,
     credentials: Arc<Credentials>,
     clock: Clock,
     connection: Option<Upstream>,
-    /// Of the published view; empty before the first.
+    /// The catalog fingerprint of the published view. Empty before the first view.
     fingerprint: String,
-    /// What could not be read of it.
+    /// The definitions that could not be read for the published view.
     unread: Definitions,
     examination: Examination,
     census: Option<Census>,
-    /// How many looks into tables are in the published view.
+    /// The findings' change counter at the time of the published view.
     looks: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
     grants: Arc<Grants>,
@@ -190,7 +197,8 @@ impl Reader {
                     None => return,
                 },
             }
-            // Whoever asks from here on gets the next reading: this one may already be past their change.
+            // Requests that arrive after this get the next read, because this one may miss their
+            // change.
             while let Ok(reply) = requests.try_recv() {
                 waiting.push(reply);
             }
@@ -214,7 +222,7 @@ impl Reader {
         }
     }
 
-    /// The current view, read anew where the database changed.
+    /// Returns the current view, reloading it if the database has changed.
     async fn read(&mut self) -> Result<Arc<DatabaseView>, ReadFailure> {
         let mut upstream = match self.connection.take() {
             Some(upstream) => upstream,
@@ -226,10 +234,10 @@ impl Reader {
         if let Some(census) = &mut self.census
             && let Err(error) = census.look(&mut upstream, asked).await
         {
-            tracing::warn!(database = %self.database.name, %error, "the server's sessions cannot be counted");
+            tracing::warn!(database = %self.database.name, %error, "could not read the server's session count");
             return Ok(view);
         }
-        // Only after success: an error may have left the session anywhere.
+        // Reuse the connection only after success: an error leaves it in an unknown state.
         self.connection = Some(upstream);
         Ok(view)
     }
@@ -266,7 +274,7 @@ impl Reader {
         Ok(self.renew(known, catalog))
     }
 
-    /// The catalog of a database that changed.
+    /// Reloads the catalog after the database has changed.
     async fn read_anew(
         &mut self,
         upstream: &mut Upstream,
@@ -284,7 +292,8 @@ impl Reader {
         Ok(catalog)
     }
 
-    /// The same catalog, or one with definitions that could not be read when the database changed, and now can.
+    /// Retries the definitions that could not be read earlier. Returns the same catalog if none has
+    /// become readable.
     async fn read_the_rest(
         &mut self,
         upstream: &mut Upstream,
@@ -303,7 +312,8 @@ impl Reader {
         Ok(catalog)
     }
 
-    /// The view of `catalog` with what is known of its tables by now: the one before it where that says the same.
+    /// Publishes a view of `catalog` with the current findings. Returns the previous view if
+    /// nothing has changed.
     fn renew(
         &mut self,
         known: Option<Arc<DatabaseView>>,
@@ -317,7 +327,8 @@ impl Reader {
         self.looks = looks;
         let (mut findings, is_classified) = self.examination.of(&catalog);
         follow_keys(&mut findings, &catalog);
-        // Tables that say what they said before must not make a new view: whoever holds results of the old one would drop them.
+        // Unchanged findings must not create a new view, which would invalidate results cached for
+        // the old one.
         let says_so = |view: &Arc<DatabaseView>| {
             *view.findings == findings && view.is_classified == is_classified
         };

@@ -1,4 +1,5 @@
-//! What a client proved, kept for as long as its session lasts: what was looked at once may be over at any time (C6).
+//! A client's verified identity. It is kept for the whole session and checked again, because a
+//! credential can be revoked at any time (C6).
 
 use rustls::pki_types::CertificateDer;
 use writ_edge_core::login::Method;
@@ -9,19 +10,20 @@ use writ_proto::token::VerifiedToken;
 use super::logins;
 use crate::certificates::ClientCas;
 
-/// Who a client proved to be. Only [`super::Authenticator::authenticate`] makes one.
+/// The verified identity of a client. Only [`super::Authenticator::authenticate`] creates one.
 pub struct Proven {
     method: Method,
     by: Evidence,
 }
 
-/// What it showed, with who it was then.
+/// The credential that a client presented, with the actor as of the login.
 pub(super) enum Evidence {
-    /// A token: whoever had it issued answers for it too.
+    /// A token. The session also depends on the principal that had the token issued.
     Token(VerifiedToken),
-    /// A password. Sessions go on when it is taken away, so that it can be replaced without an interruption.
+    /// A password. Removing a password does not end sessions, so it can be rotated without
+    /// interruption.
     Password(Actor),
-    /// A certificate with those between it and its CA, and when it was shown.
+    /// A certificate with its intermediates, and the time at which it was presented.
     Certificate(Actor, Vec<CertificateDer<'static>>, Timestamp),
 }
 
@@ -42,17 +44,18 @@ impl Proven {
         }
     }
 
-    /// Who.
+    /// Returns the authenticated principal.
     pub(crate) fn principal(&self) -> &PrincipalId {
         &self.actor().principal.id
     }
 
-    /// How.
+    /// Returns the authentication method.
     pub(crate) fn method(&self) -> Method {
         self.method
     }
 
-    /// Whether it is here by the right of `id`: it is that principal, acts for it, or has its token from it.
+    /// Returns true if the client's access depends on `id`: the client is that principal, acts on
+    /// its behalf, or has a token that it issued.
     pub(crate) fn rests_on(&self, id: &PrincipalId) -> bool {
         let issued_by = match &self.by {
             Evidence::Token(token) => token.issued_by(),
@@ -61,7 +64,8 @@ impl Proven {
         issued_by == Some(id) || self.actor().involves(id)
     }
 
-    /// All that it rests on, as a revocation names it: principals, and its token.
+    /// Returns every id whose revocation ends this session: the principals that it depends on, and
+    /// its token.
     pub(crate) fn grounds(&self) -> impl Iterator<Item = String> {
         let token = match &self.by {
             Evidence::Token(token) => Some(token),
@@ -72,12 +76,13 @@ impl Proven {
         principals.map(ToString::to_string).chain(token.map(|token| token.id().to_owned()))
     }
 
-    /// Whether it is still let in by what it showed.
+    /// Returns true if the credential is still valid under `config`.
     pub(crate) fn stands(&self, config: &EdgeConfig) -> bool {
         self.may_act(config) && self.is_trusted(client_cas(config).as_ref())
     }
 
-    /// Whether everyone whose right it rests on may still act: not who was disabled since, also if it is enabled again.
+    /// Returns true if every principal that the session depends on may still act. A principal that
+    /// was disabled since the login fails this check, even if it was enabled again.
     pub(crate) fn may_act(&self, config: &EdgeConfig) -> bool {
         if let Evidence::Token(token) = &self.by {
             return token.stands(config).is_ok();
@@ -86,7 +91,8 @@ impl Proven {
         now.is_ok_and(|now| now.token_generation() == self.actor().token_generation())
     }
 
-    /// Whether its certificate, where it showed one, is from one of these CAs.
+    /// Returns true if `cas` trusts the client's certificate, or if the client used another
+    /// credential.
     pub(crate) fn is_trusted(&self, cas: Option<&ClientCas>) -> bool {
         match &self.by {
             Evidence::Certificate(_, shown, at) => {
@@ -97,7 +103,7 @@ impl Proven {
     }
 }
 
-/// Whose certificates let clients in; `None`: nobody's.
+/// Returns the CAs that are trusted for client certificates, or `None` if there are no usable ones.
 pub(crate) fn client_cas(config: &EdgeConfig) -> Option<ClientCas> {
     let rule = logins(config)?.certificates.as_ref()?;
     ClientCas::of(rule).ok()
@@ -131,7 +137,7 @@ mod tests {
         (take_in(sessions, reach), incoming)
     }
 
-    /// The service's, issued by Ada.
+    /// Returns a token for the service, issued by Ada.
     fn token(config: &mut EdgeConfig) -> VerifiedToken {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[9; 32]).expect("a seed");
         let ed25519_public = pair.public_key().as_ref().to_vec();

@@ -1,4 +1,4 @@
-//! Logins over real TLS, with a client that knows the protocol and one that lies.
+//! Login tests over real TLS, with well-behaved and malicious clients.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
@@ -31,7 +31,7 @@ struct Edge {
     listener: TcpListener,
 }
 
-/// As PostgreSQL keeps it.
+/// Returns the test password's SCRAM verifier, as PostgreSQL computes it.
 fn passwords() -> Passwords {
     let text = postgres_protocol::password::scram_sha_256(PASSWORD);
     let rest = text.strip_prefix("SCRAM-SHA-256$4096:").expect("a verifier");
@@ -77,7 +77,7 @@ impl Edge {
         }
     }
 
-    /// What becomes of the next client.
+    /// Accepts the next client and returns the result of its login.
     async fn log_in(&self) -> Result<Proven, Refused> {
         let (tcp, address) = self.listener.accept().await.expect("a client");
         let tls = self.tls.current();
@@ -88,7 +88,7 @@ impl Edge {
         self.authenticator.authenticate(&mut stream, &startup, &newest, from).await
     }
 
-    /// The next epoch.
+    /// Replaces the configuration with a modified copy.
     fn change(&self, change: impl FnOnce(&mut EdgeConfig)) {
         let mut config = self.config.lock();
         let mut next = EdgeConfig::clone(&config);
@@ -109,7 +109,7 @@ impl Edge {
         Client { stream }
     }
 
-    /// What becomes of a client that proves a password by SCRAM.
+    /// Logs a client in with SCRAM and returns the result.
     async fn scram(&self, user: &str, password: &[u8]) -> Result<Proven, Refused> {
         let hash = crate::upstream::end_point(&self.certificate).expect("a hash");
         let client = async {
@@ -128,7 +128,7 @@ struct Client {
 }
 
 impl Client {
-    /// An authentication request of this kind. `None`: the connection ended.
+    /// Reads an authentication request of this kind. Returns `None` if the connection closed.
     async fn request(&mut self, kind: i32) -> Option<Vec<u8>> {
         let tag = self.stream.read_u8().await.ok()?;
         assert_eq!(tag, b'R');
@@ -264,7 +264,8 @@ async fn what_was_not_offered_is_not_taken() {
     }
 }
 
-/// Who is asked may take ten seconds to answer: what it shows counts as things are then (C6).
+/// A client may take ten seconds to respond. Its credential is checked against the configuration at
+/// that time (C6).
 #[tokio::test]
 async fn what_ended_while_the_client_was_asked_opens_nothing() {
     let edge = Edge::start().await;

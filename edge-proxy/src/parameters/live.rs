@@ -1,4 +1,4 @@
-//! What a real PostgreSQL logs of a labelled connection.
+//! Tests of how a real PostgreSQL server logs a labelled connection.
 
 use writ_edge_core::startup::{Startup, Version};
 use writ_model::SessionId;
@@ -8,7 +8,7 @@ use super::Asked;
 use crate::upstream::testing::{Postgres, one};
 use crate::upstream::{ConnectLimits, Upstream, connect};
 
-/// Logs each line with the application's name in front.
+/// Makes the server prefix each log line with `application_name`.
 async fn log_names(server: &Postgres) {
     let mut admin = server.connect().await;
     admin.query("ALTER SYSTEM SET log_line_prefix = '[%a] '").await.expect("set");
@@ -31,7 +31,7 @@ async fn begin(server: &Postgres, label: Label, client: &str) -> Upstream {
     connect(&server.database(), &parameters, &ConnectLimits::default()).await.expect("connected")
 }
 
-/// Makes the server log an error, and says under which name it did.
+/// Makes the server log an error, and returns the application name on that line.
 async fn logged(server: &Postgres, upstream: &mut Upstream, mark: &str) -> String {
     upstream.query(&format!("SELECT nothing_called_{mark}")).await.expect_err("no such column");
     let log = server.log();

@@ -1,17 +1,18 @@
-//! The role as a start-up parameter, on a real PostgreSQL: what goes back to it, and what does not and so has to be refused.
+//! Tests of the `role` startup parameter on a real PostgreSQL server: which statements return to
+//! that role, and which escape it and must be refused.
 
 use crate::upstream::testing::{Postgres, one};
 use crate::upstream::{ConnectLimits, Upstream, connect};
 
 const WHO: &str = "SELECT current_user || ' ' || session_user || ' ' || current_setting('role')";
-/// What the edge lets pass: afterwards the session is the role's.
+/// Statements that the edge allows. The session still has its role afterwards.
 const BACK: &[&str] = &[
     "RESET ALL",
     "DISCARD ALL",
     "BEGIN; SELECT 1; ROLLBACK",
     "SET search_path = public; RESET search_path",
 ];
-/// What the edge refuses; on this server some of it goes back to the role all the same.
+/// Statements that the edge refuses, although on this server they return to the role.
 const REFUSED_BACK: &[&str] = &[
     "RESET ROLE",
     "SET ROLE TO DEFAULT",
@@ -20,7 +21,7 @@ const REFUSED_BACK: &[&str] = &[
     "BEGIN; SET ROLE admin; ROLLBACK",
     "BEGIN; SET LOCAL ROLE admin; COMMIT",
 ];
-/// What the edge refuses, and has to: it leaves the role.
+/// Statements that the edge must refuse, because they leave the role.
 const REFUSED_OUT: &[&str] = &[
     "SET ROLE admin",
     "SET ROLE NONE",

@@ -1,5 +1,7 @@
-//! The line of those who wait for a connection: who came first is served first, until a deadline, but for a few who may go
-//! first because the connection's events arrive on their thread already.
+//! The queue of sessions that wait for a pooled connection.
+//!
+//! Waiters are served in FIFO order until their deadline. As a bounded exception, a waiter may skip
+//! ahead if it runs on the thread that owns the free connection's socket.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
@@ -12,10 +14,10 @@ use tokio::time::Instant;
 use super::Pool;
 use crate::threads;
 
-/// One that waits is overtaken so often at most: by those on whose thread the events of a connection arrive. Another thread
-/// would have to be woken twice for each transaction.
+/// Maximum number of times that a waiter is skipped in favor of one on the connection's own thread.
+/// Using another thread's connection wakes that thread twice per transaction.
 const OVERTAKEN_MAX: u64 = 16;
-/// So many of the line are looked at for one of that thread.
+/// Number of waiters that are scanned for one on the connection's own thread.
 const LOOKED_AT_MAX: usize = 64;
 /// In a pool of at least this size, one principal cannot hold the last connection. A DBA can then still work when an
 /// application leaks transactions.
@@ -25,7 +27,7 @@ const WAITS: u8 = 0;
 const SERVED: u8 = 1;
 const LATE: u8 = 2;
 
-/// The number of rights that one principal holds. It changes only while the shelf is locked.
+/// The number of permits that one principal holds. It changes only while the pool is locked.
 #[derive(Default)]
 pub(super) struct Held(AtomicUsize);
 
@@ -39,15 +41,15 @@ impl Held {
     }
 }
 
-/// One that waits.
+/// A session that waits for a permit.
 pub(super) struct Place {
     held: Arc<Held>,
-    /// Changes only while the shelf is locked.
+    /// `WAITS`, `SERVED` or `LATE`. It changes only while the pool is locked.
     turn: AtomicU8,
     until: Instant,
-    /// The number of the thread on which it waits.
+    /// The number of the waiter's thread.
     thread: usize,
-    /// How many are served before it where nobody overtakes it, since the line began.
+    /// The value that `Line::left` has when this waiter's turn comes in strict FIFO order.
     before: u64,
     waker: AtomicWaker,
 }
@@ -61,22 +63,23 @@ impl Place {
         self.turn.store(turn, Ordering::Release);
     }
 
-    /// Tells the one that waits that its wait is over; not while the shelf is locked.
+    /// Wakes the waiter. Do not call this while the pool is locked.
     pub(super) fn wake(&self) {
         self.waker.wake();
     }
 }
 
-/// The right to as many connections as the database has for sessions: each has one while it has a connection, or makes one.
+/// The pool's permits, and the sessions that wait for one. There is one permit per connection. A
+/// session holds one while it uses or opens a connection.
 pub(super) struct Line {
     free: usize,
-    /// The most rights that one principal can hold.
+    /// Maximum number of permits that one principal can hold.
     held_max: usize,
-    /// While a right is free, only sessions of a principal at its limit wait.
+    /// The waiters. While a permit is free, they all belong to principals that are at their limit.
     waiting: VecDeque<Arc<Place>>,
-    /// How many have left the line.
+    /// Number of waiters that have left the queue so far.
     left: u64,
-    /// Somebody looks after the deadlines.
+    /// True while a task is enforcing the deadlines.
     watched: bool,
 }
 
@@ -90,7 +93,7 @@ impl Line {
         self.free > 0 && held.get() < self.held_max
     }
 
-    /// Takes a right, where one is free.
+    /// Takes a permit if the principal can have one. Returns true on success.
     pub(super) fn take(&mut self, held: &Held) -> bool {
         let any = self.is_free(held);
         self.free -= usize::from(any);
@@ -98,8 +101,9 @@ impl Line {
         any
     }
 
-    /// Gives one back, with a connection whose events arrive on thread `home`: to one who waits there, or to the first where
-    /// nobody does or that one was overtaken enough. Whoever gets it is to be woken.
+    /// Returns a permit whose connection belongs to thread `home`, and gives it to a waiter on that
+    /// thread. The first eligible waiter gets it instead if there is none on that thread, or if it
+    /// was skipped too often. The caller must wake the returned waiter.
     pub(super) fn give_back(&mut self, held: &Held, home: usize) -> Option<Arc<Place>> {
         self.free += 1;
         held.set(held.get().saturating_sub(1));
@@ -115,7 +119,7 @@ impl Line {
         Some(next)
     }
 
-    /// A place at the end.
+    /// Adds a waiter at the end of the queue.
     fn join(&mut self, held: &Arc<Held>, until: Instant, thread: usize) -> Arc<Place> {
         let before = self.left.saturating_add(self.waiting.len() as u64);
         let (turn, waker) = (AtomicU8::new(WAITS), AtomicWaker::new());
@@ -124,7 +128,7 @@ impl Line {
         place
     }
 
-    /// Takes one out that waits no more.
+    /// Removes a waiter that has stopped waiting.
     fn leave(&mut self, place: &Arc<Place>) {
         let before = self.waiting.len();
         self.waiting.retain(|other| !Arc::ptr_eq(other, place));
@@ -135,7 +139,8 @@ impl Line {
         self.waiting.len()
     }
 
-    /// Ends the wait of those whose time is over; all wait equally long, so that they come first.
+    /// Removes and returns the waiters whose deadline has passed. All have the same timeout, so
+    /// these are at the front.
     fn late(&mut self, now: Instant) -> Vec<Arc<Place>> {
         let late = self.waiting.partition_point(|place| place.until <= now);
         let late: Vec<_> = self.waiting.drain(..late).collect();
@@ -145,7 +150,7 @@ impl Line {
     }
 }
 
-/// A session's place in the line; leaves it when dropped.
+/// A guard for a waiter. Dropping it removes the waiter from the queue.
 struct InLine<'a> {
     pool: &'a Pool,
     place: Arc<Place>,
@@ -169,7 +174,7 @@ impl Drop for InLine<'_> {
         }
         let mut shelf = pool.shelf.lock();
         if place.turn() == SERVED {
-            // It was its turn, and it is gone: the next one's, then.
+            // The waiter got a permit but never used it. Pass the permit on.
             pool.give_back(shelf, &place.held, place.thread);
         } else {
             shelf.line.leave(place);
@@ -179,19 +184,19 @@ impl Drop for InLine<'_> {
 }
 
 impl Pool {
-    /// Waits for a right to a connection; `false`: none became free in time.
+    /// Waits for a permit. Returns false on timeout.
     pub(super) async fn wait_in_line(self: &Arc<Self>, held: &Arc<Held>) -> bool {
         let Some(mut waits) = self.stand_in_line(held) else { return true };
         std::future::poll_fn(|cx| waits.poll(cx)).await
     }
 
-    /// `None`: there is a right without waiting.
+    /// Joins the queue, or takes a free permit and returns `None`.
     fn stand_in_line(self: &Arc<Self>, held: &Arc<Held>) -> Option<InLine<'_>> {
         let mut shelf = self.shelf.lock();
         if shelf.line.take(held) {
             return None;
         }
-        // While the shelf is locked, so that deadlines are in the order of the line.
+        // Read the clock under the lock, so that the queue is sorted by deadline.
         let until = Instant::now() + self.wait_max;
         let place = shelf.line.join(held, until, threads::number());
         self.note_waiting(&shelf);
@@ -203,7 +208,7 @@ impl Pool {
         Some(InLine { pool: self, place, over: false })
     }
 
-    /// Ends waits that last too long. Returns when to look again; `None`: nobody waits.
+    /// Times out the overdue waiters. Returns the next deadline, or `None` if the queue is empty.
     fn end_late_waits(&self) -> Option<Instant> {
         let (late, next) = {
             let mut shelf = self.shelf.lock();
@@ -218,7 +223,7 @@ impl Pool {
     }
 }
 
-/// Looks after the deadlines as long as somebody waits: one timer for all of them.
+/// Enforces the deadlines of all waiters with one timer, until the queue is empty.
 async fn watch(pool: Weak<Pool>) {
     while let Some(next) = pool.upgrade().and_then(|pool| pool.end_late_waits()) {
         tokio::time::sleep_until(next).await;

@@ -1,4 +1,4 @@
-//! A pool before a real PostgreSQL.
+//! Tests of the pool against a real PostgreSQL server.
 
 use std::convert::Infallible;
 
@@ -85,7 +85,7 @@ async fn who_waits_is_told_in_time() {
     assert_eq!((pool.metrics.pool_timeouts.get(), pool.metrics.pool_waiting.get()), (1, 0));
 }
 
-/// Waits until so many sessions stand in line.
+/// Waits until `count` sessions are queued.
 async fn waiting(pool: &Pool, count: usize) {
     while pool.waiting.load(Ordering::Relaxed) != count {
         tokio::task::yield_now().await;
@@ -113,7 +113,7 @@ async fn who_comes_first_is_served_first_and_who_leaves_keeps_nothing() {
     }
     sessions.remove(1).abort();
     waiting(&pool, 3).await;
-    // The first is given the connection, and goes before it looks: the next one has it then.
+    // The first waiter gets the connection but is aborted before it runs, so the next one gets it.
     pool.put(&key, only);
     sessions.remove(0).abort();
     for session in sessions {
@@ -149,7 +149,7 @@ async fn a_connection_that_ended_is_given_to_nobody() {
     pool.put(&key, leased);
     let mut admin = server.connect().await;
     assert_eq!(one(&mut admin, &format!("SELECT pg_terminate_backend({ended}, 5000)")).await, "t");
-    // What the server said reaches the socket's readiness with the next look of the runtime.
+    // The socket becomes readable only after the runtime next polls for I/O.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }

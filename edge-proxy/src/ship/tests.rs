@@ -20,21 +20,21 @@ use crate::spool::{SpoolConfig, SyncPort};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A fake: not the lake, only its protocol.
+/// An in-memory implementation of the lake's ingest protocol.
 #[derive(Default)]
 struct FakeLake {
     state: Mutex<ChainState>,
     batches: Mutex<Vec<(usize, usize)>>,
-    /// Records that came although the fake had them.
+    /// Number of records that were received twice.
     duplicates: AtomicUsize,
     streams: AtomicUsize,
     /// Acknowledgements held back until this many batches came.
     acks_after: AtomicUsize,
     /// The next stream ends after its first commit, before the acknowledgement.
     loses_an_ack: AtomicBool,
-    /// Says at resume that it has nothing, whatever it has.
+    /// Makes `Resume` report an empty chain, whatever was committed.
     forgets: AtomicBool,
-    /// The newest version of records that it says it takes.
+    /// The newest record version that the fake claims to accept.
     takes: AtomicU32,
     changed: Notify,
 }
@@ -305,7 +305,7 @@ async fn an_empty_spool_goes_on_after_the_lake() {
     assert_eq!(rig.lake.state.lock().seq, 703);
 }
 
-/// A spool whose records up to `acked` are acknowledged by a lake, and that lake.
+/// Returns a spool with `count` acknowledged records, and the lake that has them.
 async fn shipped_spool(count: u64) -> (TempDir, Spool, Arc<FakeLake>) {
     let (dir, spool) = new_spool();
     append(&spool, count, 300);
@@ -349,7 +349,7 @@ async fn a_lake_with_another_chain_is_not_shipped_to() {
     assert_eq!(diverges(spool, lake, dir).await, Divergence::Forked { seq: 20 });
 }
 
-/// Syncs nothing while `holds`.
+/// Blocks every sync while `holds` is true.
 struct HeldSync {
     holds: Mutex<bool>,
     released: parking_lot::Condvar,

@@ -1,14 +1,15 @@
-//! A file in memory: one writer, any number of readers of what was published. The only unsafe code of the
-//! spool; everything else works with the slices that this gives out.
+//! A memory-mapped file with one writer and any number of readers of the published prefix. This is
+//! the spool's only unsafe code; everything else uses the slices that it returns.
 //!
-//! Why it is sound:
-//! - `Map` is made together with its only `MapWriter`, which cannot be cloned. Writing needs `&mut MapWriter`
-//!   and is refused below `published`.
-//! - A reader gets the bytes below `published`, and those are never written again: no `&[u8]` that was given
-//!   out ever changes. The writer's own view borrows the writer, so that it cannot write meanwhile.
-//! - The file is allocated in full before it is mapped and is never shortened by us; the spool directory is
-//!   locked against a second process. Someone who truncates the file by hand gets this process a SIGBUS,
-//!   which is an end, not a wrong record.
+//! Soundness:
+//! - A `Map` is created together with its only `MapWriter`, which cannot be cloned. Writing
+//!   requires `&mut MapWriter` and is refused below `published`.
+//! - Readers see only the bytes below `published`, which are never written again. A returned
+//!   `&[u8]` therefore never changes. The writer's own view borrows the writer, which prevents
+//!   concurrent writes.
+//! - The file is fully allocated before it is mapped, and the spool never truncates it. The spool
+//!   directory is locked against a second process. Truncating the file by hand kills this process
+//!   with SIGBUS, but cannot produce a wrong record.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -23,19 +24,19 @@ use memmap2::{MmapOptions, MmapRaw};
 /// The size of a word that is published atomically, in bytes; entries begin at multiples of it.
 pub(super) const WORD_BYTES: usize = 8;
 
-/// What readers hold.
+/// The read side of a mapped file.
 pub(super) struct Map {
     raw: MmapRaw,
     published: AtomicUsize,
 }
 
-/// The one that may write.
+/// The only writer of a mapped file.
 pub(super) struct MapWriter {
     map: Arc<Map>,
 }
 
 impl Map {
-    /// The bytes that will not change any more.
+    /// Returns the published bytes, which never change.
     pub(super) fn published(&self) -> &[u8] {
         let end = self.published.load(Ordering::Acquire);
         // SAFETY: `end` is at most the mapping's length (see `publish`), the mapping lives as long as `self`,
@@ -45,30 +46,30 @@ impl Map {
 }
 
 impl MapWriter {
-    /// Maps a file that is `bytes` long.
+    /// Maps a file of length `bytes`.
     pub(super) fn new(file: &File, bytes: usize) -> io::Result<Self> {
         let raw = MmapOptions::new().len(bytes).map_raw(file)?;
         Ok(Self { map: Arc::new(Map { raw, published: AtomicUsize::new(0) }) })
     }
 
-    /// The readers' side.
+    /// Returns the read side.
     pub(super) fn reader(&self) -> Arc<Map> {
         Arc::clone(&self.map)
     }
 
-    /// How many bytes are mapped.
+    /// Returns the length of the mapping, in bytes.
     pub(super) fn len(&self) -> usize {
         self.map.raw.len()
     }
 
-    /// Everything, published or not.
+    /// Returns all bytes, published or not.
     pub(super) fn all(&self) -> &[u8] {
         // SAFETY: the pointer and the length are the mapping's own; writing needs `&mut self`, which this
         // borrow excludes.
         unsafe { slice::from_raw_parts(self.map.raw.as_ptr(), self.map.raw.len()) }
     }
 
-    /// Copies `bytes` to `offset`, which must lie above what is published.
+    /// Copies `bytes` to `offset`, which must not be in the published prefix.
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
         self.check(offset, bytes.len());
         // SAFETY: the range is inside the mapping and above what readers can see (`check`), `&mut self`
@@ -79,20 +80,21 @@ impl MapWriter {
         }
     }
 
-    /// Sets `count` bytes from `offset` on to zero.
+    /// Zeroes `count` bytes, starting at `offset`.
     pub(super) fn zero(&mut self, offset: usize, count: usize) {
         self.check(offset, count);
         // SAFETY: as in `write`.
         unsafe { ptr::write_bytes(self.map.raw.as_mut_ptr().add(offset), 0, count) }
     }
 
-    /// Stores `word` at `offset` after everything written before it, then shows readers all up to `end`.
+    /// Stores `word` at `offset` after all earlier writes, then publishes the bytes up to `end`.
     ///
-    /// The release order keeps the compiler and the CPU from moving the payload behind the word: a process
-    /// that is killed in between leaves a zero word, never a word in front of half a payload.
+    /// Release ordering stops the compiler and the CPU from moving the payload writes after the
+    /// word. A process that is killed in between leaves a zero word, never a word followed by a
+    /// partial payload.
     pub(super) fn publish(&mut self, offset: usize, word: u64, end: usize) {
         self.check(offset, WORD_BYTES);
-        assert!(offset.is_multiple_of(WORD_BYTES) && end <= self.len(), "a word at its place");
+        assert!(offset.is_multiple_of(WORD_BYTES) && end <= self.len(), "misaligned word or end");
         // SAFETY: in range and above what readers see (`check`), aligned because mappings begin at a page and
         // the offset is a multiple of the word; only this writer touches it.
         let place = unsafe { AtomicU64::from_ptr(self.map.raw.as_mut_ptr().add(offset).cast()) };
@@ -100,7 +102,7 @@ impl MapWriter {
         self.map.published.store(end, Ordering::Release);
     }
 
-    /// Shows readers what a former process had written, up to `end`.
+    /// Publishes the bytes that an earlier process wrote, up to `end`.
     pub(super) fn publish_recovered(&mut self, end: usize) {
         assert!(end <= self.len(), "inside the file");
         self.map.published.store(end, Ordering::Release);

@@ -1,9 +1,11 @@
-//! The audit records of this edge on their way to the lake: appended to files in memory so that a process
-//! kill loses none of them, made durable in groups, shipped, and freed once the lake has them.
+//! Buffers this edge's audit records on disk until the lake has them. Records are appended to
+//! memory-mapped files, so that killing the process loses none. They are synced in groups, shipped,
+//! and freed once the lake acknowledges them.
 //!
-//! Order of one strict statement (E6): append → [`Spool::request_sync`] → wait until [`Spool::durable`]
-//! reaches the record's number ([`Spool::poll_durable`]) → forward. If the receiver of [`Spool::durable`] reports that its
-//! sender is gone, nothing will become durable any more: refuse.
+//! A strict statement follows this order (E6): append → [`Spool::request_sync`] → wait until
+//! [`Spool::durable`] reaches the record's sequence number ([`Spool::poll_durable`]) → forward. If
+//! the sender of [`Spool::durable`] has been dropped, no more records will become durable, and the
+//! statement must be refused.
 
 mod map;
 mod recover;
@@ -31,108 +33,109 @@ use writ_model::Timestamp;
 use shared::Shared;
 pub use state::all_shipped;
 
-/// The smallest segment, in bytes.
+/// The minimum segment size, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 4096;
-/// Segments are multiples of this, in bytes: a page.
+/// The page size, in bytes. Segment sizes are multiples of it.
 const PAGE_BYTES: u64 = 4096;
 
-/// Where the spool is and how much it may take.
+/// The location and size limits of a spool.
 #[derive(Debug, Clone)]
 pub struct SpoolConfig {
-    /// The directory; this process alone uses it.
+    /// The spool directory, which this process uses exclusively.
     pub dir: PathBuf,
-    /// The name of this source: the edge's id.
+    /// The source name in this spool's records: the edge's ID.
     pub source: String,
-    /// The bound for all segments together, in bytes; room for at least two.
+    /// The maximum total size of all segments, in bytes. Must fit at least two segments.
     pub bytes_max: u64,
-    /// The size of one segment, in bytes, rounded up to pages. A record must fit into one: choose more than
-    /// [`writ_audit::codec::RECORD_BYTES_MAX`] where every record shall.
+    /// The size of one segment, in bytes, rounded up to whole pages. A record must fit in one
+    /// segment. To fit every record, choose more than [`writ_audit::codec::RECORD_BYTES_MAX`].
     pub segment_bytes: u64,
 }
 
-/// What was found at the start.
+/// The result of recovering a spool at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Recovered {
-    /// The last whole record's number; 0: none.
+    /// The sequence number of the last complete record, or 0 if there is none.
     pub last_seq: u64,
-    /// Whether the last run ended in order. `false` on a fresh disk: nothing says so.
+    /// True if the previous run shut down cleanly. False on a fresh disk, which has no such marker.
     pub clean: bool,
-    /// Bytes that were cut off or set aside because they do not follow in the chain.
+    /// The number of bytes that were discarded or set aside because they do not continue the hash
+    /// chain.
     pub torn_bytes: u64,
-    /// There is no record, and none was acknowledged: before the first append, ask the lake where this source's chain is and
-    /// [`Spool::resume_from`] there.
+    /// True if there are no records and none was ever acknowledged. Before the first append, ask
+    /// the lake for the head of this source's chain and pass it to [`Spool::resume_from`].
     pub fresh: bool,
 }
 
-/// Why the spool cannot be opened or read.
+/// An error while opening or reading the spool.
 #[derive(Debug, thiserror::Error)]
 pub enum SpoolError {
-    /// A file cannot be used.
+    /// A file operation failed.
     #[error("spool: {path}: {source}")]
     File {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another process has the directory.
+    /// Another process has locked the directory.
     #[error(
-        "the spool {0} is used by another process; stop it, or give this edge a directory of its own"
+        "the spool {0} is used by another process; stop it, or give this edge its own directory"
     )]
     Locked(PathBuf),
-    /// The sizes do not work.
+    /// The size limit is too small for two segments.
     #[error(
         "the spool needs room for two segments of {segment_bytes} bytes, but bytes_max is {bytes_max}; raise it"
     )]
     TooSmall {
         /// The size of a segment.
         segment_bytes: u64,
-        /// The bound.
+        /// The size limit.
         bytes_max: u64,
     },
-    /// The directory is another source's.
+    /// The directory belongs to another source.
     #[error(
-        "{path} holds records of a source that is not `{source_name}`; give each edge a directory of its own"
+        "{path} holds records of a source other than `{source_name}`; give each edge its own directory"
     )]
     OtherSource {
-        /// Which file.
+        /// The segment file.
         path: PathBuf,
-        /// This source.
+        /// The name of this source.
         source_name: String,
     },
     /// Records that the lake never acknowledged are missing (L1).
     #[error(
         "the spool {dir} begins at record {first}, but the lake acknowledged only up to {acked}: segment \
-         files were removed; restore them, or move the directory away to start from what the lake has"
+         files were removed; restore them, or move the directory away to resume from the lake"
     )]
     Hole {
         /// The directory.
         dir: PathBuf,
-        /// What the lake acknowledged.
+        /// The last record that the lake acknowledged.
         acked: u64,
-        /// What is there.
+        /// The first record in the spool.
         first: u64,
     },
-    /// The records are not those that were acknowledged.
+    /// The spool's hash chain differs from the one that the lake acknowledged.
     #[error(
         "record {seq} in the spool {dir} is not the one that the lake acknowledged: files were altered or \
-         come from elsewhere; move the directory away to start from what the lake has"
+         come from elsewhere; move the directory away to resume from the lake"
     )]
     Forked {
         /// The directory.
         dir: PathBuf,
-        /// The record.
+        /// The sequence number at which the chains differ.
         seq: u64,
     },
     /// The record was acknowledged and freed.
-    #[error("records up to {freed} are freed; read from {freed} on")]
+    #[error("records up to {freed} have been freed; read after {freed}")]
     Freed {
-        /// The last one that is gone.
+        /// The last freed record.
         freed: u64,
     },
-    /// Resuming needs an empty spool.
+    /// Resuming requires an empty spool.
     #[error(
-        "the spool holds records up to {last_seq}; only an empty one can start after the lake's"
+        "the spool holds records up to {last_seq}; only an empty spool can resume from the lake"
     )]
     NotEmpty {
         /// The last record.
@@ -140,19 +143,19 @@ pub enum SpoolError {
     },
 }
 
-/// Why a record was not taken. It has no number then, and nothing was written.
+/// The reason why a record was rejected. It has no sequence number, and nothing was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpoolFull {
-    /// The bound is reached: the lake has not acknowledged enough.
+    /// The size limit is reached, because the lake has not acknowledged enough records.
     #[error("the audit spool is full ({bytes_max} bytes); it empties once the lake can be reached")]
     Full {
-        /// The bound.
+        /// The size limit.
         bytes_max: u64,
     },
-    /// The disk is full, or refuses a new file.
-    #[error("the audit spool cannot get space on the disk: {0}")]
+    /// The disk is full, or a new file could not be created.
+    #[error("the audit spool could not allocate disk space: {0}")]
     Disk(String),
-    /// The record can never fit: record a digest of the text instead.
+    /// The record is larger than a segment. Record a digest of its SQL instead.
     #[error(
         "a record of {bytes} bytes does not fit into a segment; record a digest of its text instead"
     )]
@@ -160,7 +163,7 @@ pub enum SpoolFull {
         /// The record's size.
         bytes: usize,
     },
-    /// A sync failed: the kernel may have dropped what was written, so nothing more is taken.
+    /// A sync failed. The kernel may have dropped written data, so no more records are accepted.
     #[error("the audit spool could not be made durable: {0}; check the disk and restart the edge")]
     Failed(String),
     /// [`Spool::close`] was called.
@@ -168,12 +171,12 @@ pub enum SpoolFull {
     Closed,
 }
 
-/// How full it is and how far it is shipped.
+/// The spool's usage and shipping progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpoolStats {
-    /// Bytes of all segments, with headers and what is allocated ahead.
+    /// The total size of all segments in bytes, including headers and preallocated space.
     pub bytes_used: u64,
-    /// Their bound.
+    /// The size limit.
     pub bytes_max: u64,
     /// The last appended record.
     pub last_seq: u64,
@@ -183,7 +186,7 @@ pub struct SpoolStats {
     pub durable_seq: u64,
     /// Records that the lake has not acknowledged.
     pub records_unshipped: u64,
-    /// Why nothing is taken any more, if so.
+    /// The reason why the spool has stopped accepting records, if it has.
     pub stopped: Option<SpoolFull>,
 }
 
@@ -203,18 +206,19 @@ impl SyncPort for Fdatasync {
     }
 }
 
-/// Bounds of one read.
+/// The limits of one read.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimits {
     /// The last record to read.
     pub up_to: u64,
-    /// At most so many bytes of records, but at least one record.
+    /// The maximum total size of the records. At least one record is read regardless.
     pub bytes_max: usize,
-    /// At most so many records.
+    /// The maximum number of records.
     pub records_max: usize,
 }
 
-/// The spool. Clones are the same spool; when the last is dropped its threads end.
+/// A handle to the audit spool. Clones share the spool, and dropping the last one stops its
+/// threads.
 #[derive(Clone)]
 pub struct Spool(Arc<Handle>);
 
@@ -241,12 +245,12 @@ impl Handle {
 }
 
 impl Spool {
-    /// Opens the directory, or makes it, and recovers what is there.
+    /// Opens or creates the spool directory, and recovers its records.
     pub fn open(config: SpoolConfig) -> Result<(Self, Recovered), SpoolError> {
         Self::open_with(config, Arc::new(Fdatasync))
     }
 
-    /// [`Spool::open`] with another way to sync.
+    /// Like [`Spool::open`], with a custom sync implementation.
     pub fn open_with(
         mut config: SpoolConfig,
         sync: Arc<dyn SyncPort>,
@@ -269,10 +273,10 @@ impl Spool {
         Ok((Self(Arc::new(Handle { shared, threads: Mutex::new(threads) })), recovered))
     }
 
-    /// Appends the record that `encode` writes for the header it is given, and returns its number. From then
-    /// on a process kill does not lose it.
+    /// Appends the record that `encode` writes for the given header, and returns its sequence
+    /// number. Once this returns, the record survives a process kill.
     ///
-    /// `encode` runs under the spool's lock: it must only encode.
+    /// `encode` runs under the spool's lock and must do nothing but encode.
     pub fn append(
         &self,
         at: Timestamp,
@@ -281,7 +285,8 @@ impl Spool {
         self.0.shared.append(at, encode)
     }
 
-    /// [`Spool::append`], unless that would leave less than `reserve_bytes` of the spool.
+    /// Like [`Spool::append`], but fails if less than `reserve_bytes` of the spool would remain
+    /// free.
     pub fn append_leaving(
         &self,
         reserve_bytes: u64,
@@ -292,116 +297,124 @@ impl Spool {
         self.0.shared.append(at, encode)
     }
 
-    /// Whether segments leave this much of the spool.
+    /// Returns true if the segments leave at least `reserve_bytes` of the spool free.
     #[must_use]
     pub fn has_room_beside(&self, reserve_bytes: u64) -> bool {
         self.0.shared.room_beside(reserve_bytes).is_ok()
     }
 
-    /// The bound of all segments together, in bytes.
+    /// Returns the maximum total size of all segments, in bytes.
     #[must_use]
     pub fn bytes_max(&self) -> u64 {
         self.0.shared.bytes_max()
     }
 
-    /// The name of this source.
+    /// Returns the name of this source.
     #[must_use]
     pub fn source(&self) -> &str {
         self.0.shared.source()
     }
 
-    /// Where it is.
+    /// Returns the spool directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.0.shared.directory()
     }
 
-    /// Asks for everything appended so far to be made durable; does not wait.
+    /// Requests a sync of all records appended so far. Does not wait for it.
     pub fn request_sync(&self) {
         self.0.shared.committer.ring();
     }
 
-    /// The highest number known to be on the disk. Its sender goes away when a sync fails or the spool is
-    /// closed: then nothing more becomes durable.
+    /// Returns a receiver for the highest sequence number known to be durable. The sender is
+    /// dropped when a sync fails or the spool is closed. No more records become durable after that.
     #[must_use]
     pub fn durable(&self) -> watch::Receiver<u64> {
         self.0.shared.durable_seen.clone()
     }
 
-    /// Ready when record `seq` is on the disk, with the highest number that is; `None`: a sync failed or the spool is closed,
-    /// and it never will be known to be. One task waits for a record: the last one that asked is woken.
+    /// Polls until record `seq` is durable, and returns the highest durable sequence number.
+    /// Returns `None` if a sync failed or the spool is closed, so that the record will never be
+    /// confirmed. Only the task that polled last for a given record is woken.
     pub fn poll_durable(&self, seq: u64, cx: &Context<'_>) -> Poll<Option<u64>> {
         self.0.shared.awaited.poll(seq, cx)
     }
 
-    /// The last appended record's number.
+    /// Returns the sequence number of the last appended record.
     #[must_use]
     pub fn last_seq(&self) -> u64 {
         self.0.shared.appended.get()
     }
 
-    /// Waits for a record after `seq`; returns the last appended number.
+    /// Waits for a record after `seq`, and returns the last appended sequence number.
     pub async fn appended_after(&self, seq: u64) -> u64 {
         self.0.shared.appended.after(seq).await
     }
 
-    /// The records after `seq`, in order: at most `bytes_max` bytes of them, but at least one if there is one.
+    /// Reads the records after `seq` in order, up to `bytes_max` bytes. Returns at least one record
+    /// if there is one.
     pub fn read_after(&self, seq: u64, bytes_max: usize) -> Result<Vec<Framed>, SpoolError> {
         let limits = ReadLimits { up_to: u64::MAX, bytes_max, records_max: usize::MAX };
         self.read_within(seq, limits)
     }
 
-    /// [`Spool::read_after`] with all bounds.
+    /// Like [`Spool::read_after`], with additional limits.
     pub fn read_within(&self, seq: u64, limits: ReadLimits) -> Result<Vec<Framed>, SpoolError> {
         self.0.shared.read(seq, limits)
     }
 
-    /// The lake has everything up to `seq`: remembers that and frees segments, soon.
+    /// Notes that the lake has all records up to `seq`. The position is persisted and segments are
+    /// freed in the background.
     pub fn acknowledge(&self, seq: u64) {
         self.0.shared.acknowledge(seq);
     }
 
-    /// What the lake has acknowledged.
+    /// Returns the chain position that the lake has acknowledged.
     #[must_use]
     pub fn acknowledged(&self) -> ChainState {
         self.0.shared.inner.lock().acked
     }
 
-    /// The chain after record `seq`; `None` where the record is freed or not there yet.
+    /// Returns the chain hash after record `seq`, or `None` if the record was freed or does not
+    /// exist yet.
     #[must_use]
     pub fn chain_at(&self, seq: u64) -> Option<ChainHash> {
         self.0.shared.inner.lock().chain_at(seq)
     }
 
-    /// The newest version of records that the lake takes, as it said last, also to an earlier process; 0: it has said none.
+    /// Returns the newest record format version that the lake last reported as supported, to this
+    /// process or an earlier one. Returns 0 if it has reported none.
     #[must_use]
     pub fn lake_takes(&self) -> u8 {
         self.0.shared.lake_takes.load(Ordering::Relaxed)
     }
 
-    /// The lake says which records it takes. What is in the spool already stays as it is.
+    /// Stores the newest record format version that the lake supports. Records already in the spool
+    /// are unchanged.
     pub fn note_lake_takes(&self, version: u8) {
         self.0.shared.note_lake_takes(version);
     }
 
-    /// Starts an empty spool after the record that the lake has as the last of `source`, which it has to be still.
+    /// Makes an empty spool continue after the lake's last record for `source`, which must still be
+    /// this spool's source name.
     pub fn resume_from(&self, source: &str, seq: u64, chain: ChainHash) -> Result<(), SpoolError> {
         self.0.shared.resume_from(source, ChainState { seq, chain })
     }
 
-    /// Gives an empty spool another name, once; returns whether it has it now.
+    /// Changes the source name of an empty spool, at most once. Returns true if the spool now has
+    /// that name.
     #[must_use]
     pub fn rename(&self, source: String) -> bool {
         self.0.shared.rename(source)
     }
 
-    /// How full it is and how far it is shipped.
+    /// Returns the spool's usage and shipping progress.
     #[must_use]
     pub fn stats(&self) -> SpoolStats {
         self.0.shared.stats()
     }
 
-    /// Takes no more records, makes all durable, and marks the end as clean.
+    /// Stops accepting records, syncs all of them, and marks the shutdown as clean.
     pub fn close(&self) -> Result<(), SpoolError> {
         self.0.stop();
         self.0.shared.close()

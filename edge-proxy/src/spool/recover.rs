@@ -1,4 +1,5 @@
-//! What a start finds in the directory: walks the chain over all segments, cuts a torn end, and says so.
+//! Recovers the spool at startup: verifies the hash chain across all segments, discards a torn
+//! tail, and reports the result.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -12,10 +13,11 @@ use super::state::{State, StateFile};
 use super::{Recovered, SpoolConfig, SpoolError};
 
 const LOCK_FILE: &str = "lock";
-/// A segment that does not follow is renamed to this, for a person to look at.
+/// The extension given to a segment that does not continue the chain. The file is kept for manual
+/// inspection.
 const TORN_SUFFIX: &str = "torn";
 
-/// What was found, ready to go on with.
+/// The recovered state of a spool directory, ready for appending.
 pub(super) struct Opened {
     pub(super) lock: File,
     pub(super) state: StateFile,
@@ -34,7 +36,7 @@ struct Walk<'a> {
     held: VecDeque<Held>,
     active: Option<Active>,
     last: Option<ChainState>,
-    /// From here on nothing follows any more.
+    /// True once the chain is broken. No later segment can continue it.
     torn: bool,
     torn_bytes: u64,
 }
@@ -44,7 +46,7 @@ fn io(path: &Path) -> impl FnOnce(std::io::Error) -> SpoolError {
     |source| SpoolError::File { path, source }
 }
 
-/// Opens the directory for this process alone and reads what is there.
+/// Locks the directory for this process and recovers its contents.
 pub(super) fn open(config: &SpoolConfig) -> Result<Opened, SpoolError> {
     let dir = &config.dir;
     fs::create_dir_all(dir).map_err(io(dir))?;
@@ -112,7 +114,7 @@ impl Walk<'_> {
                 Err(SpoolError::OtherSource { path, source_name: self.source.to_owned() })
             }
             Found::Damaged(bytes) if bytes <= SEGMENT_HEADER_BYTES as u64 => {
-                // Ended while it was begun: there is no record in it.
+                // The process died while starting this segment, so it holds no record.
                 self.torn = true;
                 self.torn_bytes = self.torn_bytes.saturating_add(bytes);
                 blank.discard().map_err(io(&path))
@@ -137,7 +139,7 @@ impl Walk<'_> {
         self.torn = true;
         self.torn_bytes = self.torn_bytes.saturating_add(bytes);
         let aside = path.with_extension(TORN_SUFFIX);
-        tracing::error!(file = %aside.display(), "a spool segment does not follow; it is set aside and not shipped");
+        tracing::error!(file = %aside.display(), "a spool segment does not continue the hash chain; it is set aside and not shipped");
         fs::rename(path, &aside).map_err(io(path))
     }
 
@@ -149,13 +151,13 @@ impl Walk<'_> {
             (None, None) => ChainState::default(),
         };
         if let Some(before) = first.filter(|before| before.seq > acked.seq) {
-            // L1: records that the lake never had are gone; going on would hide that.
+            // L1: records that the lake never received are missing. Continuing would hide the loss.
             let dir = self.dir.to_owned();
             return Err(SpoolError::Hole { dir, acked: acked.seq, first: before.seq + 1 });
         }
         let last = match self.last {
             Some(last) if last.seq >= acked.seq => last,
-            // The lake has all that is left here, and more.
+            // The lake has every record that remains here, and more.
             _ => {
                 self.drop_all()?;
                 acked

@@ -1,8 +1,11 @@
-//! One file of the spool: a header, then entries one after the other, then zeros.
+//! A segment file of the spool: a header, a sequence of entries, then zeros.
 //!
-//! Header: magic, number of the first record, chain hash before it, digest of the source's name, checksum.
-//! Entry, at a multiple of eight bytes: a word (mark and payload length, stored last), the record's number,
-//! the chain hash after it, the payload, zeros up to the next multiple of eight. All numbers little-endian.
+//! The header holds the magic, the first record's sequence number, the chain hash before that
+//! record, a digest of the source name, and a checksum.
+//!
+//! Each entry starts at a multiple of eight bytes. It holds a commit word (marker and payload
+//! length, written last), the record's sequence number, the chain hash after the record, the
+//! payload, and zero padding to the next multiple of eight. All numbers are little-endian.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, Write};
@@ -18,27 +21,30 @@ use writ_audit::{ChainHash, ChainState, FramedRef};
 use super::map::{Map, MapWriter, WORD_BYTES};
 
 const MAGIC: &[u8; 8] = b"WRITSPL1";
-/// Magic, first number, chain hash before it, digest of the source, checksum.
+/// The size of a segment header: magic, first sequence number, chain hash, source digest and
+/// checksum.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 8 + 8 + 32 + 32 + 32;
-/// Word, number, chain hash.
+/// The size of an entry header: commit word, sequence number and chain hash.
 pub(super) const ENTRY_HEADER_BYTES: usize = WORD_BYTES + 8 + 32;
-/// The upper half of the word of every entry: zeros, or old bytes, are not taken for one.
+/// The upper half of every commit word. It prevents zeros or stale bytes from being read as an
+/// entry.
 const MARK: u64 = 0x5752_4954 << 32;
-/// One in this many entries is remembered with its place.
+/// The sparse index stores the offset of one in this many entries.
 const INDEX_EVERY: u64 = 64;
-/// Only the owner may read: records hold statements.
+/// Only the owner may read segments, because records contain SQL.
 const PRIVATE_MODE: u32 = 0o600;
-/// What one write of zeros covers, in bytes, where the file system cannot allocate.
+/// The size of each write of zeros, in bytes, on file systems without `fallocate`.
 const ZEROS_BYTES: usize = 64 * 1024;
-/// How segment files end.
+/// The file extension of segments.
 pub(super) const SEGMENT_SUFFIX: &str = "seg";
 
-/// The bytes an entry takes with a payload of this size.
+/// Returns the size of an entry with a payload of this size, in bytes.
 pub(super) fn entry_bytes(payload: usize) -> usize {
     ENTRY_HEADER_BYTES.saturating_add(payload).next_multiple_of(WORD_BYTES)
 }
 
-/// Opens a file for reading and writing, and makes it this long on the disk, or says that the disk is full.
+/// Creates a file for reading and writing, and allocates `bytes` of disk space for it. Fails if the
+/// disk is full.
 pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<File> {
     let file =
         OpenOptions::new().read(true).write(true).create_new(true).mode(PRIVATE_MODE).open(path)?;
@@ -46,7 +52,7 @@ pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<File> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => write_zeros(&file, bytes),
         other => other.map_err(io::Error::from),
     };
-    // A file that is there in part would be found at the next start: remove it.
+    // Remove a partially allocated file, or recovery would find it at the next start.
     if let Err(error) = allocated.and_then(|()| file.sync_all()).and_then(|()| sync_parent(path)) {
         let _ = fs::remove_file(path);
         return Err(error);
@@ -69,68 +75,68 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or_else(|| Path::new(".")))?.sync_all()
 }
 
-/// Where a segment is in its directory.
+/// Returns the path of the segment with this index.
 pub(super) fn segment_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{index:020}.{SEGMENT_SUFFIX}"))
 }
 
-/// A mapped file that has no place in the chain yet.
+/// A mapped segment file that has no position in the chain yet.
 pub(super) struct Blank {
     path: PathBuf,
     file: File,
     writer: MapWriter,
 }
 
-/// What readers and the committing thread hold of a segment.
+/// The part of a segment that readers and the commit thread share.
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) file: File,
     pub(super) map: Arc<Map>,
     pub(super) bytes: u64,
-    /// Up to where the file is known to be on the disk.
+    /// The length of the prefix that is known to be durable, in bytes.
     pub(super) synced: AtomicUsize,
 }
 
-/// A segment in the spool's order, with what is needed to find a record in it.
+/// A segment with its position in the chain and a sparse index of its records.
 pub(super) struct Held {
     pub(super) segment: Arc<Segment>,
-    /// The chain before its first record.
+    /// The chain state before the first record.
     pub(super) before: ChainState,
-    /// The last record's number, or `before.seq`.
+    /// The last record's sequence number, or `before.seq` if the segment is empty.
     pub(super) last_seq: u64,
     index: Vec<usize>,
 }
 
-/// The end of the last segment, where records are appended.
+/// The write position in the last segment, where records are appended.
 pub(super) struct Active {
     writer: MapWriter,
     end: usize,
 }
 
-/// What a walk over a file found.
+/// The result of scanning a segment during recovery.
 pub(super) struct Walked {
     pub(super) held: Held,
     pub(super) active: Active,
-    /// The chain after the last whole record.
+    /// The chain state after the last complete record.
     pub(super) last: ChainState,
-    /// Bytes of a torn record that were cut off.
+    /// The number of bytes of a torn record that were discarded.
     pub(super) torn_bytes: u64,
 }
 
-/// What a file at rest is.
+/// The result of checking an existing segment file's header.
 pub(super) enum Found {
     /// Allocated, but never used.
     Unused,
-    /// It begins with something else than a header; this many bytes are not zero.
+    /// The header is invalid. Holds the file's length up to its last non-zero byte.
     Damaged(u64),
-    /// It belongs to another source.
+    /// The file belongs to another source.
     OtherSource,
-    /// Its place in the chain.
+    /// The header is valid. Holds the chain state before the first record.
     Placed(ChainState),
 }
 
 impl Blank {
-    /// Makes a new file, in full.
+    /// Creates a fully allocated segment file.
     pub(super) fn create(dir: &Path, index: u64, bytes: u64) -> io::Result<Self> {
         let path = segment_path(dir, index);
         let file = allocate(&path, bytes)?;
@@ -138,7 +144,7 @@ impl Blank {
         Ok(Self { path, file, writer })
     }
 
-    /// Opens a file; `None` where it is too short to have ever been used.
+    /// Opens an existing file. Returns `None` if it is too short to have been used.
     pub(super) fn open(path: PathBuf) -> io::Result<Option<Self>> {
         let file = OpenOptions::new().read(true).write(true).open(&path)?;
         let bytes = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
@@ -149,12 +155,12 @@ impl Blank {
         Ok(Some(Self { path, file, writer }))
     }
 
-    /// How large the file is.
+    /// Returns the file size, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.writer.len() as u64
     }
 
-    /// Reads the header.
+    /// Reads and checks the header.
     pub(super) fn find(&self, source: &str) -> Found {
         let all = self.writer.all();
         let header = all.get(..SEGMENT_HEADER_BYTES).unwrap_or_default();
@@ -169,20 +175,20 @@ impl Blank {
         if header == header_bytes(before, source) {
             Found::Placed(before)
         } else if extent <= SEGMENT_HEADER_BYTES && before.seq == 0 {
-            // It was begun, and then this source got another name.
+            // The header was written, and then the source was renamed.
             Found::Unused
         } else {
             Found::OtherSource
         }
     }
 
-    /// Gives an unused file its place.
+    /// Writes the header, which gives an unused file its position in the chain.
     pub(super) fn place(mut self, before: ChainState, source: &str) -> (Held, Active) {
         self.writer.write(0, &header_bytes(before, source));
         self.split(before, before.seq, SEGMENT_HEADER_BYTES, Vec::new())
     }
 
-    /// Walks the chain from `before` on and cuts off what does not follow.
+    /// Verifies the chain from `before`, and zeroes everything after the last valid record.
     pub(super) fn walk(mut self, before: ChainState) -> Walked {
         let mut last = before;
         let mut end = SEGMENT_HEADER_BYTES;
@@ -224,14 +230,14 @@ impl Blank {
 }
 
 impl Segment {
-    /// Whether something was published that is not known to be on the disk.
+    /// Returns true if some published bytes are not known to be durable.
     pub(super) fn is_dirty(&self) -> bool {
         self.synced.load(Ordering::Acquire) < self.map.published().len()
     }
 }
 
 impl Held {
-    /// The place of the record, or of the first one after it.
+    /// Returns the offset of record `seq`, or of the first record after it.
     pub(super) fn place_of(&self, seq: u64) -> usize {
         let nth = seq.saturating_sub(self.before.seq).saturating_sub(1) / INDEX_EVERY;
         let nth = usize::try_from(nth).unwrap_or(usize::MAX);
@@ -247,7 +253,7 @@ impl Held {
         at
     }
 
-    /// The chain after the record of this number; `None` where it is not in this segment.
+    /// Returns the chain hash after record `seq`, or `None` if the record is not in this segment.
     pub(super) fn chain_at(&self, seq: u64) -> Option<ChainHash> {
         if seq == self.before.seq {
             return Some(self.before.chain);
@@ -256,7 +262,7 @@ impl Held {
         (record.seq == seq).then_some(record.chain)
     }
 
-    /// Remembers a record that was just appended at `at`.
+    /// Notes a record that was just appended at offset `at`.
     pub(super) fn appended(&mut self, seq: u64, at: usize) {
         note(&mut self.index, self.before, seq, at);
         self.last_seq = seq;
@@ -264,35 +270,36 @@ impl Held {
 }
 
 impl Active {
-    /// Whether a payload of this size still has room.
+    /// Returns true if a payload of this size still fits.
     pub(super) fn fits(&self, payload: usize) -> bool {
         self.writer.len().saturating_sub(self.end) >= entry_bytes(payload)
     }
 
-    /// Whether it is time to prepare the next segment.
+    /// Returns true if the segment is more than half full, so that the next one should be prepared.
     pub(super) fn half_full(&self) -> bool {
         self.end > self.writer.len() / 2
     }
 
-    /// Appends a record that fits; returns its place.
+    /// Appends a record, which must fit, and returns its offset.
     pub(super) fn push(&mut self, seq: u64, chain: &ChainHash, payload: &[u8]) -> usize {
         let at = self.end;
         self.writer.write(at + ENTRY_HEADER_BYTES, payload);
         self.writer.write(at + WORD_BYTES, &seq.to_le_bytes());
         self.writer.write(at + WORD_BYTES + 8, &chain.0);
         self.end = at + entry_bytes(payload.len());
-        // E6: the word goes last; until then a walk ends before this entry.
+        // E6: the commit word is written last. Until then, recovery stops before this entry.
         self.writer.publish(at, MARK | payload.len() as u64, self.end);
         at
     }
 
-    /// Gives a segment that has no record yet another place in the chain.
+    /// Rewrites the header of an empty segment with a new position in the chain.
     pub(super) fn place_again(&mut self, before: ChainState, source: &str) {
         self.writer.write(0, &header_bytes(before, source));
     }
 }
 
-/// Reads the entry at `at`, and where the next one begins; `None` where there is no whole entry.
+/// Returns the entry at offset `at` and the offset of the next one, or `None` if there is no
+/// complete entry.
 pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(FramedRef<'_>, usize)> {
     let rest = bytes.get(at..)?;
     let (word, rest) = rest.split_first_chunk()?;
@@ -316,12 +323,12 @@ fn note(index: &mut Vec<usize>, before: ChainState, seq: u64, at: usize) {
     }
 }
 
-/// How many bytes there are up to the last one that is not zero.
+/// Returns the length of `bytes` without trailing zeros.
 fn extent(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// A checksum that tells a torn write from a whole one; not a secret.
+/// Computes a checksum that detects torn writes. It is not keyed.
 pub(super) fn checksum(bytes: &[u8]) -> ChainHash {
     ChainHash::START.next(bytes)
 }

@@ -1,5 +1,5 @@
-//! The spool's state, what each call does with it, and its two threads: one makes records durable in groups,
-//! one prepares the next segment and frees acknowledged ones.
+//! The spool's state, its operations and its two threads. One thread syncs records in groups. The
+//! other prepares the next segment and frees acknowledged ones.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -23,18 +23,18 @@ use super::state::{State, StateFile};
 use super::supply::Supply;
 use super::{ReadLimits, Recovered, SpoolConfig, SpoolError, SpoolFull, SpoolStats, SyncPort};
 
-/// What the encoding buffer may keep between records, in bytes.
+/// The maximum capacity that the encoding buffer keeps between records, in bytes.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
 
 thread_local! {
-    /// Where a thread encodes its records: what another core wrote last would have to be fetched from there.
+    /// A per-thread encoding buffer, which avoids moving cache lines between cores.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// What the calls and the threads share.
+/// The state shared by the spool's handles and threads.
 pub(super) struct Shared {
     source: String,
-    /// Its name since it was renamed.
+    /// The new source name, if the spool was renamed.
     renamed: OnceLock<String>,
     dir: PathBuf,
     sync: Arc<dyn SyncPort>,
@@ -49,11 +49,11 @@ pub(super) struct Shared {
     pub(super) awaited: Durable,
     /// See [`super::Spool::lake_takes`].
     pub(super) lake_takes: AtomicU8,
-    /// Held as long as the directory is ours.
+    /// Holds the exclusive lock on the directory.
     _lock: File,
 }
 
-/// What the lock guards.
+/// The spool's mutable state, guarded by its lock.
 pub(super) struct Inner {
     last: ChainState,
     pub(super) acked: ChainState,
@@ -66,7 +66,7 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    /// The chain after record `seq`, where it is known.
+    /// Returns the chain hash after record `seq`, if it is known.
     pub(super) fn chain_at(&self, seq: u64) -> Option<ChainHash> {
         if seq == self.acked.seq {
             return Some(self.acked.chain);
@@ -167,7 +167,7 @@ impl Shared {
         self.supply.bytes_max
     }
 
-    /// Whether segments leave this much of the spool.
+    /// Fails unless the segments leave at least `reserve_bytes` of the spool free.
     pub(super) fn room_beside(&self, reserve_bytes: u64) -> Result<(), SpoolFull> {
         let bytes_max = self.supply.bytes_max;
         match self.supply.used_bytes().checked_add(reserve_bytes) {
@@ -210,7 +210,7 @@ impl Shared {
             held.appended(seq, place);
         }
         let now_half_full = !was_half_full && inner.active.half_full();
-        // Under the lock, so that the numbers go up.
+        // Set under the lock, so that the value only increases.
         self.appended.set(seq);
         drop(guard);
         if now_half_full {
@@ -219,7 +219,7 @@ impl Shared {
         Ok(seq)
     }
 
-    /// Goes on in a new segment.
+    /// Starts a new segment.
     fn roll(&self, inner: &mut Inner, record_bytes: usize) -> Result<(), SpoolFull> {
         let needed = SEGMENT_HEADER_BYTES.saturating_add(entry_bytes(record_bytes)) as u64;
         if record_bytes > RECORD_BYTES_MAX || needed > self.supply.segment_bytes {
@@ -254,8 +254,9 @@ impl Shared {
         Ok(records)
     }
 
-    /// The segments with the records after `seq`, and the first one's place in the first of them. Reading
-    /// them needs no lock: what is published does not change.
+    /// Returns the segments that hold the records after `seq`, and the offset of the first such
+    /// record in the first segment. They can be read without the lock, because published bytes
+    /// never change.
     fn segments_after(
         &self,
         seq: u64,
@@ -271,7 +272,7 @@ impl Shared {
         let mut segments = Vec::new();
         for held in inner.held.range(from..) {
             segments.push(Arc::clone(&held.segment));
-            // The first may be read from its last record on: it does not count.
+            // The first segment does not count, because only its last record may be read.
             if bytes > bytes_max as u64 {
                 break;
             }
@@ -292,7 +293,7 @@ impl Shared {
             tracing::error!(
                 seq,
                 last = inner.last.seq,
-                "a record was acknowledged that was never written"
+                "the lake acknowledged a record that was never written"
             );
             return;
         };
@@ -361,7 +362,7 @@ impl Shared {
         self.sync.sync(&self.state_file).map_err(self.file())
     }
 
-    /// Makes everything appended before the call durable, then says so.
+    /// Makes all records appended before the call durable, then notifies waiters.
     fn commit(&self) -> io::Result<()> {
         let inner = self.inner.lock();
         let target = inner.last.seq;
@@ -389,7 +390,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Nothing more becomes durable: those who wait for it are told.
+    /// Tells waiters that no more records will become durable.
     fn end_durable(&self) {
         self.durable.lock().take();
         self.awaited.end();
@@ -407,9 +408,10 @@ impl Shared {
     pub(super) fn commit_loop(&self) {
         while self.committer.wait() {
             if let Err(error) = self.commit() {
-                // After a failed sync the kernel may have dropped the pages: what was not durable never will
-                // be known to be. Nothing more is taken, and those who wait are told by the sender's end.
-                tracing::error!(%error, "the audit spool could not be made durable; it takes no more records");
+                // After a failed sync, the kernel may have dropped the dirty pages, so pending
+                // records can never be confirmed. Reject further appends, and notify waiters by
+                // dropping the sender.
+                tracing::error!(%error, "the audit spool could not be made durable; it accepts no more records");
                 self.inner.lock().stopped = Some(SpoolFull::Failed(error.to_string()));
                 self.end_durable();
                 return;
@@ -424,12 +426,12 @@ impl Shared {
             }
             let wanted = self.inner.lock().active.half_full();
             if wanted && let Err(full) = self.supply.prepare() {
-                tracing::warn!(%full, "no segment could be prepared ahead");
+                tracing::warn!(%full, "could not preallocate the next spool segment");
             }
         }
     }
 
-    /// Removes segments that the lake has in full; never the one that is appended to.
+    /// Removes fully acknowledged segments, except the active one.
     fn free(&self) -> io::Result<()> {
         let inner = self.inner.lock();
         let acked = inner.acked.seq;
@@ -445,7 +447,7 @@ impl Shared {
         if freed.is_empty() {
             return Ok(());
         }
-        // What was acknowledged must be on the disk before the records are gone from it.
+        // The acknowledged position must be durable before the records are deleted.
         self.sync.sync(&self.state_file)?;
         for segment in freed {
             fs::remove_file(&segment.path)?;

@@ -1,5 +1,5 @@
-//! Three ways to wake: a bell for the spool's own threads, a signal for the one who ships, and a line for those whose
-//! record has to be on the disk.
+//! Wake-up primitives for the spool's threads, for the shipper, and for tasks that wait for a
+//! record to become durable.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,7 +14,7 @@ struct Rung {
     stop: bool,
 }
 
-/// Wakes one thread; many rings before it looks are one.
+/// Wakes one thread. Signals that arrive before the thread checks are coalesced.
 #[derive(Default)]
 pub(super) struct Bell {
     rung: Mutex<Rung>,
@@ -22,19 +22,19 @@ pub(super) struct Bell {
 }
 
 impl Bell {
-    /// There is work.
+    /// Signals that there is work.
     pub(super) fn ring(&self) {
         self.rung.lock().work = true;
         self.condvar.notify_one();
     }
 
-    /// The thread shall end.
+    /// Tells the thread to exit.
     pub(super) fn stop(&self) {
         self.rung.lock().stop = true;
         self.condvar.notify_one();
     }
 
-    /// Waits for work; `false`: end.
+    /// Blocks until there is work. Returns false if the thread should exit.
     pub(super) fn wait(&self) -> bool {
         let mut rung = self.rung.lock();
         while !rung.work && !rung.stop {
@@ -45,7 +45,8 @@ impl Bell {
     }
 }
 
-/// The highest appended number. Setting it costs two atomic operations while nobody waits.
+/// The highest appended sequence number, which tasks can wait on. Setting it costs two atomic
+/// operations when there are no waiters.
 #[derive(Default)]
 pub(super) struct Appended {
     seq: AtomicU64,
@@ -54,7 +55,7 @@ pub(super) struct Appended {
 }
 
 impl Appended {
-    /// Called after each append, in order.
+    /// Sets the sequence number. Called after each append, in order.
     pub(super) fn set(&self, seq: u64) {
         // Sequentially consistent on both sides: either the waiter sees the number, or this sees the waiter.
         self.seq.store(seq, Ordering::SeqCst);
@@ -63,12 +64,12 @@ impl Appended {
         }
     }
 
-    /// The number now.
+    /// Returns the current sequence number.
     pub(super) fn get(&self) -> u64 {
         self.seq.load(Ordering::SeqCst)
     }
 
-    /// Waits until a record after `seq` was appended; returns the highest number then.
+    /// Waits until a record after `seq` has been appended, and returns the highest sequence number.
     pub(super) async fn after(&self, seq: u64) -> u64 {
         loop {
             let mut notified = std::pin::pin!(self.notify.notified());
@@ -90,13 +91,17 @@ struct Waits {
     wakers: BTreeMap<u64, Waker>,
 }
 
-/// Who waits for a record to be on the disk: a sync wakes those whose records it reached, and nobody else.
+/// The tasks that wait for records to become durable. A sync wakes only the tasks whose records it
+/// covered.
 #[derive(Default)]
 pub(super) struct Durable(Mutex<Waits>);
 
 impl Durable {
-    /// Ready when record `seq` is on the disk, with the highest number that is; `None`: it never will be known to be.
-    /// A record has one who waits for it, the last one who asked; who went away is woken in vain.
+    /// Polls until record `seq` is durable, and returns the highest durable sequence number.
+    /// Returns `None` if the record will never be confirmed.
+    ///
+    /// Each record has one waker, from the last poll. A task that has stopped waiting gets a
+    /// spurious wake-up.
     pub(super) fn poll(&self, seq: u64, cx: &Context<'_>) -> Poll<Option<u64>> {
         let mut waits = self.0.lock();
         if waits.durable >= seq {
@@ -110,7 +115,7 @@ impl Durable {
         Poll::Pending
     }
 
-    /// Everything up to `seq` is on the disk.
+    /// Marks all records up to `seq` as durable, and wakes their waiters.
     pub(super) fn reach(&self, seq: u64) {
         let mut waits = self.0.lock();
         waits.durable = waits.durable.max(seq);
@@ -120,7 +125,7 @@ impl Durable {
         reached.into_values().for_each(Waker::wake);
     }
 
-    /// Nothing more will be.
+    /// Marks that no more records will become durable, and wakes all waiters.
     pub(super) fn end(&self) {
         let mut waits = self.0.lock();
         waits.over = true;

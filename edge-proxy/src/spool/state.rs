@@ -1,5 +1,6 @@
-//! The spool's memory of what the lake has acknowledged and of how the last run ended: two slots in a small
-//! mapped file, written in turn, so that a write cut short leaves the other one.
+//! Persists the position that the lake has acknowledged, and whether the last run shut down
+//! cleanly. A small mapped file has two slots that are written alternately, so that a torn write
+//! leaves the other slot intact.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,38 +13,41 @@ use super::segment::{allocate, checksum};
 
 /// The file's size: one page, so that allocating it once is enough.
 pub(super) const STATE_BYTES: u64 = 4096;
-/// The two slots are this far apart: in different disk sectors.
+/// The distance between the two slots, which puts them in different disk sectors.
 const SLOT_BYTES: usize = 2048;
-/// Generation, acknowledged number and chain, last number of a clean end.
+/// The size of a slot's body: generation, acknowledged sequence number and chain hash, and the last
+/// sequence number at a clean shutdown.
 const BODY_BYTES: usize = 8 + 8 + 32 + 8;
 const NOT_CLEAN: u64 = u64::MAX;
 const FILE: &str = "state";
 
-/// Between the slots, one byte: the newest version of records that the lake takes. Earlier versions leave it 0.
+/// The offset of a byte between the slots that holds the newest record format version the lake
+/// supports. Older releases leave it 0.
 const LAKE_TAKES_AT: usize = SLOT_BYTES / 2;
 
-/// What is remembered.
+/// The persisted state of a spool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct State {
-    /// What the lake has.
+    /// The chain position that the lake has acknowledged.
     pub(super) acked: ChainState,
-    /// The last record's number, where the last run ended in order.
+    /// The last record's sequence number, if the last run shut down cleanly.
     pub(super) clean_at: Option<u64>,
 }
 
-/// The mapped file.
+/// The memory-mapped state file.
 pub(super) struct StateFile {
     writer: MapWriter,
     generation: u64,
 }
 
 impl StateFile {
-    /// Opens or makes it; `None`: nothing is remembered.
+    /// Opens or creates the state file. The returned state is `None` if none was stored.
     pub(super) fn open(dir: &Path) -> io::Result<(Self, File, Option<State>)> {
         let path = dir.join(FILE);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Ok(file) if file.metadata()?.len() == STATE_BYTES => file,
-            // Killed between making and allocating it: nothing was remembered yet.
+            // The process was killed between creating and allocating the file, so it holds no
+            // state.
             Ok(_) => {
                 std::fs::remove_file(&path)?;
                 allocate(&path, STATE_BYTES)?
@@ -57,17 +61,19 @@ impl StateFile {
         Ok((Self { writer, generation }, file, newest.map(|(_, state)| state)))
     }
 
-    /// The newest version of records that the lake takes; 0: it has said none.
+    /// Returns the newest record format version that the lake supports, or 0 if it has reported
+    /// none.
     pub(super) fn lake_takes(&self) -> u8 {
         self.writer.all().get(LAKE_TAKES_AT).copied().unwrap_or_default()
     }
 
-    /// Remembers that the lake said so.
+    /// Stores the newest record format version that the lake supports.
     pub(super) fn write_lake_takes(&mut self, version: u8) {
         self.writer.write(LAKE_TAKES_AT, &[version]);
     }
 
-    /// Remembers `state`: from now on a process kill does not lose it; a sync of the file makes it durable.
+    /// Stores `state`. It then survives a process kill, and becomes durable when the file is
+    /// synced.
     pub(super) fn write(&mut self, state: &State) {
         self.generation += 1;
         let mut body = Vec::with_capacity(BODY_BYTES + 32);
@@ -86,8 +92,8 @@ fn newest(slots: &[u8]) -> Option<(u64, State)> {
     slots.chunks(SLOT_BYTES).filter_map(read_slot).max_by_key(|(generation, _)| *generation)
 }
 
-/// Whether the process that had this directory last ended in order, with nothing left that the lake has not. Needs no
-/// lock: while a process has it, the answer is no.
+/// Returns true if the last process to use this directory shut down cleanly and the lake has all
+/// its records. Needs no lock, because it returns false while a process uses the directory.
 #[must_use]
 pub fn all_shipped(dir: &Path) -> bool {
     let state = std::fs::read(dir.join(FILE)).ok().and_then(|bytes| newest(&bytes));

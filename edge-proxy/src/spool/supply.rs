@@ -1,5 +1,5 @@
-//! Where segments come from: within the spool's bound, allocated on the disk before they are used, and
-//! prepared ahead so that an append seldom waits for the file system.
+//! Allocates segment files within the spool's size limit. Segments are fully allocated on disk and
+//! prepared in advance, so that an append rarely waits for the file system.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::SpoolFull;
 use super::segment::Blank;
 
-/// Makes segments and counts their bytes.
+/// Creates segments and tracks their total size.
 pub(super) struct Supply {
     pub(super) dir: PathBuf,
     pub(super) segment_bytes: u64,
@@ -25,7 +25,7 @@ struct Spare {
 }
 
 impl Supply {
-    /// Goes on after the files that are there already.
+    /// Creates an allocator that continues after the existing files.
     pub(super) fn new(
         dir: PathBuf,
         segment_bytes: u64,
@@ -37,12 +37,12 @@ impl Supply {
         Self { dir, segment_bytes, bytes_max, used_bytes: AtomicU64::new(used_bytes), spare }
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all segment files, in bytes.
     pub(super) fn used_bytes(&self) -> u64 {
         self.used_bytes.load(Ordering::Acquire)
     }
 
-    /// Makes the next segment ahead of time, where there is room for it.
+    /// Preallocates the next segment, if the size limit allows it.
     pub(super) fn prepare(&self) -> Result<(), SpoolFull> {
         let mut spare = self.spare.lock();
         if spare.blank.is_none() {
@@ -51,7 +51,7 @@ impl Supply {
         Ok(())
     }
 
-    /// The next segment, in the order of the files' names.
+    /// Returns the next segment, in file name order.
     pub(super) fn take(&self) -> Result<Blank, SpoolFull> {
         let mut spare = self.spare.lock();
         match spare.blank.take() {
@@ -60,12 +60,12 @@ impl Supply {
         }
     }
 
-    /// A segment's file was removed.
+    /// Releases the space of a segment whose file was removed.
     pub(super) fn give_back(&self, bytes: u64) {
         self.used_bytes.fetch_sub(bytes, Ordering::AcqRel);
     }
 
-    /// Removes what was prepared but not used.
+    /// Removes the preallocated segment, if it is unused.
     pub(super) fn discard_spare(&self) {
         if let Some(blank) = self.spare.lock().blank.take() {
             let bytes = blank.bytes();

@@ -1,4 +1,4 @@
-//! The spool against kills, torn files, full disks and syncs that fail.
+//! Tests of the spool against process kills, torn files, full disks and failed syncs.
 
 use std::collections::HashSet;
 use std::fs;
@@ -33,7 +33,7 @@ fn open(dir: &Path) -> (Spool, Recovered) {
     Spool::open(config(dir)).expect("open")
 }
 
-/// Appends a record that says its own number.
+/// Appends a record that contains its own sequence number.
 fn append(spool: &Spool) -> Result<u64, SpoolFull> {
     spool.append(Timestamp(0), |header, out| {
         assert!(out.is_empty(), "the buffer is handed out empty");
@@ -49,7 +49,8 @@ fn append_many(spool: &Spool, count: u64) {
     });
 }
 
-/// L1: everything after `from` is there once, in order, and follows. Returns where it ends.
+/// L1: checks that every record after `from` appears once, in order, and continues the chain.
+/// Returns the final chain state.
 fn walk(spool: &Spool, from: ChainState) -> ChainState {
     let mut state = from;
     loop {
@@ -132,7 +133,7 @@ fn a_read_keeps_its_bounds_but_gives_at_least_one_record() {
     }
 }
 
-/// Not a test by itself: what [`a_killed_process_loses_no_record`] kills.
+/// The child process that [`a_killed_process_loses_no_record`] kills. Not a test by itself.
 #[test]
 fn child_that_appends_until_it_is_killed() {
     let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
@@ -296,7 +297,7 @@ fn a_record_that_can_never_fit_is_refused_and_takes_no_number() {
     assert_eq!(append(&spool), Ok(1));
 }
 
-/// A port whose syncs wait for a gate, fail, or go through.
+/// A `SyncPort` whose syncs can be blocked or made to fail.
 #[derive(Default)]
 struct Port {
     closed: Mutex<bool>,
@@ -351,7 +352,7 @@ impl Wake for Woken {
     }
 }
 
-/// Waits for record `seq` in a task of its own; returns that task, and how its first look went.
+/// Polls for record `seq` with a new waker. Returns the waker and the result of the poll.
 fn wait_for(spool: &Spool, seq: u64) -> (Arc<Woken>, Poll<Option<u64>>) {
     let task = Arc::new(Woken::default());
     let waker = Waker::from(Arc::clone(&task));
@@ -372,13 +373,13 @@ fn a_sync_wakes_those_whose_records_it_reached_and_nobody_else() {
     until("two are woken", || woken(&waits[0].0) && woken(&waits[1].0));
     assert_eq!(wait_for(&spool, 3).1, Poll::Ready(Some(3)));
     assert!(!woken(&waits[2].0) && wait_for(&spool, 4).1.is_pending(), "its record is not there");
-    // Who asked last for a record is the one who waits for it.
+    // Only the task that polled last for a record is woken.
     let (task, _) = wait_for(&spool, 4);
     append_many(&spool, 1);
     spool.request_sync();
     until("the third is woken", || woken(&task));
     assert!(!woken(&waits[2].0));
-    // What a failed sync leaves never is durable, and those who wait for it are told.
+    // After a failed sync, pending records never become durable, and their waiters are notified.
     port.fails.store(true, Ordering::SeqCst);
     append_many(&spool, 1);
     let (task, first) = wait_for(&spool, 5);

@@ -1,4 +1,5 @@
-//! Spools of processes that live, were killed, and ended; a fake lake keeps a chain for each stream.
+//! Tests with the spools of live, killed and exited processes. A fake lake keeps one chain per
+//! stream.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -20,7 +21,8 @@ use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A fake: not the lake, only its protocol. What does not follow in its stream's chain is refused.
+/// An in-memory implementation of the lake's ingest protocol. It rejects a record that does not
+/// extend its stream's chain.
 #[derive(Default, Clone)]
 struct FakeLake(Arc<Mutex<BTreeMap<String, ChainState>>>);
 
@@ -150,7 +152,7 @@ async fn what_was_left_behind_is_shipped_once_and_what_lives_is_left_alone() {
     assert_eq!(spools.with_records(), [2], "its process ships it");
     shutdown.cancel();
     task.await.expect("ended");
-    // Whoever goes on there, once it is let go of, goes on behind what was shipped.
+    // Once the lock is released, the next process continues after the shipped records.
     let opened = async {
         loop {
             match Spool::open(spools.config(1)) {
@@ -201,7 +203,7 @@ async fn an_empty_spool_goes_on_after_the_lake_or_is_a_stream_of_its_own() {
     assert_eq!((lake.has("edge-1"), lake.has(ALONE)), (5, 3));
 }
 
-/// Ships until the lake has all up to this number.
+/// Ships until the lake has acknowledged sequence number `last`.
 async fn ship_until(spool: &Spool, route: &Route, last: u64) {
     let (status, _seen) = watch::channel(ShipStatus::default());
     let ports = ShipPorts { route: route.clone(), status, metrics: Arc::default() };

@@ -1,4 +1,5 @@
-//! The start of connections over real TCP and real TLS, and beside a real server.
+//! Tests of the startup handshake over real TCP and TLS, and comparisons with a real PostgreSQL
+//! server.
 
 use std::net::SocketAddr;
 
@@ -16,7 +17,7 @@ use crate::upstream::testing::Postgres;
 const GSSENC_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 const DANA: &[u8] = b"user\0dana\0database\0shop\0\0";
 const NEGOTIATED: &[u8] = b"v\0\0\0\x0c\0\x03\0\x02\0\0\0\0";
-/// How long anything here may take.
+/// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An edge that opens one connection.
@@ -43,7 +44,7 @@ impl Edge {
         TcpStream::connect(self.address).await.expect("connected")
     }
 
-    /// Shakes hands, offering these names by ALPN.
+    /// Performs the TLS handshake, offering these ALPN protocols.
     async fn tls(&self, tcp: TcpStream, alpn: &[&str]) -> io::Result<TlsStream<TcpStream>> {
         shake_hands(tcp, &self.certificate, alpn).await
     }
@@ -77,7 +78,8 @@ fn packet(major: u16, minor: u16, body: &[u8]) -> Vec<u8> {
     [&length, &major.to_be_bytes()[..], &minor.to_be_bytes(), body].concat()
 }
 
-/// Sends `bytes`, and says what came up to the end of the connection; an error where it was reset.
+/// Sends `bytes` and returns everything received until the connection closes. Fails if the
+/// connection is reset.
 async fn last_words(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     bytes: &[u8],
@@ -228,7 +230,7 @@ async fn a_cancel_request_over_tls_is_not_broken_off() {
             drop(stream);
         }
         let end = client.read(&mut [0; 1]).await.map_err(|error| error.kind());
-        // Without TLS's own goodbye the client takes it for an attack.
+        // Without `close_notify`, the client assumes a truncation attack.
         assert_eq!(end, if said { Ok(0) } else { Err(io::ErrorKind::UnexpectedEof) });
     }
 }

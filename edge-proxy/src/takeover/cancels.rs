@@ -1,4 +1,5 @@
-//! Cancel requests: they arrive at the process that takes connections, and may be for a session of the one before it.
+//! Routes cancel requests. They arrive at the process that accepts connections, but may target a
+//! session of the process that it took over from.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,41 +17,42 @@ use super::wire::Wire;
 use super::{FromNew, FromOld};
 use crate::sessions::{Cancelled, Sessions};
 
-/// How long a cancel request is waited for: that it reaches the database.
+/// The maximum time to wait for a cancel request to reach the database.
 pub const CANCEL_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Requests under way between two processes; more are given up.
+/// The maximum number of requests in flight between two processes. Further requests are rejected.
 const REQUESTS_MAX: usize = 64;
 
-/// What became of a cancel request.
+/// The outcome of a cancel request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// The session had it, and it is over.
+    /// The session received the request, and the wait for its delivery has ended.
     Reached,
-    /// There is no such session, or that is not its key.
+    /// There is no such session, or the key is wrong.
     InVain,
-    /// Too many at once.
+    /// Too many requests are in flight.
     TooMany,
 }
 
 type Ask = (CancelRequest, oneshot::Sender<Outcome>);
 
-/// Where cancel requests go.
+/// Routes cancel requests to a local session or to the previous process.
 pub struct Cancels {
     sessions: Arc<Sessions>,
     clock: Clock,
-    /// The process before this one, as long as it is there.
+    /// The channel to the previous process, while it is running.
     before: OnceLock<mpsc::Sender<Ask>>,
 }
 
 impl Cancels {
-    /// To these sessions.
+    /// Creates a router for these sessions.
     #[must_use]
     pub fn new(sessions: Arc<Sessions>, clock: Clock) -> Self {
         Self { sessions, clock, before: OnceLock::new() }
     }
 
-    /// Cancels what the session with this key runs, here or at the process before this one, and waits for it.
+    /// Cancels the running statement of the session with this key, in this process or the previous
+    /// one, and waits for the outcome.
     pub async fn cancel(&self, request: &CancelRequest) -> Outcome {
         match self.sessions.cancel(request, (self.clock)()) {
             Cancelled::Told(over) => {
@@ -74,21 +76,21 @@ impl Cancels {
         heard.ok().and_then(Result::ok).unwrap_or(Outcome::InVain)
     }
 
-    /// Passes requests on to the process before this one, until that ends.
+    /// Forwards requests to the previous process until it exits.
     pub async fn pass_on(&self, mut wire: Wire) {
         let (asks, mut asked) = mpsc::channel(REQUESTS_MAX);
         if self.before.set(asks).is_err() {
             return;
         }
         match ask_for(&mut wire, &mut asked).await {
-            Ok(()) => tracing::info!("the process that was taken over from has ended"),
+            Ok(()) => tracing::info!("the previous process has exited"),
             Err(error) => {
-                tracing::warn!(%error, "clients of the process before this one cannot cancel any more");
+                tracing::warn!(%error, "cancel requests can no longer be forwarded to the previous process");
             }
         }
     }
 
-    /// Does what the process after this one passes on, until that ends.
+    /// Handles requests forwarded by the next process until it exits.
     pub async fn serve(self: Arc<Self>, mut wire: Wire) -> io::Result<()> {
         let mut running = JoinSet::new();
         loop {
@@ -104,7 +106,7 @@ impl Cancels {
                         }
                         (number, Outcome::TooMany)
                     }
-                    // Of a newer process: nothing that this one would have to do.
+                    // Other messages from a newer process need no action here.
                     Some(_) => continue,
                 },
                 Some(done) = running.join_next() => match done {

@@ -1,4 +1,5 @@
-//! Where the processes of one edge find each other: a socket in a directory that only the edge's user may enter.
+//! The control socket through which the processes of one edge find each other. Only the edge's OS
+//! user can access its directory.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -10,14 +11,15 @@ use rustix::fs::OFlags;
 use tokio::net::{UnixListener, UnixStream};
 use writ_proto::node::private_directory;
 
-/// The directory, in the edge's data directory.
+/// The name of the socket's directory, inside the edge's data directory.
 const DIRECTORY: &str = "control";
-/// The socket of the process that serves.
+/// The file name of the serving process's socket.
 const SOCKET: &str = "edge.sock";
 /// Only the edge's user may connect.
 const SOCKET_MODE: u32 = 0o600;
 
-/// The directory, open: a path of any length is reached through it, although the address of a socket has 108 bytes.
+/// An open handle to the socket's directory. Going through its file descriptor avoids the 108-byte
+/// limit on socket paths.
 struct Directory {
     path: PathBuf,
     open: File,
@@ -36,13 +38,13 @@ impl Directory {
     }
 }
 
-/// The socket's path.
+/// Returns the path of the control socket.
 #[must_use]
 pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(DIRECTORY).join(SOCKET)
 }
 
-/// A socket that is not in its place yet.
+/// A control socket that is bound under a temporary name.
 pub struct Prepared {
     directory: Directory,
     name: String,
@@ -51,13 +53,13 @@ pub struct Prepared {
 
 impl Drop for Prepared {
     fn drop(&mut self) {
-        // Gone already where it was put in its place.
+        // The file no longer exists if it was renamed into place.
         let _ = fs::remove_file(self.directory.path.join(&self.name));
     }
 }
 
 impl Prepared {
-    /// Makes the directory and a socket in it, beside the one of the process that serves.
+    /// Creates the directory and binds a socket in it, next to that of the serving process.
     pub fn new(data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(DIRECTORY);
         private_directory(data_dir)?;
@@ -73,7 +75,8 @@ impl Prepared {
         Ok(Self { directory, name, listener: Some(listener) })
     }
 
-    /// Puts it where the next process looks, instead of what is there.
+    /// Renames the socket to the path that the next process connects to, replacing any socket
+    /// there.
     pub fn put_in_place(mut self) -> io::Result<UnixListener> {
         let path = &self.directory.path;
         fs::rename(path.join(&self.name), path.join(SOCKET))?;
@@ -81,7 +84,7 @@ impl Prepared {
     }
 }
 
-/// Connects to the process that serves; `None`: there is none.
+/// Connects to the serving process. Returns `None` if there is none.
 pub async fn connect(data_dir: &Path) -> io::Result<Option<UnixStream>> {
     let connected = match Directory::open(data_dir) {
         Ok(directory) => UnixStream::connect(directory.reach(SOCKET)).await,

@@ -1,17 +1,20 @@
-//! One process of an edge takes over from another without a client noticing: the new one starts beside the old one, gets
-//! its listening sockets, and says when it is ready; only then does the old one stop taking connections and drain. What
-//! waits in the sockets' queues meanwhile is taken by one of the two, so nothing is refused.
+//! Zero-downtime restarts: a new edge process takes over from a running one without clients
+//! noticing.
 //!
-//! Both speak over a Unix socket in the edge's data directory ([`control`]):
+//! The new process starts next to the old one, receives its listening sockets, and reports when it
+//! is ready. Only then does the old process stop accepting connections and drain. Connections that
+//! wait in the accept queues are accepted by one of the two, so none is refused.
+//!
+//! The processes communicate over a Unix socket in the edge's data directory:
 //!
 //! | new process | old process |
 //! |---|---|
-//! | `take_over`: which versions it speaks, which edge it is | `handing`: where the old one is, with the sockets; or `refused` |
-//! | starts up; `ready` once it knows as much and can as much | stops taking connections; `yours` |
-//! | serves; `cancel` where a client's request is for a session over there | drains; `cancelled` |
+//! | `take_over`: its protocol versions and edge ID | `handing`: its state, with the sockets; or `refused` |
+//! | starts up; `ready` once it has caught up | stops accepting connections; `yours` |
+//! | serves; `cancel` for a session of the old process | drains; `cancelled` |
 //!
-//! Until `yours`, the end of the connection changes nothing at the old process. The protocol's versions are in
-//! [`VERSIONS`]: unknown fields are passed over, so a new field needs no new version.
+//! Before `yours`, closing the connection has no effect on the old process. [`VERSIONS`] lists the
+//! supported protocol versions. Unknown fields are ignored, so adding a field needs no new version.
 
 pub mod cancels;
 pub mod control;
@@ -28,71 +31,73 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The versions of the protocol that this process speaks.
+/// The protocol versions that this process supports.
 pub const VERSIONS: RangeInclusive<u32> = 1..=1;
-/// How long either side may take for an answer that needs no work.
+/// The timeout for a reply that requires no work.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// How long the new process may take to be ready; then it gives up, and the old one goes on.
+/// The maximum time for the new process to become ready. After that it gives up, and the old
+/// process keeps serving.
 pub const READY_WITHIN: Duration = Duration::from_secs(90);
 
-/// What the new process says.
+/// A message from the new process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "message", rename_all = "snake_case")]
 pub enum FromNew {
-    /// It wants to take over.
+    /// A request to take over.
     TakeOver {
-        /// The oldest version of the protocol that it speaks.
+        /// The oldest protocol version that the new process supports.
         oldest: u32,
-        /// The newest.
+        /// The newest protocol version that it supports.
         newest: u32,
-        /// Which edge it is.
+        /// The edge's ID.
         edge: String,
-        /// Its software's version, for the log.
+        /// The software version, for logging.
         software: String,
     },
-    /// It is ready, and waits to be given everything.
+    /// The new process is ready and waits for the handover.
     Ready,
-    /// A client wants to cancel what runs in a session that is not the new process's.
+    /// A cancel request for a session that the new process does not have.
     Cancel {
-        /// Answered with the same number.
+        /// The request ID, which the reply repeats.
         number: u64,
-        /// The session's number.
+        /// The session's process ID.
         process_id: i32,
-        /// The session's key.
+        /// The session's cancel key.
         key: Vec<u8>,
     },
 }
 
-/// What the old process says.
+/// A message from the old process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "message", rename_all = "snake_case")]
 pub enum FromOld {
-    /// It will be taken over; with it come the descriptors: the listeners in this order, then the lock of who serves.
+    /// Accepts the takeover. The message carries file descriptors: the listeners in the order
+    /// listed, then the serving lock.
     Handing {
-        /// The version of the protocol from here on.
+        /// The negotiated protocol version.
         version: u32,
-        /// What is listened on.
+        /// The listening sockets.
         listeners: Vec<Listener>,
-        /// Where the old process is.
+        /// The state that the new process must catch up with.
         at: Position,
     },
-    /// It will not.
+    /// Refuses the takeover.
     Refused {
-        /// Why, and what to do.
+        /// The reason, and what to do about it.
         reason: String,
     },
-    /// The old process takes no more connections: everything is the new one's.
+    /// The old process no longer accepts connections. The handover is complete.
     Yours,
-    /// What became of a cancel request.
+    /// The reply to a cancel request.
     Cancelled {
-        /// The request's number.
+        /// The request ID.
         number: u64,
-        /// What became of it.
+        /// The outcome.
         outcome: cancels::Outcome,
     },
 }
 
-/// What a listening socket is for.
+/// The purpose of a listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
@@ -105,76 +110,78 @@ pub enum Role {
 /// A listening socket of the old process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
-    /// What it is for.
+    /// The socket's purpose.
     pub role: Role,
     /// The address that it was configured with.
     pub configured: SocketAddr,
 }
 
-/// What an edge knows and can do; who takes over must not be behind it.
+/// The readiness of an edge process. A new process must catch up with the old one before it takes
+/// over.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// The configuration in force (E5); 0: none.
+    /// The epoch of the current configuration (E5), or 0 if there is none.
     pub epoch: u64,
-    /// When the control plane was last heard, in microseconds since 1970.
+    /// The time of the last contact with the control plane, in microseconds since the Unix epoch.
     pub last_heard_micros: i64,
     /// Databases that are configured and cannot be served now.
     pub unready: Vec<String>,
 }
 
 impl Position {
-    /// What this one lacks to take over from `old`; `None`: nothing.
+    /// Describes why this process cannot take over from `old` yet. Returns `None` if it has caught
+    /// up.
     #[must_use]
     pub fn lacks(&self, old: &Self) -> Option<String> {
         if self.epoch < old.epoch {
             let (new, old) = (self.epoch, old.epoch);
             return Some(format!(
-                "it has epoch {new} of the configuration, the running edge {old}"
+                "it has configuration epoch {new}, but the running edge has {old}"
             ));
         }
         if self.last_heard_micros < old.last_heard_micros {
-            return Some("it has not heard the control plane yet".to_owned());
+            return Some("it has not heard from the control plane yet".to_owned());
         }
         let worse = self.unready.iter().find(|name| !old.unready.contains(name));
         worse.map(|name| format!("it has not read the catalog of {name} yet"))
     }
 }
 
-/// Why a take-over did not happen. The running edge goes on in any case.
+/// The reason why a takeover failed. The running edge keeps serving in every case.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeOverError {
-    /// The socket cannot be used.
-    #[error("the running edge's socket {path}: {source}; is it the same user's?")]
+    /// The control socket cannot be used.
+    #[error("could not use the running edge's socket {path}: {source}; check that both processes run as the same user")]
     Socket {
-        /// Where it is.
+        /// The socket's path.
         path: std::path::PathBuf,
-        /// What went wrong.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The other side is not who it must be.
+    /// The peer runs as a different OS user.
     #[error(
-        "the process behind the edge's socket is user {theirs}'s, not user {ours}'s; start the edge as the same user"
+        "the process on the edge's socket runs as user {theirs}, not user {ours}; start the edge as the same user"
     )]
     Stranger {
-        /// Its user.
+        /// The peer's user ID.
         theirs: u32,
-        /// Ours.
+        /// This process's user ID.
         ours: u32,
     },
-    /// What was said is not the protocol.
+    /// The peer violated the protocol.
     #[error(
-        "the running edge said something unexpected: {0}; stop it and start this one without --take-over"
+        "unexpected message from the running edge: {0}; stop it and start this one without --take-over"
     )]
     Protocol(String),
-    /// The running edge said no.
+    /// The running edge refused the takeover.
     #[error("the running edge refused: {0}")]
     Refused(String),
-    /// No answer, or the end of the connection.
+    /// The peer did not reply, or closed the connection.
     #[error(
-        "the running edge did not answer ({0}); look at its log, or stop it and start this one without --take-over"
+        "the running edge did not answer ({0}); check its log, or stop it and start this one without --take-over"
     )]
     Silent(String),
-    /// This process does not get as far as the running one is.
-    #[error("this process was not ready in time: {0}; the running edge goes on")]
+    /// This process did not catch up with the running one in time.
+    #[error("this process was not ready in time: {0}; the running edge keeps serving")]
     NotReady(String),
 }

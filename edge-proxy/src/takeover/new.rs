@@ -1,4 +1,4 @@
-//! The side of the process that takes over.
+//! The new process's side of a takeover.
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
@@ -16,10 +16,11 @@ use super::{
     VERSIONS, control,
 };
 
-/// How often it is looked whether this process is ready.
+/// The interval at which this process checks whether it is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What a running edge offers; it goes on until [`Offered::finish`].
+/// The sockets and lock that a running edge has offered. That edge keeps serving until
+/// [`Offered::finish`].
 #[derive(Debug)]
 pub struct Offered {
     wire: Wire,
@@ -28,12 +29,13 @@ pub struct Offered {
     at: Position,
 }
 
-/// Asks the edge that runs with this data directory; `None`: there is none.
+/// Requests a takeover from the edge that uses this data directory. Returns `None` if no edge is
+/// running.
 pub async fn begin(data_dir: &Path, edge: &str) -> Result<Option<Offered>, TakeOverError> {
     begin_as(geteuid().as_raw(), data_dir, edge).await
 }
 
-/// [`begin`] as this user.
+/// Like [`begin`], with an explicit user ID for this process.
 pub(super) async fn begin_as(
     ours: u32,
     data_dir: &Path,
@@ -65,26 +67,26 @@ pub(super) async fn begin_as(
         }
         Ok(Ok(Some((FromOld::Refused { reason }, _)))) => Err(TakeOverError::Refused(reason)),
         Ok(Ok(Some((other, _)))) => Err(TakeOverError::Protocol(format!("{other:?}"))),
-        Ok(Ok(None)) => Err(TakeOverError::Silent("it ended the connection".to_owned())),
+        Ok(Ok(None)) => Err(TakeOverError::Silent("it closed the connection".to_owned())),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
             Err(TakeOverError::Protocol(error.to_string()))
         }
         Ok(Err(error)) => Err(TakeOverError::Silent(error.to_string())),
-        Err(_) => Err(TakeOverError::Silent(format!("not within {} s", ANSWER_WITHIN.as_secs()))),
+        Err(_) => Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs()))),
     }
 }
 
 type Sockets = Vec<(Listener, TcpListener)>;
 
-/// Each descriptor with what it is for.
+/// Pairs each file descriptor with its listener, and splits off the serving lock.
 fn match_up(
     listeners: Vec<Listener>,
     mut descriptors: Vec<OwnedFd>,
 ) -> Result<(Sockets, File), TakeOverError> {
     let unexpected = |what: &str| TakeOverError::Protocol(what.to_owned());
-    let serving = descriptors.pop().ok_or_else(|| unexpected("no descriptors"))?;
+    let serving = descriptors.pop().ok_or_else(|| unexpected("no file descriptors"))?;
     if descriptors.len() != listeners.len() {
-        return Err(unexpected("another number of sockets than it named"));
+        return Err(unexpected("the number of sockets does not match the list of listeners"));
     }
     let sockets = listeners.into_iter().zip(descriptors).map(|(listener, descriptor)| {
         if !SockRef::from(&descriptor).is_listener().unwrap_or(false) {
@@ -96,12 +98,12 @@ fn match_up(
 }
 
 impl Offered {
-    /// The lock of who serves: the running edge's, which both have until it lets go.
+    /// Takes the running edge's serving lock. Both processes hold it until the old one releases it.
     pub fn serving(&mut self) -> Option<File> {
         self.serving.take()
     }
 
-    /// The running edge's socket for this, where it listens where this process shall.
+    /// Takes the running edge's socket for `role`, if it listens on `address`.
     pub fn listener(&mut self, role: Role, address: SocketAddr) -> Option<TcpListener> {
         let fits = |(listener, socket): &(Listener, TcpListener)| {
             let same =
@@ -112,15 +114,16 @@ impl Offered {
         Some(self.listeners.swap_remove(found).1)
     }
 
-    /// Waits until this process is as far as the running edge, then is given everything. Returns the connection to the old
-    /// process, for as long as it has sessions; `None`: it ended meanwhile.
+    /// Waits until this process has caught up with the running edge, then completes the handover.
+    /// Returns the connection to the old process, which stays open while that process has sessions.
+    /// Returns `None` if it has already exited.
     pub async fn finish(
         mut self,
         position: impl Fn() -> Position,
     ) -> Result<Option<Wire>, TakeOverError> {
         for (listener, socket) in &self.listeners {
             let address = socket.local_addr().unwrap_or(listener.configured);
-            tracing::warn!(%address, "nobody will listen there any more: it is not in this process's configuration");
+            tracing::warn!(%address, "this address will no longer be served: it is not in this process's configuration");
         }
         let deadline = Instant::now() + READY_WITHIN;
         while let Some(lacking) = position().lacks(&self.at) {
@@ -129,7 +132,7 @@ impl Offered {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        // Where it cannot be told, it is gone, as is seen next.
+        // If sending fails, the old process is gone, which the next read detects.
         let _ = self.wire.send(&FromNew::Ready, &[]).await;
         match tokio::time::timeout(ANSWER_WITHIN, self.wire.receive()).await {
             Ok(Ok(Some((FromOld::Yours, _)))) => Ok(Some(self.wire)),
@@ -138,15 +141,16 @@ impl Offered {
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
                 Err(TakeOverError::Protocol(error.to_string()))
             }
-            // It says why where it goes on: it has ended, and the sockets are nobody else's.
+            // An old process that keeps serving would have sent a refusal. It has exited, so the
+            // sockets are ours.
             Ok(Ok(None) | Err(_)) => {
                 tracing::warn!(
-                    "the edge that was to be taken over from has ended; serving in its place"
+                    "the running edge exited during the takeover; serving in its place"
                 );
                 Ok(None)
             }
             Err(_) => {
-                Err(TakeOverError::Silent(format!("not within {} s", ANSWER_WITHIN.as_secs())))
+                Err(TakeOverError::Silent(format!("timed out after {} s", ANSWER_WITHIN.as_secs())))
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The side of the process that is taken over: it answers at the edge's socket, and goes on as if nothing had happened
-//! until the new one has everything.
+//! The old process's side of a takeover. It answers on the control socket, and keeps serving
+//! normally until the handover is complete.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -16,25 +16,26 @@ use tokio::task::JoinSet;
 use super::wire::Wire;
 use super::{ANSWER_WITHIN, FromNew, FromOld, Listener, Position, READY_WITHIN, Role, VERSIONS};
 
-/// Processes that talk at the socket at once; more are not heard.
+/// The maximum number of concurrent connections to the control socket. Further ones are closed.
 const TALKS_MAX: usize = 8;
-/// How long to wait after the socket could not be listened on.
+/// The delay after a failed `accept` on the control socket.
 const AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// What goes to the new process: copies of the descriptors, closed here once they are there.
+/// Duplicates of the file descriptors to hand to the new process. They are closed here after the
+/// handover.
 pub struct Holdings {
     listeners: Vec<(Listener, OwnedFd)>,
     serving: File,
 }
 
 impl Holdings {
-    /// The lock of who serves.
+    /// Creates the set with only the serving lock.
     #[must_use]
     pub fn new(serving: File) -> Self {
         Self { listeners: Vec::new(), serving }
     }
 
-    /// A socket that is listened on.
+    /// Adds a listening socket.
     pub fn add(
         &mut self,
         role: Role,
@@ -47,19 +48,19 @@ impl Holdings {
     }
 }
 
-/// What a process needs to be taken over from.
+/// Answers takeover requests from new processes.
 pub struct Old {
     edge: String,
     position: Arc<dyn Fn() -> Position + Send + Sync>,
     holdings: Mutex<Option<Arc<Holdings>>>,
-    /// One process takes over.
+    /// Allows one takeover at a time.
     turn: Semaphore,
-    /// The user that may.
+    /// The OS user that may take over.
     user: u32,
 }
 
 impl Old {
-    /// Of this edge; `position` says where it is.
+    /// Creates the server for this edge. `position` returns this process's current readiness.
     pub fn new(
         edge: String,
         holdings: Holdings,
@@ -69,13 +70,13 @@ impl Old {
         Self { edge, position, holdings, turn: Semaphore::new(1), user: geteuid().as_raw() }
     }
 
-    /// The same, for processes of another user.
+    /// Accepts takeovers from a different OS user instead.
     #[cfg(test)]
     pub(super) fn of_user(self, user: u32) -> Self {
         Self { user, ..self }
     }
 
-    /// Answers at the socket until a process has taken over; returns the connection to it.
+    /// Serves the control socket until a process has taken over, and returns the connection to it.
     pub async fn serve(self: Arc<Self>, socket: UnixListener) -> Wire {
         let mut talks = JoinSet::new();
         loop {
@@ -84,9 +85,9 @@ impl Old {
                     Ok((stream, _)) if talks.len() < TALKS_MAX => {
                         talks.spawn(Arc::clone(&self).talk(stream));
                     }
-                    Ok(_) => tracing::warn!("too many processes talk at the edge's socket"),
+                    Ok(_) => tracing::warn!("too many connections to the edge's control socket"),
                     Err(error) => {
-                        tracing::warn!(%error, "the edge's socket cannot be listened on");
+                        tracing::warn!(%error, "could not accept a connection on the edge's control socket");
                         tokio::time::sleep(AFTER_ERROR).await;
                     }
                 },
@@ -102,14 +103,14 @@ impl Old {
         match wire.peer() {
             Ok(theirs) if theirs == self.user => {}
             other => {
-                tracing::warn!(user = ?other.ok(), "somebody else is at the edge's socket: not answered");
+                tracing::warn!(user = ?other.ok(), "rejected a connection to the edge's control socket from another user");
                 return None;
             }
         }
         match self.negotiate(&mut wire).await {
             Ok(()) => Some(wire),
             Err(reason) => {
-                tracing::warn!(%reason, "not taken over; this process goes on");
+                tracing::warn!(%reason, "takeover failed; this process keeps serving");
                 // It may be gone, or may not have asked for anything.
                 let _ = wire.send(&FromOld::Refused { reason }, &[]).await;
                 None
@@ -119,7 +120,7 @@ impl Old {
 
     async fn negotiate(&self, wire: &mut Wire) -> Result<(), String> {
         let version = self.check(heard(wire, ANSWER_WITHIN).await?)?;
-        let busy = "another process is taking over; wait until it has, or end it";
+        let busy = "another process is taking over; wait for it to finish, or stop it";
         let _turn = self.turn.try_acquire().map_err(|_| busy.to_owned())?;
         let holdings = self.holdings.lock().clone().ok_or("another process has taken over")?;
         let listeners = holdings.listeners.iter().map(|(listener, _)| *listener).collect();
@@ -130,32 +131,32 @@ impl Old {
         wire.send(&handing, &descriptors).await.map_err(|error| error.to_string())?;
         match heard(wire, READY_WITHIN + ANSWER_WITHIN).await? {
             FromNew::Ready => {}
-            other => return Err(format!("it said {other:?} before it was ready")),
+            other => return Err(format!("the new process sent {other:?} before it was ready")),
         }
-        // From here on both take connections for a moment: what this one takes it serves to the end.
+        // Both processes now accept connections briefly. This one serves those that it accepts to
+        // completion.
         wire.send(&FromOld::Yours, &[]).await.map_err(|error| error.to_string())?;
         self.holdings.lock().take();
         Ok(())
     }
 
-    /// Whether to be taken over by this process; returns the protocol's version.
+    /// Validates a takeover request, and returns the protocol version to use.
     fn check(&self, said: FromNew) -> Result<u32, String> {
         let FromNew::TakeOver { oldest, newest, edge, software } = said else {
-            return Err(format!("it said {said:?} first"));
+            return Err(format!("the new process sent {said:?} before requesting a takeover"));
         };
         if edge != self.edge {
-            return Err(format!("this is edge {}, not {edge}; look at data_dir", self.edge));
+            return Err(format!("this is edge {}, not {edge}; check data_dir", self.edge));
         }
         let version = newest.min(*VERSIONS.end());
         if version < oldest || version < *VERSIONS.start() {
             return Err(format!(
-                "this process speaks versions {} to {} of the take-over, the new one {oldest} to {newest}; stop this \
-                 process, then start the new one",
+                "this process supports takeover protocol versions {} to {}, the new one {oldest} to {newest}; stop this process, then start the new one",
                 VERSIONS.start(),
                 VERSIONS.end()
             ));
         }
-        tracing::info!(%software, "another process starts, to take over from this one");
+        tracing::info!(%software, "another process is starting to take over from this one");
         Ok(version)
     }
 }
@@ -163,8 +164,8 @@ impl Old {
 async fn heard(wire: &mut Wire, within: Duration) -> Result<FromNew, String> {
     match tokio::time::timeout(within, wire.receive()).await {
         Ok(Ok(Some((message, _)))) => Ok(message),
-        Ok(Ok(None)) => Err("the new process ended before it was ready".to_owned()),
+        Ok(Ok(None)) => Err("the new process exited before it was ready".to_owned()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("the new process said nothing for {} s", within.as_secs())),
+        Err(_) => Err(format!("the new process sent nothing for {} s", within.as_secs())),
     }
 }

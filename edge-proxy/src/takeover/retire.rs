@@ -1,4 +1,4 @@
-//! What a process does from when it can be taken over until it ends because it was.
+//! Waits for a takeover, then drains this process's sessions so that it can exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,42 +12,43 @@ use super::old::Old;
 use crate::client::{Door, STARTUP_TIMEOUT};
 use crate::drain::Drain;
 
-/// How long clients that came just before the sockets were handed over may use their connection before it ends where it
-/// is idle: long enough for a program that connects to run what it connected for.
+/// The grace period for clients that connected just before the handover, after which their idle
+/// connections are closed. It lets a program run the statement that it connected for.
 pub const SETTLE: Duration = Duration::from_secs(1);
-/// How often it is looked whether somebody logs in.
+/// The interval at which logins in progress are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A process that may be taken over from.
+/// The task that hands this process's work over to a successor and then drains it.
 pub struct Retiring {
-    /// What is handed over.
+    /// The server that answers takeover requests.
     pub old: Arc<Old>,
-    /// Where new processes ask; `None`: nowhere, and this process goes on until it is told to end.
+    /// The control socket. If `None`, no takeover is possible and this process runs until it is
+    /// stopped.
     pub socket: Option<UnixListener>,
-    /// What cancels reach.
+    /// The router for cancel requests that the new process forwards.
     pub cancels: Arc<Cancels>,
-    /// True: no more connections are taken.
+    /// Set to true to stop accepting connections.
     pub stop: watch::Sender<bool>,
     /// Ends the sessions.
     pub drain: Arc<Drain>,
-    /// Who comes in.
+    /// The client acceptor, which reports logins in progress.
     pub door: Arc<Door>,
-    /// How long sessions may finish what they do.
+    /// The time that sessions get to finish their work.
     pub patience: Duration,
-    /// True: another process has taken over, and no session is left.
+    /// Set to true once another process has taken over and no sessions remain.
     pub retired: watch::Sender<bool>,
 }
 
 impl Retiring {
-    /// Waits for a process that takes over, and drains then.
+    /// Waits for a process to take over, then drains.
     pub async fn run(self) {
         let Some(socket) = self.socket else {
-            // What would be handed over, the lock of who serves among it, stays.
+            // Never return, so that the file descriptors and the serving lock stay open.
             return std::future::pending().await;
         };
         let wire = self.old.serve(socket).await;
         self.stop.send_replace(true);
-        tracing::info!("another process has taken over; sessions here end");
+        tracing::info!("another process has taken over; draining sessions");
         let passed_on = Arc::clone(&self.cancels).serve(wire);
         let drained = async {
             settle(&self.door).await;
@@ -55,7 +56,7 @@ impl Retiring {
         };
         let cancelled = async {
             if let Err(error) = passed_on.await {
-                tracing::warn!(%error, "cancels cannot be passed on any more");
+                tracing::warn!(%error, "cancel requests from the new process can no longer be received");
             }
             std::future::pending::<()>().await;
         };
@@ -67,7 +68,8 @@ impl Retiring {
     }
 }
 
-/// Waits until nobody has logged in for [`SETTLE`]. Bounded: a login takes [`STARTUP_TIMEOUT`] at most to begin.
+/// Waits until no login has been in progress for [`SETTLE`]. The wait is bounded, because a login
+/// starts within [`STARTUP_TIMEOUT`].
 async fn settle(door: &Door) {
     let began = Instant::now();
     let mut quiet_since = began;

@@ -1,4 +1,4 @@
-//! Both sides in one process, over the real socket in a directory of the test's.
+//! Tests that run both sides in one process, over a real socket in a temporary directory.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ use crate::spools::serve_from;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A process that runs, as far as others see it.
+/// A running old process, as a new process sees it.
 struct Runs {
     dir: tempfile::TempDir,
     address: SocketAddr,
@@ -59,7 +59,8 @@ async fn offered(dir: &Path) -> Offered {
     begin(dir, "edge-1").await.expect("answered").expect("an edge runs")
 }
 
-/// Says one thing at the socket; returns the answer. `None`: it ends the connection, read or not.
+/// Sends one message to the control socket and returns the reply, or `None` if the peer closes or
+/// resets the connection.
 async fn says(runs: &Runs, message: &FromNew) -> Option<FromOld> {
     let mut wire = Wire::new(connected(runs).await);
     wire.send(message, &[]).await.expect("sent");
@@ -133,10 +134,10 @@ async fn one_process_at_a_time_takes_over() {
 async fn who_does_not_speak_the_protocol_is_told_so_and_changes_nothing() {
     let runs = runs().await;
     for (message, why) in [
-        (hello(2, 3, "edge-1"), "speaks versions 1 to 1 of the take-over, the new one 2 to 3"),
+        (hello(2, 3, "edge-1"), "supports takeover protocol versions 1 to 1, the new one 2 to 3"),
         (hello(0, 0, "edge-1"), "the new one 0 to 0"),
         (hello(1, 1, "edge-2"), "this is edge edge-1, not edge-2"),
-        (FromNew::Ready, "said Ready first"),
+        (FromNew::Ready, "sent Ready before requesting a takeover"),
     ] {
         let Some(FromOld::Refused { reason }) = says(&runs, &message).await else {
             panic!("{message:?} is not refused");
@@ -200,10 +201,10 @@ fn who_takes_over_is_not_behind() {
     for (new, lacking) in [
         (position(7, &[]), None),
         (position(9, &["away"]), None),
-        (position(6, &[]), Some("it has epoch 6 of the configuration, the running edge 7")),
+        (position(6, &[]), Some("it has configuration epoch 6, but the running edge has 7")),
         (
             Position { last_heard_micros: 4, ..position(7, &[]) },
-            Some("it has not heard the control plane yet"),
+            Some("it has not heard from the control plane yet"),
         ),
         (position(7, &["away", "shop"]), Some("it has not read the catalog of shop yet")),
     ] {

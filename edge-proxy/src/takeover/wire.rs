@@ -1,5 +1,6 @@
-//! Messages with descriptors over a Unix socket: a length of four bytes (big-endian), then JSON. Descriptors go with the
-//! first byte of their message, so they come out with it.
+//! Sends messages and file descriptors over a Unix socket. A message is a four-byte big-endian
+//! length followed by JSON. File descriptors are attached to the first byte of their message, so
+//! they arrive with it.
 
 use std::io;
 use std::io::{IoSlice, IoSliceMut};
@@ -14,18 +15,18 @@ use serde::de::DeserializeOwned;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-/// The longest message, in bytes.
+/// The maximum message size, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The most descriptors that come with one message.
+/// The maximum number of file descriptors per message.
 pub const DESCRIPTORS_MAX: usize = 8;
-/// The length before each message, in bytes.
+/// The size of the length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
-/// The kernel's MSG_CTRUNC: more descriptors came than were taken.
+/// The kernel's MSG_CTRUNC flag: more file descriptors were sent than the buffer holds.
 const CUT_OFF: u32 = 0x8;
-/// What is read at once, in bytes.
+/// The size of one read, in bytes.
 const READ_BYTES: usize = 4 * 1024;
 
-/// Two processes' connection.
+/// A connection between two edge processes.
 #[derive(Debug)]
 pub struct Wire {
     stream: UnixStream,
@@ -38,13 +39,13 @@ fn broken(what: &str) -> io::Error {
 }
 
 impl Wire {
-    /// Over this connection.
+    /// Wraps a connected socket.
     #[must_use]
     pub fn new(stream: UnixStream) -> Self {
         Self { stream, read: Vec::new(), descriptors: Vec::new() }
     }
 
-    /// The user that the other process runs as.
+    /// Returns the user ID of the peer process.
     pub fn peer(&self) -> io::Result<u32> {
         Ok(self.stream.peer_cred()?.uid())
     }
@@ -70,8 +71,8 @@ impl Wire {
         Ok(())
     }
 
-    /// The next message and the descriptors that came with it; `None`: the other side ended the connection. Nothing is
-    /// lost where this is dropped while it waits.
+    /// Receives the next message and its file descriptors. Returns `None` if the peer closed the
+    /// connection. This method is cancel-safe.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<(T, Vec<OwnedFd>)>> {
         loop {
             if let Some(message) = self.whole()? {
@@ -84,7 +85,7 @@ impl Wire {
                 return if self.read.is_empty() {
                     Ok(None)
                 } else {
-                    Err(broken("it ends in a message"))
+                    Err(broken("the connection closed in the middle of a message"))
                 };
             }
         }

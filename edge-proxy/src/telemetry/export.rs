@@ -1,5 +1,5 @@
-//! The task that sends spans to the collector in batches. A collector that is away costs spans, which are counted, and
-//! nothing else.
+//! Sends spans to the collector in batches. If the collector is unavailable, spans are dropped and
+//! counted, and nothing else is affected.
 
 use std::time::Duration;
 
@@ -20,18 +20,19 @@ use super::spans::{Finished, text};
 use super::{Random, id};
 use crate::metrics::Counter;
 
-/// Spans in one export, at most, but for those of one statement.
+/// The maximum number of spans per export. The spans of the last statement in a batch may exceed
+/// it.
 const BATCH_SPANS_MAX: usize = 512;
-/// How often a batch is sent that the collector may take later.
+/// The maximum number of attempts to send a batch after retryable errors.
 const ATTEMPTS_MAX: u32 = 4;
-/// The wait before the second attempt; it doubles with each further one.
+/// The delay before the first retry. It doubles with each further retry.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// A fault is logged again after so long.
+/// The minimum interval between logged export failures.
 const LOG_AGAIN: Duration = Duration::from_secs(60);
-/// How long an edge that ends waits for the collector to take what is left.
+/// The maximum time to wait for the remaining spans to be exported at shutdown.
 pub const FLUSH_MAX: Duration = Duration::from_secs(5);
 
-/// Sends spans until it is told to end.
+/// A handle to the task that exports spans.
 pub struct Exporter {
     ending: CancellationToken,
     task: JoinHandle<()>,
@@ -49,7 +50,7 @@ struct Sending {
     ending: CancellationToken,
     exported: Counter,
     dropped: Counter,
-    /// When a fault was last logged, and how many spans it cost since.
+    /// The time at which a failure was last logged. `lost` counts the spans dropped since.
     logged: Option<Instant>,
     lost: u64,
 }
@@ -82,13 +83,13 @@ impl Exporter {
         Ok(Self { ending, task: tokio::spawn(sending.run()) })
     }
 
-    /// Sends what is left, for at most [`FLUSH_MAX`].
+    /// Flushes the remaining spans and stops the task. Waits at most [`FLUSH_MAX`].
     pub async fn end(self) {
         self.ending.cancel();
         let abort = self.task.abort_handle();
         if timeout(FLUSH_MAX, self.task).await.is_err() {
             abort.abort();
-            tracing::warn!("the collector of traces did not take the last spans in time");
+            tracing::warn!("timed out sending the last spans to the trace collector");
         }
     }
 }
@@ -105,7 +106,7 @@ impl Sending {
         }
     }
 
-    /// What finished; empty where nothing will any more.
+    /// Collects the next batch of spans. Returns an empty batch if no more will arrive.
     async fn batch(&mut self) -> Vec<Span> {
         let mut spans = Vec::new();
         let ending = self.ending.clone();
@@ -146,7 +147,7 @@ impl Sending {
                     let rejected = rejected.min(count);
                     self.exported.add(count - rejected);
                     if rejected > 0 {
-                        self.give_up(rejected, "it rejected some of them");
+                        self.give_up(rejected, "the collector rejected some spans");
                     }
                     return;
                 }
@@ -164,7 +165,7 @@ impl Sending {
         }
     }
 
-    /// How many of the spans the collector did not take.
+    /// Sends one export request, and returns the number of spans that the collector rejected.
     async fn attempt(&mut self, message: ExportTraceServiceRequest) -> Result<u64, Status> {
         let mut request = Request::new(message);
         for (key, value) in &self.headers {
@@ -192,7 +193,7 @@ impl Sending {
     }
 }
 
-/// Whether the collector may take it another time.
+/// Returns true if the error is retryable.
 fn may_pass(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -200,7 +201,8 @@ fn may_pass(status: &Status) -> bool {
     )
 }
 
-/// The code, and what went wrong on this side. What the collector says may repeat what it was sent, headers too.
+/// Formats the status code and the local causes. The collector's message is omitted, because it may
+/// echo the request, including its headers.
 fn why(status: &Status) -> String {
     let mut text = format!("{:?}", status.code());
     let mut cause = std::error::Error::source(status);

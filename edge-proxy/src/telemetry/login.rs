@@ -1,4 +1,4 @@
-//! One login: its steps, and whether it became a session.
+//! Traces a login: its steps, and whether it resulted in a session.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use writ_model::sqlstate::SqlState;
 use super::spans::{Finished, Interval, LoginFacts, Part, What};
 use super::{Place, Telemetry};
 
-/// A step of a login that ended.
+/// A completed step of a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// TLS and the start-up message.
+    /// The TLS handshake and the startup message.
     Tls,
-    /// Who it is, is proven.
+    /// Authenticating the client.
     Authentication,
-    /// The database's connection is there.
+    /// Obtaining a database connection.
     Connection,
 }
 
-/// A login on its way.
+/// The timing of a login in progress.
 pub struct Login {
     began: Instant,
     trace: Option<Box<Trace>>,
@@ -38,7 +38,7 @@ struct Trace {
 }
 
 impl Login {
-    /// A client connected just now.
+    /// Starts timing the login of a client that has just connected.
     #[must_use]
     pub fn begin(telemetry: Option<&Telemetry>, client: SocketAddr) -> Self {
         let trace = telemetry.and_then(|telemetry| {
@@ -51,13 +51,13 @@ impl Login {
         Self { began: Instant::now(), trace }
     }
 
-    /// When the client connected.
+    /// Returns the time at which the client connected.
     #[must_use]
     pub fn began(&self) -> Instant {
         self.began
     }
 
-    /// A step is over; the next one begins.
+    /// Ends `step` and starts the next one.
     pub fn step(&mut self, step: Step) {
         let Some(trace) = &mut self.trace else { return };
         let what = match step {
@@ -70,7 +70,7 @@ impl Login {
         trace.last = now;
     }
 
-    /// It became a session.
+    /// Ends the trace of a successful login.
     pub fn opened(&mut self, profile: &SessionProfile, method: &str, tls: bool) {
         self.end(|facts| {
             facts.session = Some(Arc::new(profile.into()));
@@ -79,7 +79,7 @@ impl Login {
         });
     }
 
-    /// It was turned away with this code.
+    /// Ends the trace of a login that was refused with `code`.
     pub fn refused(&mut self, code: SqlState, tls: bool) {
         self.end(|facts| {
             facts.sqlstate = Some(code.0);

@@ -1,7 +1,9 @@
-//! Spans: what logins and statements took, for a collector of traces (docs/tracing.md). Without one, nothing of this is made.
+//! OpenTelemetry tracing of logins and statements (docs/tracing.md). Nothing is recorded unless a
+//! collector is configured.
 //!
-//! A span is made when its outcome is known, of times that were noted on the way; sessions hand it over and never wait.
-//! It says who, what kind of thing, how long and how it ended: never a text, a value, or a message of an error.
+//! A span is built once its outcome is known, from timestamps taken along the way. Sessions queue
+//! it without blocking. A span holds the principal, the kind of operation, the duration and the
+//! outcome. It never holds SQL, values or error messages.
 
 mod export;
 mod login;
@@ -28,13 +30,14 @@ pub use settings::{Root, Sampler, Settings};
 
 use spans::Finished;
 
-/// Finished logins and statements that wait to be sent, at most; further ones are dropped, and counted.
+/// The maximum number of finished logins and statements queued for export. Further ones are dropped
+/// and counted.
 pub const FINISHED_MAX: usize = 8_192;
 
-/// Fills with secure random bytes.
+/// Fills a buffer with cryptographically secure random bytes.
 pub type Random = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
-/// Where sessions hand over what they finished; cheap to clone.
+/// The handle through which sessions queue finished spans. Cheap to clone.
 #[derive(Clone)]
 pub struct Telemetry(Arc<Shared>);
 
@@ -46,17 +49,17 @@ struct Shared {
     sampler: Sampler,
 }
 
-/// The place of a span in its trace.
+/// The trace ID, span ID and parent span ID of a span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Place {
     trace: [u8; 16],
     span: [u8; 8],
-    /// The client's span.
+    /// The parent span, such as the client's.
     parent: Option<[u8; 8]>,
 }
 
 impl Telemetry {
-    /// Begins to send spans. An error says what in the settings cannot be used.
+    /// Starts exporting spans. The error describes the invalid setting.
     pub fn start(
         settings: &Settings,
         edge: &str,
@@ -78,12 +81,12 @@ impl Telemetry {
         (self.0.clock)()
     }
 
-    /// Spans that are not made, because there is no room for them.
+    /// Counts spans that were dropped because a queue was full.
     fn lost(&self, count: u64) {
         self.0.dropped.add(count);
     }
 
-    /// A place for a new span; `None`: its trace is not kept.
+    /// Allocates the IDs of a new span. Returns `None` if its trace is not sampled.
     fn place(&self, parent: Option<&TraceContext>) -> Option<Place> {
         let random = &self.0.random;
         let trace = parent.map_or_else(|| id(random), |parent| parent.trace);
@@ -92,7 +95,7 @@ impl Telemetry {
         kept.then(|| Place { trace, span: id(random), parent })
     }
 
-    /// Hands it over to be sent, where there is room.
+    /// Queues a finished login or statement for export, or drops it if the queue is full.
     fn finish(&self, finished: Finished) {
         if let Err(
             mpsc::error::TrySendError::Full(lost) | mpsc::error::TrySendError::Closed(lost),
@@ -103,7 +106,7 @@ impl Telemetry {
     }
 }
 
-/// An id that is not all zeros.
+/// Returns a random ID that is not all zeros.
 fn id<const N: usize>(random: &Random) -> [u8; N] {
     let mut bytes = [0; N];
     random(&mut bytes);

@@ -1,4 +1,4 @@
-//! The statements of one session on their way: when each arrived, what it waited for, and how it ended.
+//! Traces the statements of one session: when each arrived, what it waited for, and how it ended.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use writ_model::server::Server;
 use super::spans::{Finished, Interval, Part, ServerFacts, SessionFacts, StatementFacts, What};
 use super::{Place, Telemetry};
 
-/// Statements of one session whose outcome is not known, at most: further ones get no span.
+/// The maximum number of statements per session that await an outcome. Further ones get no span.
 const OPEN_MAX: usize = 1_024;
-/// Waits that are noted of one statement, at most.
+/// The maximum number of waits recorded per statement.
 const PARTS_MAX: usize = 16;
 
-/// What a session waits for at the end of a turn.
+/// The things that a session is waiting for at the end of an event loop iteration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Waits {
-    /// Something of the client's was received and not dealt with.
+    /// Client input has been received but not yet processed.
     pub in_line: bool,
     /// A statement waits for its approval.
     pub held: bool,
@@ -27,22 +27,22 @@ pub struct Waits {
     pub connection: bool,
 }
 
-/// What is noted of one session.
+/// The tracing state of one session.
 #[derive(Clone)]
 pub struct SessionTrace {
     telemetry: Telemetry,
     session: Arc<SessionFacts>,
     server: Option<Arc<ServerFacts>>,
     open: VecDeque<Open>,
-    /// Since when something of the client's waits.
+    /// The time since which client input has been waiting.
     arrived: Option<Timestamp>,
     waiting: Option<(What, Timestamp)>,
-    /// Waits that are over, of the statement that comes next.
+    /// Completed waits that belong to the next statement.
     waited: Vec<Part>,
     last_outcome: Timestamp,
 }
 
-/// A statement that was decided.
+/// A statement that has been decided and awaits its outcome.
 #[derive(Clone)]
 struct Open {
     place: Place,
@@ -58,7 +58,7 @@ struct Open {
 }
 
 impl Telemetry {
-    /// Notes what happens in a session.
+    /// Starts tracing a session.
     #[must_use]
     pub fn session(&self, profile: &SessionProfile) -> SessionTrace {
         SessionTrace {
@@ -75,7 +75,7 @@ impl Telemetry {
 }
 
 impl SessionTrace {
-    /// The session's connection is to this server, where the database is called `dbname`.
+    /// Sets the server that the session is connected to, and the database's name on that server.
     pub fn at_server(&mut self, dbname: &str, server: &Server) {
         let same = |now: &Arc<ServerFacts>| now.host == server.host && now.port == server.port;
         if !self.server.as_ref().is_some_and(same) {
@@ -84,7 +84,7 @@ impl SessionTrace {
         }
     }
 
-    /// A turn ended that began at `began`.
+    /// Records the end of an event loop iteration that started at `began`.
     pub fn turn_ended(&mut self, began: Timestamp, waits: Waits) {
         self.arrived = waits.in_line.then(|| self.arrived.unwrap_or(began));
         let waiting = match waits {
@@ -106,7 +106,7 @@ impl SessionTrace {
         }
     }
 
-    /// A statement was decided; it was looked at from `at` on.
+    /// Records that a statement was decided. Its processing started at `at`.
     pub fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) {
         self.wait_ended(at);
         let arrived = self.arrived.take().unwrap_or(at);
@@ -133,7 +133,7 @@ impl SessionTrace {
         });
     }
 
-    /// A statement's outcome is known.
+    /// Records a statement's outcome and queues its spans.
     pub fn outcome(&mut self, at: Timestamp, outcome: &OutcomeRef<'_>) {
         self.last_outcome = at;
         let Some(index) = self.open.iter().position(|open| open.id == outcome.statement) else {
@@ -165,7 +165,8 @@ impl SessionTrace {
     }
 }
 
-/// When it was decided: before its approval was asked for, and after what it waited for first.
+/// Returns the decision phase, which starts after any earlier waits and ends when approval is
+/// requested, if it is.
 fn deciding(from: Timestamp, decided: Timestamp, waits: &[Part]) -> Part {
     let asked = waits.iter().find(|part| part.what == What::Approval);
     let to = asked.map_or(decided, |part| part.when.from);
@@ -174,7 +175,7 @@ fn deciding(from: Timestamp, decided: Timestamp, waits: &[Part]) -> Part {
     Part { what: What::Decide, when: Interval { from, to } }
 }
 
-/// When its record was waited for, and when the database had it.
+/// Adds the phases of waiting for the audit record and of execution in the database.
 fn run(open: &mut Open, at: Timestamp, duration_us: u64) {
     let took = i64::try_from(duration_us).unwrap_or(i64::MAX);
     let started = Timestamp(at.0.saturating_sub(took)).max(open.decided);

@@ -1,4 +1,4 @@
-//! Whether and where spans are sent: the edge's options, and the variables that OpenTelemetry has for every program.
+//! Tracing settings, from the edge's options and the standard OpenTelemetry environment variables.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,45 +8,45 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 use writ_edge_core::trace_context::TraceContext;
 use writ_model::Secret;
 
-/// How long one export may take where nothing else is said.
+/// The default timeout of one export.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an export may take at most.
+/// The upper limit of the export timeout.
 const EXPORT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// How long finished spans wait for others where nothing else is said.
+/// The default time that finished spans wait to be batched.
 const EXPORT_DELAY: Duration = Duration::from_secs(5);
-/// How long they may wait at most.
+/// The upper limit of the batching delay.
 const EXPORT_DELAY_MAX: Duration = Duration::from_secs(60);
-/// How long connecting to the collector may take.
+/// The timeout for connecting to the collector.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Where systems keep the authorities that they trust.
+/// The usual locations of the system's CA bundle.
 const SYSTEM_ROOTS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
-/// The service's name where nobody gives it another.
+/// The default `service.name`.
 const SERVICE_NAME: &str = "writ-edge";
 
-/// How spans are made and sent.
+/// Settings for recording and exporting spans.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// `http://host:port` or `https://host:port` of the collector.
     pub endpoint: String,
-    /// The authorities that its certificate may be of, PEM; `None`: those that the system trusts.
+    /// A PEM file of CAs that verify the collector's certificate. `None` means the system's CAs.
     pub ca_file: Option<PathBuf>,
-    /// Sent with each export.
+    /// The headers sent with each export.
     pub headers: Vec<(String, Secret<String>)>,
-    /// How long one export may take.
+    /// The timeout of one export.
     pub timeout: Duration,
-    /// How long finished spans wait for others to be sent with.
+    /// The time that finished spans wait to be batched.
     pub delay: Duration,
-    /// Which traces are kept.
+    /// The trace sampler.
     pub sampler: Sampler,
-    /// What is said of this process; wins over what it says of itself.
+    /// Resource attributes, which override the process's defaults.
     pub resource: Vec<(String, String)>,
-    /// Whether spans say who acted and from which address.
+    /// If true, spans include the principal and the client address.
     pub people: bool,
 }
 
 impl Settings {
-    /// Everything sampled, to `endpoint`.
+    /// Returns settings that sample every trace and export to `endpoint`.
     #[must_use]
     pub fn new(endpoint: String) -> Self {
         Self {
@@ -61,8 +61,8 @@ impl Settings {
         }
     }
 
-    /// What the edge's options and the process's variables say. `None`: no spans are made. An error says which is not
-    /// understood.
+    /// Reads the settings from the edge's options and the environment. Returns `None` if tracing is
+    /// disabled. The error names the invalid setting.
     pub fn read(
         endpoint: Option<String>,
         people: bool,
@@ -83,7 +83,7 @@ impl Settings {
             Some(other) => return Err(wrong("OTEL_TRACES_EXPORTER", other, "otlp or none")),
         }
         if let Some(other) = of_traces("PROTOCOL").filter(|protocol| protocol != "grpc") {
-            let next = "grpc, and the collector's port for it, which is often 4317";
+            let next = "grpc, with the collector's gRPC port (usually 4317)";
             return Err(wrong("OTEL_EXPORTER_OTLP_PROTOCOL", &other, next));
         }
         let mut resource = match said("OTEL_RESOURCE_ATTRIBUTES") {
@@ -115,7 +115,7 @@ impl Settings {
         Ok(Some(settings))
     }
 
-    /// How the collector is reached; connects to nothing yet.
+    /// Builds the collector's endpoint without connecting to it.
     pub(super) fn connection(&self) -> Result<Endpoint, String> {
         let url = self.endpoint.as_str();
         let next = "http://host:port, or https://host:port";
@@ -134,7 +134,7 @@ impl Settings {
         let roots = Certificate::from_pem(self.roots()?);
         let tls = ClientTlsConfig::new().ca_certificate(roots);
         endpoint.tls_config(tls).map_err(|error| {
-            format!("the certificates to check {url} with cannot be used: {error}")
+            format!("invalid CA certificates for {url}: {error}")
         })
     }
 
@@ -142,18 +142,18 @@ impl Settings {
         let system = || SYSTEM_ROOTS.iter().map(Path::new).find(|path| path.exists());
         let Some(path) = self.ca_file.as_deref().or_else(system) else {
             return Err(format!(
-                "nothing says which certificates to check {} with: set OTEL_EXPORTER_OTLP_CERTIFICATE to a PEM file",
+                "no CA certificates found to verify {}: set OTEL_EXPORTER_OTLP_CERTIFICATE to a PEM file",
                 self.endpoint
             ));
         };
         std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// The headers as gRPC has them.
+    /// Returns the headers as gRPC metadata.
     pub(super) fn metadata(&self) -> Result<Vec<(AsciiMetadataKey, AsciiMetadataValue)>, String> {
         let header = |(key, value): &(String, Secret<String>)| {
             let bad = || {
-                format!("OTEL_EXPORTER_OTLP_HEADERS: {key:?} cannot be sent: write name=value,…")
+                format!("OTEL_EXPORTER_OTLP_HEADERS: invalid header {key:?}; use name=value,…")
             };
             let name = AsciiMetadataKey::from_bytes(key.to_ascii_lowercase().as_bytes());
             let value = value.expose().parse::<AsciiMetadataValue>();
@@ -162,7 +162,7 @@ impl Settings {
         self.headers.iter().map(header).collect()
     }
 
-    /// What is said of the process that sends the spans.
+    /// Returns the resource attributes that describe this process.
     pub(super) fn resource(&self, edge: &str, environment: &str) -> Vec<(String, String)> {
         let own = [
             ("service.name", SERVICE_NAME),
@@ -177,23 +177,24 @@ impl Settings {
     }
 }
 
-/// Which traces are kept.
+/// Decides which traces are sampled.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Sampler {
-    /// Those that begin here.
+    /// The sampler for traces that start at the edge.
     pub root: Root,
-    /// Of a client's trace, what the client says: all of it is kept, or nothing.
+    /// If true, a client's trace is sampled according to the client's own sampling flag.
     pub parent_based: bool,
 }
 
-/// Which of the traces that begin here are kept.
+/// The sampler for traces that start at the edge.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Root {
-    /// All.
+    /// Samples all traces.
     Always,
-    /// None.
+    /// Samples no traces.
     Never,
-    /// This share, from 0 to 1; every program that samples by trace ids keeps the same ones.
+    /// Samples this fraction, from 0 to 1. All programs that sample by trace ID keep the same
+    /// traces.
     Share(f64),
 }
 
@@ -214,14 +215,14 @@ impl Sampler {
                 Root::Share(share.ok_or_else(|| wrong("OTEL_TRACES_SAMPLER_ARG", &text, next))?)
             }
             _ => {
-                let next = "always_on, always_off or traceidratio, each also after parentbased_";
+                let next = "always_on, always_off or traceidratio, optionally prefixed with parentbased_";
                 return Err(wrong("OTEL_TRACES_SAMPLER", &name, next));
             }
         };
         Ok(Self { root, parent_based })
     }
 
-    /// Whether a trace is kept; `parent` is the client's span.
+    /// Returns true if a trace is sampled. `parent` is the client's span.
     pub(super) fn keeps(&self, trace: &[u8; 16], parent: Option<&TraceContext>) -> bool {
         if let Some(parent) = parent.filter(|_| self.parent_based) {
             return parent.sampled;
@@ -239,7 +240,7 @@ impl Sampler {
 }
 
 fn wrong(name: &str, value: &str, next: &str) -> String {
-    format!("{name} is {value:?}: write {next}")
+    format!("invalid value {value:?} for {name}; use {next}")
 }
 
 fn milliseconds(name: &str, text: Option<String>) -> Result<Option<Duration>, String> {
@@ -248,7 +249,8 @@ fn milliseconds(name: &str, text: Option<String>) -> Result<Option<Duration>, St
     Ok(Some(Duration::from_millis(number)))
 }
 
-/// `name=value,…`, with what stands for itself nowhere else as `%XX`. Values may be secret: an error shows none.
+/// Parses a `name=value,…` list with percent-encoded values. Values may be secret, so errors never
+/// include them.
 fn pairs(variable: &str, list: &str) -> Result<Vec<(String, String)>, String> {
     let pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
@@ -257,7 +259,7 @@ fn pairs(variable: &str, list: &str) -> Result<Vec<(String, String)>, String> {
     };
     let pairs = list.split(',').filter(|one| !one.trim().is_empty()).map(pair);
     let pairs: Option<Vec<_>> = pairs.collect();
-    pairs.ok_or_else(|| format!("{variable} is not a list: write name=value,name=value"))
+    pairs.ok_or_else(|| format!("{variable} is not a valid list; use name=value,name=value"))
 }
 
 fn unescaped(text: &str) -> Option<String> {

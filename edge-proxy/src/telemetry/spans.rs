@@ -1,4 +1,4 @@
-//! What is said of a login and of a statement, in the protocol's terms.
+//! Converts finished logins and statements to OTLP spans.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,47 +12,47 @@ use writ_proto::otlp::{AnyValue, ArrayValue, KeyValue, Span, Status};
 
 use super::Place;
 
-/// The longest name of an operation, in bytes: PostgreSQL's own are shorter.
+/// The maximum length of an operation name, in bytes. PostgreSQL's command tags are shorter.
 const OPERATION_BYTES_MAX: usize = 40;
-/// Shorter parts of a statement than this get no span of their own, in microseconds.
+/// The minimum duration of a phase that gets its own span, in microseconds.
 const PART_US_MIN: i64 = 100;
-/// The W3C flag of a trace that is kept.
+/// The W3C `sampled` trace flag.
 const FLAG_SAMPLED: u32 = 0x01;
-/// It is known whether the parent is in another process.
+/// The flag that marks `FLAG_REMOTE` as valid.
 const FLAG_REMOTE_KNOWN: u32 = 0x100;
-/// It is.
+/// The flag that marks the parent span as being in another process.
 const FLAG_REMOTE: u32 = 0x200;
 
-/// From one moment to another.
+/// A time interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interval {
     pub(super) from: Timestamp,
     pub(super) to: Timestamp,
 }
 
-/// A part of a login or a statement that took time.
+/// A timed phase of a login or statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) what: What,
     pub(super) when: Interval,
 }
 
-/// What took time.
+/// The kind of a phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum What {
-    /// The TLS handshake and the start-up message.
+    /// The TLS handshake and the startup message.
     Tls,
-    /// Proving who it is.
+    /// Authenticating the client.
     Authentication,
-    /// Analysis and policy, with what they had to ask the database.
+    /// SQL analysis and policy evaluation, including any database queries that they need.
     Decide,
-    /// Approvers.
+    /// Waiting for approval.
     Approval,
-    /// A connection to the database.
+    /// Waiting for a database connection.
     Connection,
-    /// The record on its way to the disk.
+    /// Waiting for the audit record to become durable.
     Record,
-    /// The database.
+    /// Execution in the database.
     Database,
 }
 
@@ -70,7 +70,7 @@ impl What {
     }
 }
 
-/// What is the same for all spans of a session.
+/// The attributes shared by all spans of a session.
 #[derive(Debug)]
 pub(super) struct SessionFacts {
     pub(super) session: String,
@@ -100,7 +100,7 @@ impl From<&SessionProfile> for SessionFacts {
 pub(super) struct ServerFacts {
     pub(super) host: String,
     pub(super) port: u16,
-    /// The database's name there.
+    /// The database's name on that server.
     pub(super) dbname: String,
 }
 
@@ -131,7 +131,7 @@ pub(super) struct StatementFacts {
 pub(super) struct LoginFacts {
     pub(super) place: Place,
     pub(super) client: IpAddr,
-    /// `None`: it was turned away.
+    /// `None` if the login was refused.
     pub(super) session: Option<Arc<SessionFacts>>,
     pub(super) method: Option<String>,
     pub(super) tls: bool,
@@ -140,7 +140,7 @@ pub(super) struct LoginFacts {
     pub(super) parts: Vec<Part>,
 }
 
-/// What a session hands over.
+/// A finished login or statement, queued for export.
 #[derive(Debug)]
 pub(super) enum Finished {
     Statement(Box<StatementFacts>),
@@ -155,12 +155,13 @@ impl Finished {
         }
     }
 
-    /// How many spans it makes.
+    /// Returns the number of spans that this produces.
     pub(super) fn count(&self) -> u64 {
         1 + self.parts().iter().filter(|part| shown(part)).count() as u64
     }
 
-    /// Its spans: the whole, then its parts. `id` makes ids of spans; without `people` nobody is named.
+    /// Builds the main span, followed by one span per phase. `id` generates span IDs. If `people`
+    /// is false, principals and client addresses are omitted.
     pub(super) fn spans(self, people: bool, id: impl FnMut() -> [u8; 8]) -> Vec<Span> {
         match self {
             Self::Statement(facts) => statement(*facts, people, id),
@@ -169,7 +170,8 @@ impl Finished {
     }
 }
 
-/// Waiting for people and for the database is always shown, the rest where it took time.
+/// Returns true if a phase gets its own span. Approval and database phases always do; others only
+/// if they took long enough.
 fn shown(part: &Part) -> bool {
     let took = part.when.to.0.saturating_sub(part.when.from.0);
     matches!(part.what, What::Approval | What::Database) || took >= PART_US_MIN
@@ -298,7 +300,8 @@ fn about_session(session: &SessionFacts, people: bool) -> Vec<KeyValue> {
     attributes
 }
 
-/// Of an error, its class alone: its message may quote data.
+/// Returns an error's attributes. Only the SQLSTATE is included, because the message may quote
+/// data.
 fn about_error(sqlstate: Option<&str>) -> Vec<KeyValue> {
     let Some(code) = sqlstate else { return Vec::new() };
     let well_formed = |b: u8| b.is_ascii_digit() || b.is_ascii_uppercase();
@@ -312,7 +315,8 @@ fn status(sqlstate: Option<&str>) -> Option<Status> {
     sqlstate.map(|_| Status { code: Code::Error.into() })
 }
 
-/// `INSERT` of `INSERT 0 1`: the words in front of the counts, where it is what a command tag is.
+/// Returns a command tag without its counts, such as `INSERT` for `INSERT 0 1`. Returns `None` if
+/// `tag` is not a well-formed command tag.
 fn operation(tag: &str) -> Option<&str> {
     let words = tag.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' ');
     let known = |b: u8| b.is_ascii_uppercase() || b == b' ';
@@ -329,7 +333,7 @@ fn attribute(key: &str, value: Value) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
-/// An attribute that is a text.
+/// Builds a string attribute.
 pub(super) fn text(key: &str, value: impl Into<String>) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(string(value)) }
 }

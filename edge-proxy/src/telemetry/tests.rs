@@ -1,4 +1,4 @@
-//! Spans as a collector of traces gets them, over gRPC.
+//! Tests of the spans that a trace collector receives over gRPC.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -28,14 +28,14 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const SECRET: &str = "078-05-1120";
 const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/// What a collector got, and how it answers.
+/// The requests that a fake collector received, and its configured behaviour.
 #[derive(Default)]
 struct Collected {
     requests: Mutex<Vec<ExportTraceServiceRequest>>,
     keys: Mutex<Vec<String>>,
-    /// Refused before anything is taken.
+    /// The number of requests to refuse before accepting any.
     refusals: AtomicU64,
-    /// Said to have been rejected, of each request.
+    /// The number of spans reported as rejected in each request.
     rejected: i64,
 }
 
@@ -71,7 +71,7 @@ async fn collect(collected: Arc<Collected>) -> SocketAddr {
     address
 }
 
-/// An edge's part of it, with a clock that stands still.
+/// The edge's side of a test, with a manual clock.
 struct World {
     now: Arc<AtomicI64>,
     metrics: Metrics,
@@ -141,7 +141,7 @@ fn statement_profile(text: &str) -> StatementProfile {
     }
 }
 
-/// A statement, as the session core tells the journal of it.
+/// A statement, as the session core reports it to the journal.
 struct Statement<'a> {
     id: &'a str,
     text: &'a str,
@@ -192,7 +192,7 @@ impl Statement<'_> {
     }
 }
 
-/// All spans that came, by name.
+/// Returns all spans that the collector received.
 fn spans(collected: &Collected) -> Vec<Span> {
     let requests = collected.requests.lock();
     let scopes = requests.iter().flat_map(|r| &r.resource_spans).flat_map(|r| &r.scope_spans);
@@ -211,7 +211,7 @@ fn microseconds(span: &Span) -> (u64, u64) {
     (span.start_time_unix_nano / 1_000, span.end_time_unix_nano / 1_000)
 }
 
-/// Whether a text is anywhere in what came.
+/// Returns true if `text` appears anywhere in the requests.
 fn holds(requests: &[ExportTraceServiceRequest], text: &str) -> bool {
     let bytes: Vec<u8> = requests.iter().flat_map(prost::Message::encode_to_vec).collect();
     bytes.windows(text.len()).any(|window| window == text.as_bytes())

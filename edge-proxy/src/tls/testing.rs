@@ -1,4 +1,4 @@
-//! An edge's listener for tests: TLS with a certificate of its own, and a client that trusts it.
+//! Test helpers: a TLS listener with a self-signed certificate, and a client that trusts it.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use writ_proto::node::NodeIdentity;
 
 use super::Listener;
 
-/// The packet that asks for TLS.
+/// The SSLRequest packet.
 pub(crate) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
-/// A listener of `localhost`, and its certificate.
+/// Returns a listener for `localhost`, and its certificate.
 pub(crate) fn listener() -> (Listener, CertificateDer<'static>) {
     let key = KeyPair::generate().expect("a key");
     let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("names");
@@ -36,7 +36,7 @@ pub(crate) fn listener() -> (Listener, CertificateDer<'static>) {
     (Listener::new(identity).expect("a listener"), certificate.der().clone())
 }
 
-/// Shakes hands as a client that trusts `certificate`, and offers these names by ALPN.
+/// Performs a TLS handshake as a client that trusts `certificate` and offers these ALPN protocols.
 pub(crate) async fn shake_hands(
     tcp: TcpStream,
     certificate: &CertificateDer<'static>,

@@ -1,4 +1,4 @@
-//! Logging in: what the server asks for, and what it gets.
+//! Authenticates to a database server with the method that it requests.
 
 use bytes::{Buf, Bytes, BytesMut};
 use postgres_protocol::authentication::md5_hash;
@@ -13,7 +13,7 @@ use super::{Upstream, UpstreamStream, address, tls, unexpected};
 const SCRAM: &str = "SCRAM-SHA-256";
 const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
 
-/// What an Authentication message asks for; numbers as in the protocol.
+/// The request in an Authentication message.
 enum Asked {
     Nothing,
     ClearText,
@@ -23,7 +23,7 @@ enum Asked {
     SaslFinal(Bytes),
 }
 
-/// Answers the server's questions until it is content.
+/// Answers the server's authentication requests until it sends AuthenticationOk.
 pub(super) async fn authenticate(
     upstream: &mut Upstream,
     target: Target<'_>,
@@ -34,11 +34,11 @@ pub(super) async fn authenticate(
     match ask(upstream, database).await? {
         Asked::Nothing => return Ok(()),
         Asked::ClearText => {
-            // Whoever answers there would have it.
+            // Without a verified certificate, an impostor could receive the password.
             let is_known = database.tls == UpstreamTls::VerifyFull;
             if !is_known || matches!(upstream.stream, UpstreamStream::Plain(_)) {
                 return Err(refused(
-                    "it wants the password in clear text, and nobody has checked who it is; set --tls verify-full for the database, or let the server use scram-sha-256",
+                    "the server requests a cleartext password, but its identity is not verified; set --tls verify-full for the database, or let the server use scram-sha-256",
                 ));
             }
             let password = used.password(target).await?;
@@ -66,7 +66,7 @@ async fn scram(
 ) -> Result<(), ConnectError> {
     let database = target.database;
     let bad = |_| {
-        refused(database, "its SCRAM answer is not that of a server which knows the password; check the credential and that this is the right server".to_owned())
+        refused(database, "the server's SCRAM response does not prove that it knows the password; check the credential and that this is the right server".to_owned())
     };
     let offers = |name: &str| mechanisms.iter().any(|mechanism| mechanism == name);
     let end_point = match &upstream.stream {
@@ -84,7 +84,7 @@ async fn scram(
         return Err(refused(
             database,
             format!(
-                "it offers {mechanisms:?} and not {SCRAM}; set password_encryption to scram-sha-256 there and set the role's password anew"
+                "the server offers {mechanisms:?} but not {SCRAM}; set password_encryption to scram-sha-256 on the server and reset the role's password"
             ),
         ));
     }
@@ -131,7 +131,7 @@ async fn ask(upstream: &mut Upstream, database: &Database) -> Result<Asked, Conn
 }
 
 fn asked(database: &Database, mut body: Bytes) -> Result<Asked, ConnectError> {
-    let short = || ConnectError::Protocol("an authentication request is short".to_owned());
+    let short = || ConnectError::Protocol("truncated authentication request".to_owned());
     let kind = body.try_get_i32().map_err(|_| short())?;
     match kind {
         0 => Ok(Asked::Nothing),
@@ -142,7 +142,7 @@ fn asked(database: &Database, mut body: Bytes) -> Result<Asked, ConnectError> {
         12 => Ok(Asked::SaslFinal(body)),
         _ => {
             let reason = format!(
-                "it asks for authentication method {kind}, which the edge does not have; use scram-sha-256 in its pg_hba.conf"
+                "the server requests authentication method {kind}, which the edge does not support; use scram-sha-256 in its pg_hba.conf"
             );
             Err(refused(database, reason))
         }
@@ -163,7 +163,7 @@ fn refused(database: &Database, reason: String) -> ConnectError {
     }
 }
 
-/// Sorts an error of the server: class 28 is about who we are.
+/// Classifies a server error during login. SQLSTATE class 28 is an authentication failure.
 pub(super) fn refusal(database: &Database, error: ServerError) -> ConnectError {
     if !error.sqlstate.starts_with("28") {
         return ConnectError::Server(error);

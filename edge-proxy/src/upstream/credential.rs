@@ -1,4 +1,5 @@
-//! What the edge logs in with: read where the database's `credential` points, and read again where it turns out wrong.
+//! Reads the edge's database credentials from the source that a database's `credential` names, and
+//! rereads them if the server rejects them.
 
 use std::io;
 use std::path::{Component, PathBuf};
@@ -12,35 +13,38 @@ use super::error::ConnectError;
 use super::opened::Opened;
 use super::vault::Vault;
 
-/// How variables begin that hold passwords of databases: the process has others, which are nobody's to send away.
+/// The required prefix of environment variables that hold database passwords. Other variables must
+/// never be sent to a server.
 const VARIABLE_PREFIX: &str = "WRIT_CREDENTIAL_";
 
-/// Where the edge finds what it logs in with. A database only names it, and whoever sets databases must not get what else is on
-/// the edge's machine sent to a server of their choice.
+/// The sources of the edge's database credentials. A database's configuration only names a
+/// credential. Anyone who can configure databases must not be able to send other data from the
+/// edge's machine to a server of their choice.
 #[derive(Debug)]
 pub struct Credentials {
-    /// The directory that files are read below, and nowhere else.
+    /// The only directory from which credential files are read.
     pub dir: PathBuf,
-    /// The Vault, where there is one.
+    /// The Vault client, if one is configured.
     pub vault: Option<Vault>,
-    /// What was opened with them.
+    /// The counts of connections opened with these credentials.
     pub opened: Opened,
 }
 
 impl Credentials {
-    /// Reads a file below the directory; a name that is not absolute is one in it. The error says what is wrong, and begins with
-    /// a verb.
+    /// Reads a file inside the credentials directory. A relative name is resolved against that
+    /// directory. The error is a phrase that starts with a verb, to follow the file's name.
     pub(super) async fn read(&self, name: &str) -> Result<Vec<u8>, String> {
         let dir = &self.dir;
         let outside = || {
             format!(
-                "is not below {}, where alone the edge reads credentials (its option credentials_dir)",
+                "is outside {}, the only directory from which the edge reads credentials (option credentials_dir)",
                 dir.display()
             )
         };
         let unreadable = |error: io::Error| format!("cannot be read ({error})");
         let path = dir.join(name);
-        // Whether anything is there is told of what is below alone.
+        // Check the path first, so that errors do not reveal whether files outside the directory
+        // exist.
         let below = path.strip_prefix(dir).map_err(|_| outside())?;
         if below.components().any(|part| part == Component::ParentDir) {
             return Err(outside());
@@ -55,16 +59,16 @@ impl Credentials {
     }
 }
 
-/// A database, and where its credential is found.
+/// A database and the sources of its credentials.
 #[derive(Debug, Clone, Copy)]
 pub struct Target<'a> {
     /// The database.
     pub database: &'a Database,
-    /// Where the edge finds credentials.
+    /// The edge's credential sources.
     pub credentials: &'a Credentials,
 }
 
-/// Tests have their files anywhere.
+/// Credential sources for tests, which allow files anywhere.
 #[cfg(test)]
 pub(crate) static ANYWHERE: std::sync::LazyLock<Arc<Credentials>> =
     std::sync::LazyLock::new(|| {
@@ -78,16 +82,16 @@ impl<'a> From<&'a Database> for Target<'a> {
     }
 }
 
-/// What one login used.
+/// The credentials that one login attempt used.
 #[derive(Debug, Default)]
 pub(super) struct Used {
     password: Option<Secret<String>>,
-    /// The certificate's file as it was.
+    /// The contents of the client certificate file.
     pub(super) certificate: Option<Vec<u8>>,
 }
 
 impl Used {
-    /// Reads the password, and notes which it was.
+    /// Reads the password and remembers it.
     pub(super) async fn password(
         &mut self,
         target: Target<'_>,
@@ -97,7 +101,8 @@ impl Used {
         Ok(password)
     }
 
-    /// Whether there is something else to try by now: everything is read again, and what was is what the next login uses.
+    /// Rereads the credentials, and returns true if they have changed. The next login uses the new
+    /// values.
     pub(super) async fn is_outdated(&self, target: Target<'_>) -> bool {
         if let Some(used) = &self.password
             && let Ok(now) = password(target, true).await
@@ -112,19 +117,20 @@ impl Used {
     }
 }
 
-/// Reads the password from where the database's `credential` points; `again`: not one that was read before.
+/// Reads the password from the source that the database's `credential` names. If `again` is true,
+/// the cache is bypassed.
 async fn password(target: Target<'_>, again: bool) -> Result<Secret<String>, ConnectError> {
     let Target { database, credentials } = target;
     let (place, found) = match &database.credential {
         CredentialRef::File(name) => {
-            let text = |bytes| String::from_utf8(bytes).map_err(|_| "is no text".to_owned());
+            let text = |bytes| String::from_utf8(bytes).map_err(|_| "is not valid UTF-8".to_owned());
             let read = credentials.read(name).await.and_then(text);
             (format!("file {name}"), read.map(|text| Secret::new(text.trim().to_owned())))
         }
         CredentialRef::Variable(name) => {
             let read = match name.starts_with(VARIABLE_PREFIX) {
                 true => std::env::var(name).map_err(|_| "is not set, or not UTF-8".to_owned()),
-                false => Err(format!("is none that begins with {VARIABLE_PREFIX}")),
+                false => Err(format!("does not start with {VARIABLE_PREFIX}")),
             };
             (format!("variable {name}"), read.map(|text| Secret::new(text.trim().to_owned())))
         }
@@ -132,10 +138,10 @@ async fn password(target: Target<'_>, again: bool) -> Result<Secret<String>, Con
             let read = match &credentials.vault {
                 Some(vault) => vault.secret(reference, again).await,
                 None => {
-                    Err("cannot be asked: the edge's configuration has no vault_address".into())
+                    Err("cannot be queried: the edge's configuration has no vault_address".into())
                 }
             };
-            (format!("the vault of {reference}"), read)
+            (format!("the Vault for {reference}"), read)
         }
         CredentialRef::None => {
             ("the server asks for one and".to_owned(), Err("the credential is `none`".to_owned()))

@@ -1,4 +1,4 @@
-//! What can go wrong with a database, for operators; no text here ever holds a secret.
+//! Errors from database connections, worded for operators. No message contains a secret.
 
 use std::io;
 use std::time::Duration;
@@ -7,98 +7,99 @@ use writ_model::server::SessionAttrs;
 
 use super::frames::{ReadError, cstr};
 
-/// What the server itself said in an ErrorResponse.
+/// The contents of an ErrorResponse from the server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (SQLSTATE {sqlstate})")]
 pub struct ServerError {
-    /// The five characters of its SQLSTATE.
+    /// The five-character SQLSTATE.
     pub sqlstate: String,
-    /// Its primary message.
+    /// The primary message.
     pub message: String,
 }
 
-/// Why there is no connection to a database.
+/// An error while connecting to a database.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nothing answers there.
+    /// The TCP connection failed.
     #[error(
         "{address} cannot be reached ({reason}); check the database's host and port, and that PostgreSQL listens there"
     )]
     Unreachable {
         /// Host and port.
         address: String,
-        /// What the operating system says.
+        /// The operating system's error.
         reason: String,
     },
-    /// No TLS as the database's `tls` asks for it.
-    #[error("no TLS with {address}: {reason}")]
+    /// TLS could not be established as the database's `tls` setting requires.
+    #[error("could not establish TLS with {address}: {reason}")]
     Tls {
         /// Host and port.
         address: String,
-        /// What is wrong, with the next step.
+        /// The cause, and what to do about it.
         reason: String,
     },
-    /// The server asks for a password, and there is none where the database's `credential` points.
+    /// The server requests a password, but the source that the database's `credential` names has
+    /// none.
     #[error(
-        "the password for role {role} is missing: {place} {reason}; put it there, or change the database's credential"
+        "the password for role {role} is missing: {place} {reason}; provide the password, or change the database's credential"
     )]
     CredentialMissing {
         /// The role to log in with.
         role: String,
-        /// Which file or variable.
+        /// The file, variable or Vault secret.
         place: String,
-        /// What is wrong with it.
+        /// The problem with that source.
         reason: String,
     },
-    /// The server does not let the role in, or we do not trust the server with the password.
-    #[error("{address} does not let role {role} in: {reason}")]
+    /// The server rejected the role, or the edge does not trust the server with the password.
+    #[error("could not log in to {address} as role {role}: {reason}")]
     AuthenticationRefused {
         /// Host and port.
         address: String,
         /// The role to log in with.
         role: String,
-        /// What is wrong, with the next step.
+        /// The cause, and what to do about it.
         reason: String,
-        /// Whether the server found the credential wrong: class 28.
+        /// True if the server rejected the credential (SQLSTATE class 28).
         wrong: bool,
     },
     /// The server refused for another reason, such as an unknown database or too many connections.
     #[error("the server refused the connection: {0}")]
     Server(ServerError),
-    /// The other side does not speak the protocol.
+    /// The peer violated the PostgreSQL protocol.
     #[error(
-        "the login broke off: {0}; check that the database's host and port are those of PostgreSQL 14 or later"
+        "the login did not complete: {0}; check that the database's host and port are those of PostgreSQL 14 or later"
     )]
     Protocol(String),
-    /// The server is there, and is not one that sessions may have.
-    #[error("{address} is not {wanted}; it is passed over")]
+    /// The server is reachable, but does not match the database's `target_session_attrs`.
+    #[error("{address} is not {wanted}, so it was skipped")]
     Unsuitable {
         /// Host and port.
         address: String,
-        /// What the database's `target_session_attrs` asks for.
+        /// The database's `target_session_attrs`.
         wanted: SessionAttrs,
     },
-    /// None of several servers will do.
-    #[error("no server will do: {0}")]
+    /// None of the database's servers can be used.
+    #[error("no suitable server: {0}")]
     NoServer(String),
-    /// It took too long.
+    /// Connecting and logging in timed out.
     #[error(
         "{address} did not finish the login within {wait:?}; check the network and the server's load"
     )]
     Timeout {
         /// Host and port.
         address: String,
-        /// How long we waited.
+        /// The timeout.
         wait: Duration,
     },
 }
 
 impl ConnectError {
-    /// Whether the other servers of the same database would say the same.
+    /// Returns true if the database's other servers would fail in the same way.
     pub(crate) fn is_everywhere(&self) -> bool {
         match self {
             Self::CredentialMissing { .. } | Self::AuthenticationRefused { .. } => true,
-            // The server starts, stops, or has no room: 57P, 53.
+            // The server is starting or stopping (57P), or out of resources (53).
             Self::Server(error) => {
                 !error.sqlstate.starts_with("57P") && !error.sqlstate.starts_with("53")
             }
@@ -113,12 +114,12 @@ impl ConnectError {
 }
 
 impl ConnectError {
-    /// Whether a pooler refused a startup parameter that PostgreSQL itself accepts.
+    /// Returns true if a pooler refused a startup parameter that PostgreSQL itself accepts.
     pub(crate) fn is_from_pooler(&self) -> bool {
         self.to_string().contains("unsupported startup parameter")
     }
 
-    /// Whether another password or certificate could make a difference.
+    /// Returns true if a different password or certificate might succeed.
     pub(super) fn is_credential_wrong(&self) -> bool {
         matches!(self, Self::AuthenticationRefused { wrong: true, .. })
     }
@@ -130,32 +131,33 @@ impl From<ReadError> for ConnectError {
     }
 }
 
-/// Why one of our own queries has no result.
+/// An error from one of the edge's own queries.
 #[derive(Debug, thiserror::Error)]
 pub enum QueryError {
-    /// The server refused it; the connection goes on.
+    /// The server returned an error. The connection normally stays usable.
     #[error("{0}")]
     Server(ServerError),
-    /// More rows than fit the bound; the connection goes on.
+    /// The result exceeds the size limit. The connection stays usable.
     #[error("the result has more than {0} bytes")]
     TooLarge(usize),
-    /// The query or its parameters cannot be sent; the connection goes on.
+    /// The query or its parameters cannot be sent. The connection stays usable.
     #[error("the query cannot be sent: {0}")]
     Unsendable(&'static str),
     /// The connection is lost.
     #[error("the connection is lost: {0}")]
     Io(io::Error),
-    /// The server broke the protocol; the connection must not be used again.
-    #[error("the server broke the protocol: {0}")]
+    /// The server violated the protocol. The connection must not be reused.
+    #[error("protocol violation by the server: {0}")]
     Protocol(String),
 }
 
 impl QueryError {
-    /// Whether the connection can be used again.
+    /// Returns true if the connection can be reused.
     #[must_use]
     pub fn connection_is_usable(&self) -> bool {
         match self {
-            // Class 57P is the server going away, 25P03 an idle session that it ended.
+            // Class 57P means that the server is shutting down, and 25P03 that it terminated an
+            // idle session.
             Self::Server(error) => {
                 !error.sqlstate.starts_with("57P") && !error.sqlstate.starts_with("25P03")
             }
@@ -175,7 +177,7 @@ impl From<ReadError> for QueryError {
     }
 }
 
-/// Reads an ErrorResponse. Fields that are missing become plain words: an error is reported in any case.
+/// Parses an ErrorResponse. Missing fields get default values, so this never fails.
 pub(super) fn server_error(body: &[u8]) -> ServerError {
     let mut error = ServerError { sqlstate: "XX000".to_owned(), message: "no message".to_owned() };
     let mut rest = body;

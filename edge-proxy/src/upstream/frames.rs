@@ -1,25 +1,25 @@
-//! Backend messages: a tag, a length and a body.
+//! Framing of PostgreSQL protocol messages: a tag, a length and a body.
 
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Tag and length of a message, in bytes.
+/// The size of a message's tag and length, in bytes.
 const HEADER_BYTES: usize = 5;
-/// How much room a read asks for, in bytes.
+/// The buffer space reserved for each read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
 
-/// One message of the server.
+/// A message from the server.
 #[derive(Debug)]
 pub(super) struct Message {
-    /// What it is.
+    /// The message type.
     pub(super) tag: u8,
-    /// What follows tag and length.
+    /// The bytes after the tag and length.
     pub(super) body: Bytes,
 }
 
-/// Why no message could be read or written.
+/// An error while reading or writing a message.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
     /// The connection failed.
@@ -28,12 +28,12 @@ pub(super) enum ReadError {
     /// The server closed the connection.
     #[error("the server closed the connection")]
     Closed,
-    /// A length that cannot be.
-    #[error("a message of {0} bytes came")]
+    /// The message length is invalid or too large.
+    #[error("invalid message length {0}")]
     Length(i32),
 }
 
-/// Reads one message; `buffer` keeps what came after it.
+/// Reads one message. Any bytes after it stay in `buffer`.
 pub(super) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
@@ -63,7 +63,7 @@ fn take(buffer: &mut BytesMut, body_bytes_max: usize) -> Result<Option<Message>,
     Ok(Some(Message { tag, body: buffer.split_to(body).freeze() }))
 }
 
-/// Appends a message to `out`. `None` where the body is too long for the protocol.
+/// Appends a message to `out`. Returns `None` if the body is too long for the protocol.
 pub(super) fn put(out: &mut BytesMut, tag: u8, body: &[&[u8]]) -> Option<()> {
     out.put_u8(tag);
     let start = out.len();
@@ -72,14 +72,14 @@ pub(super) fn put(out: &mut BytesMut, tag: u8, body: &[&[u8]]) -> Option<()> {
     set_length(out, start)
 }
 
-/// Writes the length of what begins at `start` there.
+/// Fills in the length field at `start` with the number of bytes from there to the end of `out`.
 pub(super) fn set_length(out: &mut BytesMut, start: usize) -> Option<()> {
     let length = i32::try_from(out.len().checked_sub(start)?).ok()?;
     out.get_mut(start..start + 4)?.copy_from_slice(&length.to_be_bytes());
     Some(())
 }
 
-/// The NUL-terminated text at the start of `bytes`, and what follows it.
+/// Returns the NUL-terminated string at the start of `bytes`, and the remaining bytes.
 pub(super) fn cstr(bytes: &[u8]) -> Option<(String, &[u8])> {
     let end = bytes.iter().position(|byte| *byte == 0)?;
     let text = String::from_utf8_lossy(bytes.get(..end)?).into_owned();

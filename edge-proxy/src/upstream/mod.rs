@@ -1,6 +1,7 @@
-//! Connections to databases: TCP, TLS, login and our own queries, in raw protocol messages.
+//! Connections to databases: TCP, TLS, login and the edge's own queries, using raw protocol
+//! messages.
 //!
-//! The client never sees the credential that is used here, and no error or `Debug` text holds it.
+//! Clients never see the credentials used here, and no error or `Debug` output contains them.
 
 mod auth;
 mod credential;
@@ -40,26 +41,27 @@ pub use vault::{Vault, VaultConfig};
 use credential::Used;
 use frames::{Message, ReadError, cstr};
 
-/// Protocol 3.0, which every supported server speaks, and every pooler in front of one. All that 3.2 adds is longer keys
-/// for cancelling, and libpq does not ask for it unless it is told to: some poolers close the connection instead of
+/// Protocol 3.0, which all supported servers and poolers speak. Version 3.2 adds only longer cancel
+/// keys. libpq does not request it by default, because some poolers close the connection instead of
 /// negotiating.
 const PROTOCOL_VERSION: i32 = 196_608;
 /// The request code of a CancelRequest.
 const CANCEL_CODE: i32 = 80_877_102;
 /// The largest message accepted while logging in, in bytes.
 const LOGIN_MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// How many messages a server may send while logging in.
+/// The maximum number of messages that a server may send during login.
 const LOGIN_MESSAGES_MAX: usize = 1_000;
-/// Startup parameters that the [`Database`] decides, or that would change the protocol.
+/// Startup parameters that callers cannot set, because they come from the [`Database`] or would
+/// change the protocol.
 const OWN_PARAMETERS: [&str; 3] = ["user", "database", "replication"];
 
-/// How long one of several servers may take: the next one may be there.
+/// The connect timeout per server if a database has several, so that the next one is tried soon.
 const CONNECT_ONE_OF_SEVERAL: Duration = Duration::from_secs(3);
 
-/// Bounds on connecting.
+/// Limits on connecting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConnectLimits {
-    /// The longest that connecting and logging in may take together.
+    /// The timeout for connecting and logging in together.
     pub connect: Duration,
 }
 
@@ -69,26 +71,26 @@ impl Default for ConnectLimits {
     }
 }
 
-/// A logged-in connection that has just said ReadyForQuery.
+/// An authenticated server connection that has just received ReadyForQuery.
 pub struct Upstream {
     /// The connection.
     pub stream: UpstreamStream,
-    /// Bytes that were read and not yet looked at.
+    /// Bytes that were read but not yet processed.
     pub leftover: BytesMut,
-    /// The server's ParameterStatus values, the latest of each name.
+    /// The latest ParameterStatus value for each name.
     pub parameters: Vec<(String, String)>,
-    /// For [`cancel`].
+    /// The key to pass to [`cancel`].
     pub cancel_key: CancelKey,
 }
 
-/// Whom to ask to cancel what a backend does.
+/// The server address and key needed to cancel a backend's statement.
 #[derive(Clone)]
 pub struct CancelKey {
-    /// The server that it is at.
+    /// The backend's server.
     pub server: Server,
     /// The backend's process id.
     pub process_id: i32,
-    /// What proves to the server that a cancel request is ours.
+    /// The secret key that authenticates a cancel request.
     pub secret: Vec<u8>,
 }
 
@@ -100,10 +102,11 @@ impl fmt::Debug for Upstream {
     }
 }
 
-/// Connects to the first of the servers of a database that will do, and logs in with its own credential. One that the server
-/// finds wrong is read again, once: who changed it need not tell the edge.
+/// Connects to the first suitable server of a database, and logs in with the database's credential.
+/// If the server rejects the credential, it is reread once, so that it can be rotated without
+/// notifying the edge.
 ///
-/// `startup` are further startup parameters; `user`, `database` and `replication` among them are ignored.
+/// `startup` holds additional startup parameters. `user`, `database` and `replication` are ignored.
 pub async fn connect(
     target: impl Into<Target<'_>>,
     startup: &[(String, String)],
@@ -113,7 +116,7 @@ pub async fn connect(
     let mut used = Used::default();
     match connect_to_any(target, startup, limits, &mut used).await {
         Err(error) if error.is_credential_wrong() && used.is_outdated(target).await => {
-            tracing::info!(database = %target.database.name, "the credential changed and is used anew");
+            tracing::info!(database = %target.database.name, "the credential has changed; retrying the login");
             connect_to_any(target, startup, limits, &mut Used::default()).await
         }
         done => done,
@@ -142,7 +145,7 @@ async fn connect_to_any(
         for server in &servers {
             match connect_to(target, server, startup, attrs, wait, used).await {
                 Ok(upstream) => return Ok(upstream),
-                // Another server would say the same of a role, a password or a database that is not there.
+                // A bad role, password or database name would fail on the other servers too.
                 Err(error) if error.is_everywhere() => return Err(error),
                 Err(error) => reasons.push(error.to_string()),
             }
@@ -170,7 +173,7 @@ async fn connect_to(
         login
     };
     let upstream = within(database, wait, work).await?;
-    // One server is asked only where something is asked of it.
+    // Even a single server must match `target_session_attrs`, if that is set.
     if !attrs.fits(&upstream.parameters) {
         let unsuitable = ConnectError::Unsuitable { address: server.to_string(), wanted: attrs };
         upstream.close().await;
@@ -179,9 +182,9 @@ async fn connect_to(
     Ok(upstream)
 }
 
-/// Asks the server of a database to cancel what the backend with these keys is doing.
+/// Sends a CancelRequest for the backend with this key.
 ///
-/// The server never says whether it did.
+/// The server never reports whether it cancelled anything.
 pub async fn cancel(target: impl Into<Target<'_>>, key: &CancelKey) -> Result<(), ConnectError> {
     let target = target.into();
     let CancelKey { server, process_id, secret } = key;
@@ -197,7 +200,8 @@ pub async fn cancel(target: impl Into<Target<'_>>, key: &CancelKey) -> Result<()
         request.put_slice(secret);
         stream.write_all(&request).await.map_err(ReadError::Io)?;
         stream.flush().await.map_err(ReadError::Io)?;
-        // The server closes once it has passed the request on; a reset is as good as an end.
+        // The server closes the connection once it has forwarded the request. A reset counts as a
+        // close.
         let mut nothing = [0_u8; 1];
         let _ = stream.read(&mut nothing).await;
         Ok(())
@@ -246,7 +250,7 @@ async fn log_in(
                 let key = body.split_first_chunk::<4>();
                 let key = key.filter(|(_, key)| CANCEL_KEY_BYTES.contains(&key.len()));
                 let (id, key) = key.ok_or_else(|| {
-                    ConnectError::Protocol("BackendKeyData has no key that can be".to_owned())
+                    ConnectError::Protocol("invalid cancel key length in BackendKeyData".to_owned())
                 })?;
                 upstream.cancel_key.process_id = i32::from_be_bytes(*id);
                 upstream.cancel_key.secret = key.to_vec();
@@ -257,11 +261,11 @@ async fn log_in(
             _ => return Err(unexpected(tag)),
         }
     }
-    Err(ConnectError::Protocol("the login does not end".to_owned()))
+    Err(ConnectError::Protocol("the server sent too many messages during login".to_owned()))
 }
 
 fn unexpected(tag: u8) -> ConnectError {
-    ConnectError::Protocol(format!("an unexpected message `{}` came", char::from(tag)))
+    ConnectError::Protocol(format!("unexpected message type `{}`", char::from(tag)))
 }
 
 fn startup_message(
@@ -277,7 +281,7 @@ fn startup_message(
     for (name, value) in own.into_iter().chain(more) {
         for text in [name, value.as_str()] {
             if text.contains('\0') {
-                let why = format!("the startup parameter {name:?} holds a NUL");
+                let why = format!("the startup parameter {name:?} contains a NUL byte");
                 return Err(ConnectError::Protocol(why));
             }
             message.put_slice(text.as_bytes());
@@ -296,7 +300,8 @@ impl Upstream {
         Ok(read.await?)
     }
 
-    /// Says goodbye: a server logs connections that just end. What it was doing is rolled back.
+    /// Sends Terminate and closes the connection, because the server logs connections that end
+    /// without it. Any open transaction is rolled back.
     pub async fn close(mut self) {
         let mut goodbye = BytesMut::new();
         if frames::put(&mut goodbye, b'X', &[]).is_some() && self.send(&goodbye).await.is_ok() {

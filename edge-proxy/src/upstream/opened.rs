@@ -1,4 +1,5 @@
-//! How many connections this process opened, by the database of a server: what a server counts beyond them went around Writ.
+//! Counts the connections that this process opened, per server and database. Sessions that a server
+//! counts beyond these have bypassed Writ.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,25 +10,25 @@ use writ_model::server::Server;
 
 use super::error::ConnectError;
 
-/// All connections of this process.
+/// The connection counters of this process, by server and database.
 #[derive(Debug, Default)]
 pub struct Opened(Mutex<HashMap<String, Arc<Count>>>);
 
-/// Those to one database of one server.
+/// The number of connections opened to one database on one server.
 #[derive(Debug, Default)]
 pub(crate) struct Count {
     opened: AtomicU64,
-    /// With those whose login broke off: the server may have counted them.
+    /// Also includes interrupted logins, which the server may have counted.
     opened_max: AtomicU64,
 }
 
-/// What a database of a server is called: `host:port/name`.
+/// Returns the key of a database on a server: `host:port/name`.
 pub(crate) fn name(server: &Server, dbname: &str) -> String {
     format!("{server}/{dbname}")
 }
 
 impl Opened {
-    /// The count of this name.
+    /// Returns the counter for this key, creating it if needed.
     pub(crate) fn at(&self, name: &str) -> Arc<Count> {
         let mut counts = self.0.lock();
         if let Some(count) = counts.get(name) {
@@ -38,16 +39,16 @@ impl Opened {
 }
 
 impl Count {
-    /// A login begins. Where nobody notes how it ended, the server may have counted it.
+    /// Records the start of a login. If its end is never recorded, the server may have counted it.
     pub(super) fn begin(&self) {
         self.opened_max.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// A login ended.
+    /// Records the result of a login.
     pub(super) fn end<T>(&self, login: &Result<T, ConnectError>) {
         match login {
             Ok(_) => drop(self.opened.fetch_add(1, Ordering::SeqCst)),
-            // Nobody was let in, so nobody was counted.
+            // The login was refused, so the server counted no session.
             Err(
                 ConnectError::CredentialMissing { .. }
                 | ConnectError::AuthenticationRefused { .. }
@@ -64,12 +65,12 @@ impl Count {
         }
     }
 
-    /// Connections that were surely opened.
+    /// Returns the number of connections that were definitely opened.
     pub(crate) fn opened(&self) -> u64 {
         self.opened.load(Ordering::SeqCst)
     }
 
-    /// The same with those that the server may have counted.
+    /// Returns the upper bound, which includes logins that the server may have counted.
     pub(crate) fn opened_max(&self) -> u64 {
         self.opened_max.load(Ordering::SeqCst)
     }

@@ -1,4 +1,5 @@
-//! Our own questions to a database: simple queries, and extended ones with a client's parameter bytes.
+//! Runs the edge's own queries on a database: simple queries, and extended queries with a client's
+//! raw parameters.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -6,11 +7,11 @@ use super::Upstream;
 use super::error::{QueryError, server_error};
 use super::frames::{self, Message};
 
-/// The largest message accepted in an answer, in bytes.
+/// The maximum size of one message in a result, in bytes.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The most that all values of an answer may take together, in bytes.
+/// The maximum total size of a result's values, in bytes.
 const RESULT_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// What a query says that would not fit a message.
+/// The error for a query that does not fit in one message.
 const TOO_LONG: QueryError = QueryError::Unsendable("it is too long for one message");
 
 /// One row: `None` is NULL.
@@ -19,17 +20,17 @@ pub type Row = Vec<Option<Vec<u8>>>;
 /// A client's parameters, as its Parse and Bind messages carry them.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Parameters<'a> {
-    /// The type oids of Parse; missing ones are inferred by the server.
+    /// The parameter type OIDs from Parse. The server infers missing ones.
     pub types: &'a [u32],
-    /// Bind from the parameter format codes on: formats, values and, ignored here, the result formats.
-    /// Empty stands for no parameters.
+    /// The end of the Bind message, starting at the parameter format codes: formats, values and
+    /// result formats. The result formats are ignored. Empty means no parameters.
     pub bind_tail: &'a [u8],
 }
 
 impl Upstream {
-    /// Runs `sql` as a simple query; the rows of all its statements one after the other, in text format.
+    /// Runs `sql` as a simple query, and returns the rows of all its statements in text format.
     ///
-    /// Not cancel-safe: where the future is dropped, drop the connection too.
+    /// Not cancel-safe: if the future is dropped, drop the connection too.
     pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>, QueryError> {
         let mut out = BytesMut::new();
         let sql = c_bytes(sql)?;
@@ -37,9 +38,10 @@ impl Upstream {
         self.ask(&out).await
     }
 
-    /// Runs `sql`, one statement only, with a client's parameters; the rows come in text format.
+    /// Runs the single statement `sql` with a client's parameters, and returns its rows in text
+    /// format.
     ///
-    /// Not cancel-safe: where the future is dropped, drop the connection too.
+    /// Not cancel-safe: if the future is dropped, drop the connection too.
     pub async fn query_with(
         &mut self,
         sql: &str,
@@ -103,13 +105,13 @@ impl Upstream {
 
 fn c_bytes(sql: &str) -> Result<&[u8], QueryError> {
     if sql.contains('\0') {
-        return Err(QueryError::Unsendable("it holds a NUL"));
+        return Err(QueryError::Unsendable("it contains a NUL byte"));
     }
     Ok(sql.as_bytes())
 }
 
 fn row(mut body: Bytes) -> Result<Row, QueryError> {
-    let short = |_| QueryError::Protocol("a row is short".to_owned());
+    let short = |_| QueryError::Protocol("truncated DataRow message".to_owned());
     let count = body.try_get_u16().map_err(short)?;
     let mut row = Vec::with_capacity(usize::from(count));
     for _ in 0..count {
@@ -119,17 +121,18 @@ fn row(mut body: Bytes) -> Result<Row, QueryError> {
             continue;
         };
         if length > body.len() {
-            return Err(QueryError::Protocol("a row is short".to_owned()));
+            return Err(QueryError::Protocol("truncated DataRow message".to_owned()));
         }
         row.push(Some(body.split_to(length).to_vec()));
     }
     Ok(row)
 }
 
-/// The part of a Bind tail before the result formats: they belong to the client's statement, not to ours.
+/// Returns the part of a Bind tail before the result formats, which apply to the client's statement
+/// and not to the edge's.
 fn formats_and_values(tail: &[u8]) -> Result<&[u8], QueryError> {
-    let short = |_| QueryError::Unsendable("its parameters are cut short");
-    let cut = QueryError::Unsendable("its parameters are cut short");
+    let short = |_| QueryError::Unsendable("its parameters are truncated");
+    let cut = QueryError::Unsendable("its parameters are truncated");
     let mut rest = tail;
     let formats = usize::from(rest.try_get_u16().map_err(short)?) * 2;
     rest = rest.get(formats..).ok_or(cut)?;
@@ -137,10 +140,10 @@ fn formats_and_values(tail: &[u8]) -> Result<&[u8], QueryError> {
     for _ in 0..count {
         let length = rest.try_get_i32().map_err(short)?;
         let length = usize::try_from(length).unwrap_or(0);
-        rest = rest.get(length..).ok_or(QueryError::Unsendable("its parameters are cut short"))?;
+        rest = rest.get(length..).ok_or(QueryError::Unsendable("its parameters are truncated"))?;
     }
     let end = tail.len().saturating_sub(rest.len());
-    tail.get(..end).ok_or(QueryError::Unsendable("its parameters are cut short"))
+    tail.get(..end).ok_or(QueryError::Unsendable("its parameters are truncated"))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The bytes to and from a server: plain or TLS.
+//! Opens the byte stream to a server, with or without TLS.
 
 use std::io;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use super::error::ConnectError;
 use super::{address, tls};
 use crate::stream::MaybeTls;
 
-/// After this much silence the kernel asks whether the server is still there.
+/// The idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A connection to a server.
 pub type UpstreamStream = MaybeTls<TlsStream<TcpStream>>;
 
-/// Connects as the database's `tls` says. What it shows of itself is noted in `used`.
+/// Connects according to the database's `tls` setting. Records the client certificate, if any, in
+/// `used`.
 pub(super) async fn open(
     target: Target<'_>,
     used: Option<&mut Used>,

@@ -1,4 +1,5 @@
-//! A real PostgreSQL for tests: its own directory, port and certificates, gone when dropped.
+//! A real PostgreSQL server for tests, with its own directory, port and certificates. Dropping it
+//! stops the server and removes its files.
 
 use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -15,7 +16,7 @@ use super::{ConnectLimits, Upstream, connect};
 /// The superuser's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
 const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
-/// Roles by how they log in; every other role needs SCRAM.
+/// The `pg_hba.conf`, with one role per authentication method. All other roles use SCRAM.
 const HBA: &str = "local all all trust\n\
     hostssl all certified 127.0.0.1/32 cert\n\
     local replication all trust\n\
@@ -23,9 +24,10 @@ const HBA: &str = "local all all trust\n\
     host all cleartext 127.0.0.1/32 password\n\
     host all hashed 127.0.0.1/32 md5\n\
     host all all 127.0.0.1/32 scram-sha-256\n";
-/// Roles with certificates of the server's own issuer, as `NAME.crt` and `NAME.key`; the first one logs in by it.
+/// Roles with client certificates from the server's CA, in `NAME.crt` and `NAME.key`. The first one
+/// uses certificate authentication.
 pub(crate) const CERTIFIED: [&str; 2] = ["certified", "stranger"];
-/// How often another port is tried where someone else was faster.
+/// The number of ports to try, in case another process takes one first.
 const START_TRIES: usize = 5;
 
 /// A running server.
@@ -55,7 +57,7 @@ impl Postgres {
         server
     }
 
-    /// A standby of it, which follows it.
+    /// Starts a streaming standby of this server.
     pub(crate) fn standby(&self) -> Self {
         let mut standby = Self { dir: tempfile::tempdir().expect("a directory"), port: 0 };
         for name in ["password", "server.crt", "server.key", "ca.crt"] {
@@ -73,7 +75,7 @@ impl Postgres {
         standby
     }
 
-    /// Starts the server on a port that nobody has.
+    /// Starts the server on a free port.
     fn boot(&mut self) {
         for _ in 0..START_TRIES {
             let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -87,7 +89,7 @@ impl Postgres {
         panic!("PostgreSQL does not start: {log}");
     }
 
-    /// `pg_ctl start` or `stop`, which wait until it is done. Whether it worked.
+    /// Runs `pg_ctl start` or `stop` and waits for it. Returns true on success.
     pub(crate) fn control(&self, action: &str) -> bool {
         let (data, home) = (self.data(), self.dir.path().display().to_string());
         let options = format!(
@@ -104,7 +106,7 @@ impl Postgres {
         command.status().expect("pg_ctl runs").success()
     }
 
-    /// What the server has logged so far.
+    /// Returns the server's log so far.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.data().join("log")).expect("a log")
     }
@@ -154,7 +156,7 @@ impl Postgres {
         std::fs::set_permissions(key, private).expect("permissions");
     }
 
-    /// The superuser's way in, by SCRAM over plain TCP.
+    /// Returns a `Database` that logs in as the superuser, with SCRAM over plain TCP.
     pub(crate) fn database(&self) -> Database {
         Database {
             host: "127.0.0.1".to_owned(),
@@ -180,7 +182,7 @@ impl Drop for Postgres {
     }
 }
 
-/// The only value of the only row.
+/// Runs `sql` and returns its single value.
 pub(crate) async fn one(upstream: &mut Upstream, sql: &str) -> String {
     let rows = upstream.query(sql).await.expect("an answer");
     let value = rows.into_iter().next().and_then(|row| row.into_iter().next()).flatten();

@@ -1,4 +1,4 @@
-//! Logins and queries against a real PostgreSQL, and against servers that lie.
+//! Tests of logins and queries against a real PostgreSQL and against misbehaving servers.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -172,10 +172,11 @@ async fn queries_keep_rows_errors_and_parameters_apart() {
     assert!(!error.connection_is_usable(), "{error}");
 }
 
-/// How much a [`liar`] hears at once, in bytes.
+/// The size of a [`liar`]'s read buffer, in bytes.
 const LIAR_HEARS_BYTES: usize = 1_024;
 
-/// A server that says `script` piece by piece, each after one read; yields what it heard.
+/// Starts a fake server that sends one piece of `script` after each read. Its task returns the
+/// bytes that it received.
 async fn liar(script: &'static [&'static [u8]]) -> (Database, tokio::task::JoinHandle<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -214,7 +215,7 @@ async fn servers_that_lie_get_no_login() {
     assert_eq!(heard.await.expect("heard").len(), 8);
 }
 
-/// A login without a password, whose BackendKeyData has a key of so many bytes.
+/// Returns the script of a passwordless login whose BackendKeyData has a key of `length` bytes.
 fn greets_with_key(length: usize) -> &'static [&'static [u8]] {
     let size = u32::try_from(8 + length).expect("a length").to_be_bytes();
     let key = [b"R\0\0\0\x08\0\0\0\0K", &size[..], b"\0\0\0\x2a", &vec![7; length]].concat();
@@ -275,7 +276,7 @@ fn startup_parameters_cannot_change_who_we_are() {
     assert!(startup_message(&database, &[extra("a", "b\0user\0root")]).is_err());
 }
 
-/// The port of the server that is reached where these attributes are asked for.
+/// Returns the port of the server that is chosen for these session attributes.
 async fn reached(database: &Database, attrs: SessionAttrs) -> Result<u16, ConnectError> {
     let database = Database { session_attrs: attrs, ..database.clone() };
     let upstream = try_connect(&database).await?;

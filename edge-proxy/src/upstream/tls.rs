@@ -1,4 +1,4 @@
-//! TLS to a server: the request for it, whom to trust, and what ties a login to the certificate.
+//! TLS to a database server: the SSLRequest, certificate verification and channel binding.
 
 use std::sync::Arc;
 
@@ -22,15 +22,15 @@ use super::error::ConnectError;
 
 /// An SSLRequest: its length, and the request code.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
-/// The database's tag that names a file of certificates to trust instead of the system's.
+/// The database tag that names a CA file to use instead of the system's.
 pub(super) const CA_FILE_TAG: &str = "tls_ca_file";
-/// What to do where that file is no good.
+/// The hint for an unusable CA file.
 const CA_FILE_NEXT: &str =
     "name a PEM file of trusted certificates in the database's tag tls_ca_file";
-/// The system's certificates.
+/// The system's CA bundle.
 const SYSTEM_CA_FILE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// Asks for TLS on a fresh connection and shakes hands.
+/// Sends an SSLRequest on a new connection and performs the TLS handshake.
 pub(super) async fn start(
     target: Target<'_>,
     mut tcp: TcpStream,
@@ -42,10 +42,11 @@ pub(super) async fn start(
     let name = ServerName::try_from(database.host.clone())
         .map_err(|_| failed("the host is neither a DNS name nor an address".to_owned()))?;
     tcp.write_all(&SSL_REQUEST).await.map_err(|e| failed(e.to_string()))?;
-    // Exactly one byte: whatever an attacker puts behind it must reach the handshake, not the session.
+    // Read exactly one byte. Data that an attacker injects after it must go to the handshake, not
+    // to the session.
     let answer = tcp.read_u8().await.map_err(|e| failed(e.to_string()))?;
     if answer != b'S' {
-        return Err(failed("the server offers none; set `ssl = on` there, or the database's tls to disable where the link is private".to_owned()));
+        return Err(failed("the server does not support TLS; set `ssl = on` on the server, or set the database's tls to disable if the network is private".to_owned()));
     }
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(|error| {
         failed(format!(
@@ -73,20 +74,21 @@ async fn config(target: Target<'_>, used: Option<&mut Used>) -> Result<ClientCon
     let (chain, key) = client_certificate(credentials, shown, used).await?;
     builder.with_client_auth_cert(chain, key).map_err(|error| {
         format!(
-            "{} and {} are no certificate and its key ({error}); write both anew",
+            "{} and {} are not a matching certificate and key ({error}); replace both files",
             shown.certificate_file, shown.key_file
         )
     })
 }
 
-/// What to show the server, read for each connection: whoever renews it only writes the files.
+/// Reads the client certificate and key. They are read for each connection, so renewing them only
+/// requires replacing the files.
 async fn client_certificate(
     credentials: &Credentials,
     shown: &ClientCertificate,
     used: Option<&mut Used>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), String> {
     let ClientCertificate { certificate_file, key_file } = shown;
-    let next = "name PEM files of the edge's machine in the database's client certificate";
+    let next = "set the database's client certificate to PEM files on the edge's machine";
     let read = async |file: &String| {
         credentials.read(file).await.map_err(|reason| format!("{file} {reason}; {next}"))
     };
@@ -102,7 +104,8 @@ async fn client_certificate(
     Ok((chain, key))
 }
 
-/// TLS that trusts the certificates of this file, or the system's, and shows none.
+/// Builds a TLS configuration without a client certificate that trusts the CAs in `file`, or the
+/// system's.
 pub(super) async fn trusting(file: Option<&str>) -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
@@ -123,7 +126,8 @@ async fn roots(file: &str, next: &str) -> Result<RootCertStore, String> {
     Ok(store)
 }
 
-/// Takes any certificate, as `tls = require` says; the handshake must still prove that the server has its key.
+/// Accepts any certificate, as `tls = require` specifies. The handshake must still prove that the
+/// server has the certificate's key.
 #[derive(Debug)]
 struct AnyCertificate(Arc<CryptoProvider>);
 
@@ -162,14 +166,15 @@ impl ServerCertVerifier for AnyCertificate {
     }
 }
 
-/// What a login at the server can be bound to.
+/// Returns the channel binding data of the server's certificate.
 pub(super) fn server_end_point(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
     let (_, session) = stream.get_ref();
     end_point(session.peer_certificates()?.first()?)
 }
 
-/// `tls-server-end-point` (RFC 5929): the certificate's hash under its own signature's algorithm, SHA-256 in place of
-/// MD5 and SHA-1. `None` where that algorithm names no single hash.
+/// Returns the `tls-server-end-point` channel binding (RFC 5929): the certificate's hash under its
+/// signature's hash algorithm, with SHA-256 replacing MD5 and SHA-1. Returns `None` if the
+/// signature algorithm has no single hash.
 pub(crate) fn end_point(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     // md5, sha1 and sha256 with RSA or ECDSA; then sha384; then sha512.

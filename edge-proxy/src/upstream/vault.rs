@@ -1,4 +1,5 @@
-//! Passwords from a Vault: one field of a secret of KV version 2, read over HTTP with a token out of a file.
+//! Reads passwords from HashiCorp Vault. A password is one field of a KV version 2 secret, fetched
+//! over HTTP with a token from a file.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,29 +23,30 @@ use writ_model::credential::VaultRef;
 
 use super::tls;
 
-/// How long one answer may take, connecting included.
+/// The timeout of one request, including connecting.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The largest answer, in bytes.
+/// The maximum response size, in bytes.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// How long a secret without a lease of its own is used before it is read again.
+/// The maximum time that a cached secret is used before it is reread. A shorter lease reduces it.
 const FRESH: Duration = Duration::from_secs(60);
-/// Secrets that are kept, at most.
+/// The maximum number of cached secrets.
 const SECRETS_MAX: usize = 4_096;
 
-/// Where the Vault is.
+/// The settings for connecting to Vault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VaultConfig {
-    /// `https://host:port`, or `http://` and a loopback address, such as an agent's.
+    /// `https://host:port`, or `http://` with a loopback address, such as that of a Vault agent.
     pub address: String,
-    /// A file with the token; read for each request, so that whoever renews it only writes it.
+    /// The token file. It is read for each request, so renewing the token only requires replacing
+    /// the file.
     pub token_file: PathBuf,
-    /// Whom to trust instead of the system's certificates: a PEM file.
+    /// A PEM file of CAs to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
-    /// The namespace, where there are any.
+    /// The Vault namespace, if namespaces are used.
     pub namespace: Option<String>,
 }
 
-/// A Vault, and what was read from it lately.
+/// A Vault client with a cache of recently read secrets.
 pub struct Vault {
     config: VaultConfig,
     address: Address,
@@ -61,7 +63,7 @@ struct Address {
 struct Kept {
     secret: Secret<String>,
     since: Instant,
-    /// What the Vault says of how long it holds; zero: it does not say.
+    /// The lease duration that Vault reported, or zero if there is none.
     lease: Duration,
 }
 
@@ -71,7 +73,7 @@ impl Kept {
         self.since.elapsed() < bound
     }
 
-    /// Whether it may still be used where the Vault does not answer.
+    /// Returns true if the secret may still be used while Vault is unavailable.
     fn holds(&self) -> bool {
         self.lease.is_zero() || self.since.elapsed() < self.lease
     }
@@ -83,16 +85,16 @@ impl fmt::Debug for Vault {
     }
 }
 
-/// Why there is no secret; says what to do, and never holds one.
+/// An error while reading a secret. The message says what to do, and never contains a secret.
 #[derive(Debug)]
 enum Trouble {
-    /// The Vault says that there is none, or not for us.
+    /// The secret does not exist, or access to it is denied.
     Refused(String),
-    /// It cannot be asked.
+    /// Vault is unavailable.
     Silent(String),
 }
 
-/// The part of an answer that is read.
+/// The relevant fields of a Vault response.
 #[derive(Deserialize)]
 struct Answer {
     #[serde(default)]
@@ -106,14 +108,14 @@ struct Data {
 }
 
 impl Vault {
-    /// A Vault that nothing was read from yet. The error says what is wrong with the configuration.
+    /// Creates a client with an empty cache. The error describes the invalid setting.
     pub fn new(config: VaultConfig) -> Result<Self, String> {
         let address = Address::parse(&config.address)?;
         Ok(Self { config, address, read: Mutex::default() })
     }
 
-    /// The secret that `reference` names; read again where it was not lately, or where `again`. The error says what is
-    /// wrong, and what to do.
+    /// Returns the secret that `reference` names. Rereads it if the cached copy is stale or `again`
+    /// is true. The error says what is wrong and what to do.
     pub(super) async fn secret(
         &self,
         reference: &VaultRef,
@@ -125,7 +127,7 @@ impl Vault {
             return Ok(kept.secret.clone());
         }
         let asked = tokio::time::timeout(ANSWER_WAIT_MAX, self.ask(reference)).await;
-        let late = |_| Trouble::Silent(format!("does not answer within {ANSWER_WAIT_MAX:?}"));
+        let late = |_| Trouble::Silent(format!("did not answer within {ANSWER_WAIT_MAX:?}"));
         match asked.map_err(late).flatten() {
             Ok(kept) => {
                 let mut read = self.read.lock();
@@ -144,7 +146,7 @@ impl Vault {
                     tracing::warn!(
                         vault = self.config.address,
                         reason = why,
-                        "the last known secret is used"
+                        "Vault is unavailable; using the cached secret"
                     );
                     Ok(kept.secret)
                 }
@@ -163,7 +165,7 @@ impl Vault {
             let config = tls::trusting(ca.as_deref()).await.map_err(silent)?;
             let name = ServerName::try_from(host.clone()).map_err(|e| silent(e.to_string()))?;
             let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
-            let stream = stream.map_err(|e| silent(format!("has no TLS that is trusted ({e})")))?;
+            let stream = stream.map_err(|e| silent(format!("failed the TLS handshake ({e})")))?;
             self.get(stream, reference).await?
         } else {
             self.get(tcp, reference).await?
@@ -176,11 +178,11 @@ impl Vault {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         reference: &VaultRef,
     ) -> Result<(StatusCode, Bytes), Trouble> {
-        let silent = |e: &dyn fmt::Display| Trouble::Silent(format!("breaks off ({e})"));
+        let silent = |e: &dyn fmt::Display| Trouble::Silent(format!("did not complete the request ({e})"));
         let file = &self.config.token_file;
         let token = tokio::fs::read_to_string(file).await;
         let token = token.map_err(|e| {
-            Trouble::Silent(format!("cannot be asked: {} cannot be read ({e})", file.display()))
+            Trouble::Silent(format!("cannot be queried: {} cannot be read ({e})", file.display()))
         })?;
         let mut request = Request::get(format!("/v1/{}", reference.path()))
             .header("Host", format!("{}:{}", self.address.host, self.address.port))
@@ -189,7 +191,7 @@ impl Vault {
         if let Some(namespace) = &self.config.namespace {
             request = request.header("X-Vault-Namespace", namespace);
         }
-        // Not the error itself: it could hold the token.
+        // Discard the original error, which could contain the token.
         let request = request
             .body(Empty::<Bytes>::new())
             .map_err(|_| Trouble::Refused(format!("{} holds no token", file.display())))?;
@@ -206,7 +208,7 @@ impl Vault {
         tokio::select! {
             answer = &mut answer => answer,
             ended = connection => match ended {
-                // The answer is there as a whole.
+                // The connection closed after delivering the whole response.
                 Ok(()) => answer.await,
                 Err(error) => Err(silent(&error)),
             },
@@ -219,19 +221,19 @@ fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<Kept, T
     match status {
         StatusCode::OK => {}
         StatusCode::FORBIDDEN => {
-            return refused("lets the token read no such path; renew the token, or give it a policy for the path".into());
+            return refused("denied the token access to this path; renew the token, or give it a policy for the path".into());
         }
         StatusCode::NOT_FOUND => {
             return refused("has no such secret, or its version was deleted".into());
         }
         status if status.is_redirection() => {
-            return refused("answers with a redirection, which is not followed; name the active node in vault_address".into());
+            return refused("returned a redirection, which is not followed; set vault_address to the active node".into());
         }
-        // Sealed, in standby, overloaded.
-        status => return Err(Trouble::Silent(format!("answers {status}"))),
+        // Vault is sealed, in standby or overloaded.
+        status => return Err(Trouble::Silent(format!("returned {status}"))),
     }
     let Ok(answer) = serde_json::from_slice::<Answer>(body) else {
-        return refused("does not answer as KV version 2 does".into());
+        return refused("did not return a KV version 2 response".into());
     };
     let Some(fields) = answer.data.and_then(|data| data.data) else {
         return refused("has no such secret, or its version was deleted".into());
@@ -242,7 +244,7 @@ fn kept(reference: &VaultRef, status: StatusCode, body: &[u8]) -> Result<Kept, T
             since: Instant::now(),
             lease: Duration::from_secs(answer.lease_duration),
         }),
-        _ => refused(format!("has no text in the secret's field {}", reference.field())),
+        _ => refused(format!("has no string value in the secret's field {}", reference.field())),
     }
 }
 
@@ -258,7 +260,7 @@ impl Address {
         let authority: hyper::http::uri::Authority =
             rest.parse().map_err(|_| wrong("is not https://HOST:PORT"))?;
         if rest.contains('@') {
-            return Err(wrong("holds a user; only the token says who asks"));
+            return Err(wrong("must not contain a user name; the token identifies the edge"));
         }
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let loopback =

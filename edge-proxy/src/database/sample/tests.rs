@@ -1,4 +1,4 @@
-//! What is known of a table after each kind of look at it.
+//! Tests of a table's findings after each kind of sampling outcome.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ fn what_nobody_has_looked_at_is_not_known_by_its_name() {
     let first = Catalog::new(150_000, vec![people.clone(), old.clone()], vec![]);
     assert_eq!(findings.due(&first).len(), 2);
     findings.add(20_000, examined(&people, Seen::Rows, Some("pii.national_id")));
-    // What was there at the start is as it was reported earlier.
+    // Tables that existed at startup keep their previously reported classifications.
     let lines = ["public.people.ssn pii.national_id", "public.people.note -"];
     assert_eq!(said(&findings, vec![people, old]), (lines.map(str::to_owned).into(), false));
 

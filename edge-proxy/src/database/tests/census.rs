@@ -1,4 +1,4 @@
-//! What a server counts, beside what is opened there.
+//! Tests that compare a server's session count with the connections that the edge opened.
 
 use parking_lot::Mutex;
 use writ_audit::{Body, ServerRoles, ServerSessions};
@@ -11,7 +11,7 @@ use crate::upstream::{Credentials, Opened, Target};
 
 const SECOND_US: i64 = 1_000_000;
 
-/// What was written down, and whether it is taken at all.
+/// A fake record sink that can refuse records.
 #[derive(Default)]
 struct Written {
     refuses: bool,
@@ -73,7 +73,7 @@ async fn a_server_counts_one_more_than_was_opened() {
     assert_eq!(since(last) - since(first), 4, "three of ours, and one beside");
     assert_eq!(first.counted_since, last.counted_since);
 
-    // Roles are told once, and again when there is another.
+    // Roles are recorded once, and again when they change.
     let names = |list: &ServerRoles| list.roles.iter().map(|r| r.name.clone()).collect::<Vec<_>>();
     assert_eq!(roles(&written).iter().map(names).collect::<Vec<_>>(), [["postgres"]]);
     beside
@@ -88,7 +88,7 @@ async fn a_server_counts_one_more_than_was_opened() {
     );
     assert!(list.roles[0].valid_until.is_some() && !list.roles[0].superuser);
 
-    // Who forgets what it counted says so by when it began anew.
+    // A statistics reset shows as a later `counted_since`.
     beside.query("SELECT pg_stat_reset()").await.expect("reset");
     look(200).await;
     end(&ports(&written), &database, &credentials);

@@ -1,4 +1,4 @@
-//! What is known of a database while others have locked what is in it.
+//! Tests of reading a database while other sessions hold locks on its objects.
 
 use writ_edge_core::catalog::{CatalogReading, Definitions};
 
@@ -12,7 +12,7 @@ const MADE: &str = "
     CREATE FUNCTION counted() RETURNS bigint BEGIN ATOMIC SELECT count(*) FROM people; END;
     CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'";
 
-/// A session that reads as the edge does.
+/// Opens a session with the settings of the edge's own sessions.
 async fn reader(server: &Postgres) -> Upstream {
     let database = server.database();
     open_reader((&database).into()).await.expect("connected")
@@ -68,7 +68,8 @@ async fn what_is_locked_is_left_out_and_all_else_is_of_now() {
     assert!(after.unread.is_empty() && view(&after.catalog, "changed").contains("ssn"));
 }
 
-/// A definition is printed with the names of now. One that was printed before a renaming may name another column.
+/// A definition is printed with the current names. One that was printed before a rename may refer
+/// to a different column.
 #[tokio::test]
 async fn a_definition_with_names_that_changed_is_not_kept() {
     let server = Postgres::start();
@@ -86,7 +87,7 @@ async fn a_definition_with_names_that_changed_is_not_kept() {
     assert!(view(&after.catalog, "kept").contains("ssn"), "control: the same column");
 }
 
-/// Of the server's own relations nobody notes which views name them.
+/// PostgreSQL does not record which views depend on system relations.
 #[tokio::test]
 async fn a_lock_that_nobody_can_find_leaves_all_definitions_out() {
     let server = Postgres::start();
@@ -122,7 +123,7 @@ async fn a_view_is_there_again_when_the_lock_is_gone() {
     let second = watch.refresh().await.expect("a view");
     assert_eq!(body(&second.catalog, "fresh"), "SELECT 1");
     assert!(is_closed(view(&second.catalog, "kept")) && watch.as_of() >= asked);
-    // Nothing new to say: nobody decides anew while the lock lasts.
+    // The view is unchanged, so no decisions are invalidated while the lock is held.
     assert!(Arc::ptr_eq(&second, &watch.refresh().await.expect("a view")));
 
     other.query("ROLLBACK").await.expect("let go");
@@ -130,7 +131,8 @@ async fn a_view_is_there_again_when_the_lock_is_gone() {
     follows(&mut watch.view(), is_whole).await;
 }
 
-/// Who makes and locks tables all the time keeps nobody else waiting, and shows nothing by it.
+/// A client that keeps creating and locking tables neither delays other sessions nor exposes any
+/// data.
 #[tokio::test]
 async fn tables_that_cannot_be_looked_at_hold_nothing_up() {
     const TABLES: u32 = 40;

@@ -1,4 +1,4 @@
-//! Credentials that change while the edge runs, against a real PostgreSQL.
+//! Tests of credentials that change while the edge runs, against a real PostgreSQL.
 
 use writ_model::config::{CredentialRef, Database, UpstreamTls};
 use writ_model::credential::ClientCertificate;
@@ -15,7 +15,7 @@ async fn enter(target: impl Into<Target<'_>>) -> Result<Upstream, ConnectError> 
     connect(target, &[], &ConnectLimits::default()).await
 }
 
-/// How often the server found a password wrong.
+/// Returns the number of failed password authentications in the server's log.
 fn failures(server: &Postgres) -> usize {
     server.log().matches("password authentication failed").count()
 }
@@ -114,7 +114,7 @@ async fn a_certificate_lets_in_whom_it_names() {
     let mixed = ClientCertificate { key_file: server.file("stranger.key"), ..files(own) };
     let mixed = Database { client_certificate: Some(mixed), ..database.clone() };
     let error = enter(&mixed).await.expect_err("another's key");
-    assert!(error.to_string().contains("no certificate and its key"), "{error}");
+    assert!(error.to_string().contains("not a matching certificate and key"), "{error}");
     // A renewed pair is used for the next connection.
     for kind in ["crt", "key"] {
         std::fs::copy(
@@ -170,7 +170,7 @@ async fn what_else_the_edge_has_is_sent_to_no_server() {
         let error = enter(target).await.expect_err("not there").to_string();
         assert!(error.contains(said), "{error}");
     }
-    // Nor what it shows of itself in the handshake.
+    // The same restriction applies to client certificates.
     let [own, _] = CERTIFIED;
     let shown = ClientCertificate {
         certificate_file: server.file(&format!("{own}.crt")),

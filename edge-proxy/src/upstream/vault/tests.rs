@@ -1,5 +1,5 @@
-//! Against a fake: a few lines of HTTP that answer as a Vault's KV version 2 does, as far as it is documented. A real Vault
-//! is not among the tests' parts.
+//! Tests against a fake HTTP server that follows the documented behaviour of Vault's KV version 2.
+//! No real Vault is used.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -10,7 +10,7 @@ use super::*;
 
 const TOKEN: &str = "hvs.the-token";
 
-/// What the fake says next, and what it was asked.
+/// A fake Vault with a configurable response, which records its requests.
 pub(in crate::upstream) struct FakeVault {
     address: String,
     answer: Arc<Mutex<(u16, String)>>,
@@ -134,7 +134,7 @@ async fn a_lease_bounds_how_long_a_secret_is_used() {
         }
         assert!(since < Duration::from_secs(30), "used for longer than its lease");
     }
-    // What has no lease is used on.
+    // A secret without a lease stays in use.
     fake.holds("unleased", 0);
     assert_eq!(get(&vault, true).await.as_deref(), Ok("unleased"));
     fake.says(503, "sealed");

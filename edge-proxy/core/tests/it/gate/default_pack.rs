@@ -516,7 +516,7 @@ fn an_unknown_name_is_told_with_the_servers_own_code() {
         ("SELECT nothing FROM orders", "42703", "column \"nothing\" does not exist"),
         ("SELECT orders.nothing FROM orders", "42703", "column orders.nothing does not exist"),
         ("SELEC", "42601", "syntax error at or near \"SELEC\""),
-        ("DO $$ BEGIN END $$", "42501", "DO runs text that cannot be analysed"),
+        ("DO $$ BEGIN END $$", "42501", "DO runs dynamic SQL that cannot be analysed"),
         ("GRANT SELECT ON orders TO x", "42501", "no policy permits grant through the gateway"),
     ] {
         let ruling = gate.rule(text.as_bytes(), NOW);

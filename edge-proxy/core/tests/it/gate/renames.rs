@@ -30,7 +30,7 @@ fn no_table_goes_where_policy_would_show_it() {
     let open = r#"permit (principal, action == Action::"Unmasked", resource in Table::"shop/public/scratch");"#;
     let mut dana = gate_with("user:dana", open);
     let to = |name: &str| format!("ALTER TABLE customers RENAME TO {name}");
-    assert!(refusal(&mut dana, &to("scratch")).contains("policy would show"));
+    assert!(refusal(&mut dana, &to("scratch")).contains("policy would unmask"));
     assert_eq!(refusal(&mut dana, &to("people")), "hold", "control");
 }
 
@@ -93,7 +93,7 @@ fn what_is_known_goes_with_a_column_and_not_with_its_name() {
 #[test]
 fn a_masked_column_takes_no_name_that_others_read_as_something_else() {
     let mut dana = gate("user:dana");
-    let taken = "was something else a moment ago";
+    let taken = "recently referred to another object";
     // `orders` would have to go first, in the same transaction.
     assert!(refusal(&mut dana, "ALTER TABLE customers RENAME TO orders").contains(taken));
     assert!(refusal(&mut dana, "ALTER TABLE customers RENAME ssn TO id").contains(taken));
@@ -126,7 +126,7 @@ fn all_of_a_schema_moves_with_it() {
         r#"permit (principal, action == Action::"Unmasked", resource in Schema::"shop/sandbox");"#;
     let mut dana = gate_with("user:dana", open);
     let to = |name: &str| format!("ALTER SCHEMA public RENAME TO {name}");
-    assert!(refusal(&mut dana, &to("sandbox")).contains("policy would show"));
+    assert!(refusal(&mut dana, &to("sandbox")).contains("policy would unmask"));
     assert_eq!(refusal(&mut dana, &to("other")), "hold", "control");
 }
 
@@ -152,7 +152,7 @@ fn no_name_that_was_called_harmless_opens_a_column() {
         let mut dana = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
         refusal(&mut dana, &format!("ALTER TABLE customers RENAME TO {name}"))
     };
-    assert!(to(&[said("test_numbers", None)], "test_numbers").contains("is harmless"));
+    assert!(to(&[said("test_numbers", None)], "test_numbers").contains("as harmless"));
     assert!(to(&[said("customers", Some("pii.tax"))], "people").contains("--ahead"));
     assert_eq!(to(&[said("test_numbers", None)], "people"), "hold", "control");
 }
