@@ -1,4 +1,4 @@
-//! A proxy that does nothing: what two sockets more cost by themselves.
+//! A pass-through TCP proxy: the baseline cost of two extra sockets.
 
 use std::net::SocketAddr;
 
@@ -6,21 +6,21 @@ use anyhow::{Context, Result};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-/// From where to where.
+/// A listen address and the address to forward to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Route {
     from: SocketAddr,
     to: SocketAddr,
 }
 
-/// Reads `FROM=TO`.
+/// Parses `FROM=TO`.
 pub(crate) fn parse(text: &str) -> Result<Route, String> {
     let (from, to) = text.split_once('=').ok_or("write FROM=TO, two addresses with ports")?;
     let address = |text: &str| text.parse().map_err(|e| format!("`{text}`: {e}"));
     Ok(Route { from: address(from)?, to: address(to)? })
 }
 
-/// Forwards until it is ended, on one thread.
+/// Forwards connections on a single thread until the process is killed.
 pub(crate) fn run(route: Route) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

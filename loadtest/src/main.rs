@@ -1,5 +1,5 @@
-//! Benchmarks side by side with peers: every figure is a ratio between targets that were measured in turn in
-//! the same run (A B C A B C …), so that a noisy machine shifts all of them alike.
+//! Benchmarks Writ side by side with other proxies. Targets are measured in turn within one run (A
+//! B C A B C …) and reported as ratios, so that machine noise affects all of them alike.
 
 mod cpu;
 mod forward;
@@ -65,7 +65,7 @@ fn main() -> Result<()> {
     ensure!(args.rounds > 0, "--rounds must be at least 1");
     let mut report = Report::default();
     let measured = measure(&args, &mut report);
-    // What was measured before something failed is shown all the same: it took minutes.
+    // Print partial results even after a failure: they took minutes to collect.
     if args.json {
         println!("{:#}", report.to_json());
     } else {
@@ -74,7 +74,7 @@ fn main() -> Result<()> {
     measured
 }
 
-/// All modes, then the streams.
+/// Runs all pgbench modes, then the streaming benchmarks.
 fn measure(args: &Args, report: &mut Report) -> Result<()> {
     for mode in &args.modes {
         for &clients in &args.clients {

@@ -1,4 +1,4 @@
-//! One `pgbench -S` run and what it cost the proxy.
+//! Runs pgbench once, and measures throughput, latency and the proxy's CPU time.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -10,22 +10,24 @@ use crate::cpu;
 use crate::report::Run;
 use crate::target::Target;
 
-/// At one client every transaction's latency is logged for percentiles; above, the log itself would be measured.
+/// The largest client count at which every transaction's latency is logged. With more clients,
+/// logging would distort the result.
 const LOG_LATENCY_CLIENTS_MAX: u32 = 1;
 
 /// `simple` with the number in quotes, as drivers that interpolate their parameters send it.
 const QUOTED_MODE: &str = "simple-quoted";
-/// `masked-simple` and its like: a point query that reads a masked column.
+/// The prefix of modes such as `masked-simple`, which run a point query that reads a masked column.
 const MASKED_PREFIX: &str = "masked-";
 /// The rows of `pgbench -i -s 10`.
 const ACCOUNTS: u32 = 1_000_000;
 
 /// `connect`: a connection for each `SELECT`.
 const CONNECT_MODE: &str = "connect";
-/// `tpcb-simple` and its like: pgbench's own transaction of three UPDATEs, a SELECT and an INSERT.
+/// The prefix of modes such as `tpcb-simple`, which run pgbench's built-in transaction of three
+/// UPDATEs, a SELECT and an INSERT.
 const WRITES_PREFIX: &str = "tpcb-";
 
-/// The arguments of pgbench for a mode; a script of our own is written into `scratch`.
+/// Returns pgbench's arguments for `mode`. A custom script, if needed, is written to `scratch`.
 fn script(mode: &str, scratch: &Path) -> Result<Vec<String>> {
     if let Some(protocol) = mode.strip_prefix(WRITES_PREFIX) {
         return Ok(["-b", "tpcb-like", "-M", protocol].map(str::to_owned).to_vec());
@@ -45,8 +47,11 @@ fn script(mode: &str, scratch: &Path) -> Result<Vec<String>> {
     Ok(vec!["-f".into(), path.display().to_string(), "-M".into(), protocol.into()])
 }
 
-/// pgbench's threads. It waits for a Parse with the whole thread: where transactions hold connections that others of the thread
-/// wait for, each client needs its own.
+/// Returns the number of pgbench threads.
+///
+/// pgbench blocks a whole thread while it waits for a Parse. In write modes each client therefore
+/// needs its own thread, or it could wait for a connection held by another client's transaction on
+/// that thread.
 fn threads(mode: &str, clients: u32) -> u32 {
     if mode.starts_with(WRITES_PREFIX) { clients } else { clients.min(2) }
 }
@@ -92,7 +97,8 @@ fn number_after(text: &str, label: &str) -> Result<f64> {
     rest[..end].parse().with_context(|| format!("pgbench printed no number after `{label}`"))
 }
 
-/// The third column of pgbench's log is the latency in microseconds.
+/// Returns the median and 99th percentile latency from the pgbench logs in `dir`, whose third
+/// column is the latency in microseconds.
 fn percentiles(dir: &Path) -> Result<(Option<f64>, Option<f64>)> {
     let mut latencies: Vec<u64> = Vec::new();
     for entry in std::fs::read_dir(dir)? {

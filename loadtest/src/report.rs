@@ -1,4 +1,5 @@
-//! Figures and ratios, each as smallest / median / largest of all rounds, as Markdown or JSON.
+//! Formats results as Markdown or JSON. Markdown shows figures and ratios as minimum / median /
+//! maximum over all rounds.
 
 use std::fmt::Write;
 
@@ -9,7 +10,7 @@ use crate::target::Target;
 /// One measurement of one target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Run {
-    /// Transactions, or megabytes, a second.
+    /// Transactions or megabytes per second.
     pub(crate) per_second: f64,
     /// The proxy's CPU time per transaction, or per megabyte, in µs.
     pub(crate) cpu_micros: Option<f64>,
@@ -25,7 +26,7 @@ pub(crate) struct Report {
     runs: Vec<(String, String, Run)>,
 }
 
-/// The smallest, middle and largest of some figures.
+/// The minimum, median and maximum of a set of figures.
 #[derive(Debug, Clone, Copy)]
 struct Spread {
     min: f64,
@@ -71,7 +72,8 @@ impl Report {
         spread(of_target.filter_map(|(_, _, run)| pick(run)).collect())
     }
 
-    /// The ratios of `target` to `base`, round by round: what slows the machine down slows both.
+    /// Returns the ratios of `target` to `base`. They are computed per round, so that machine noise
+    /// affects both sides.
     fn ratios(
         &self,
         case: &str,
@@ -125,7 +127,7 @@ impl Report {
         text
     }
 
-    /// Every single measurement.
+    /// Returns every individual measurement as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let one = |(case, target, run): &(String, String, Run)| {
             json!({

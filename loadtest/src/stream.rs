@@ -1,4 +1,4 @@
-//! One big result, streamed: MB/s and what it cost the proxy per GB.
+//! Streams one large result, and measures throughput in MB/s and the proxy's CPU time per MB.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -11,18 +11,18 @@ use crate::cpu;
 use crate::report::Run;
 use crate::target::Target;
 
-/// How the result is asked for.
+/// The kind of statement that streams the rows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     /// DataRow messages.
     Select,
     /// CopyData messages.
     CopyOut,
-    /// CopyData messages of the client.
+    /// CopyData messages from the client.
     CopyIn,
 }
 
-/// Where COPY puts its rows: `loadtest/run` makes it.
+/// The target table of `COPY FROM`, which `loadtest/run` creates.
 const COPY_TABLE: &str = "loadtest_rows";
 
 /// How many bytes are read from psql at a time.
@@ -50,7 +50,7 @@ impl Kind {
     }
 }
 
-/// Streams `rows` rows through psql and counts the bytes that it prints, or is given.
+/// Streams `rows` rows through psql and counts the bytes that it prints or reads.
 pub(crate) fn run(bin_dir: &Path, target: &Target, kind: Kind, rows: u64) -> Result<Run> {
     let input = match kind {
         Kind::CopyIn => copy_text(rows),
@@ -82,7 +82,7 @@ pub(crate) fn run(bin_dir: &Path, target: &Target, kind: Kind, rows: u64) -> Res
     Ok(Run { per_second: megabytes / seconds, cpu_micros, p50_micros: None, p99_micros: None })
 }
 
-/// The rows that `Select` reads, as COPY takes them.
+/// Returns the rows that `Select` reads, in COPY text format.
 fn copy_text(rows: u64) -> String {
     let pad = "x".repeat(60);
     let row = |i| format!("{i}\trow {i}\t{}\t{pad}\n", i * 7);

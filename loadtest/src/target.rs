@@ -1,4 +1,4 @@
-//! What is measured: an endpoint and, for a proxy, the process whose CPU time counts.
+//! A benchmark target: an endpoint and, for a proxy, the process whose CPU time is measured.
 
 /// One endpoint.
 #[derive(Debug, Clone)]
@@ -8,7 +8,7 @@ pub(crate) struct Target {
     pub(crate) pid: Option<u32>,
 }
 
-/// Reads `NAME=URL` or `NAME=URL,PID`.
+/// Parses `NAME=URL` or `NAME=URL,PID`.
 pub(crate) fn parse(text: &str) -> Result<Target, String> {
     let (name, rest) = text.split_once('=').ok_or("write NAME=URL or NAME=URL,PID".to_owned())?;
     let (url, pid) = match rest.rsplit_once(',') {

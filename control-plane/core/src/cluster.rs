@@ -1,5 +1,7 @@
-//! The control plane's own nodes: who may join them, and which there were. A number is given once: a node that comes back without its log
-//! must not vote as the one that it was.
+//! Membership of the control plane's own nodes: invitations, joins and removals.
+//!
+//! Node ids are never reused, because a node that returns without its log must not vote under its
+//! old id.
 
 use std::collections::BTreeSet;
 
@@ -14,21 +16,22 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::table::Table;
 
-/// The longest time in which a node may join.
+/// The maximum lifetime of a node's invitation.
 pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// The longest address of a node, in bytes: a name of 253 letters and a port.
+/// The maximum length of a node's address, in bytes: a 253-character host name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;
 
-/// What can be asked about the control plane's nodes.
+/// A command that acts on the control plane's own nodes.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Only the system: a node gets all keys, so it takes who has them.
+    /// Invites a node. Only the system may submit this: the new node receives all keys, so the
+    /// inviter must already hold them.
     InviteNode {
         hash: EventHash,
         expires_at: Timestamp,
     },
-    /// `above`: the highest number that the replicated log knows.
+    /// Adds an invited node. `above` is the highest node id known to the Raft log.
     JoinNode {
         hash: EventHash,
         address: String,
@@ -37,29 +40,29 @@ pub enum Command {
     RemoveNode {
         id: u64,
     },
-    /// From now on the log may hold all that this version knows, and no earlier one starts on it.
+    /// Raises the log level to this version's. Earlier versions can no longer start on the log.
     FinalizeUpgrade,
 }
 
-/// Who keeps the log.
+/// The control plane's node ids and outstanding invitations.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlNodes {
-    /// The last number that was given; 0: only the first node's, which is not from here.
+    /// The last node id assigned, or 0 if none was. The first node's id is not assigned here.
     pub last: u64,
-    /// Join tokens that are out, by their hashes, with their ends.
+    /// The expiry times of outstanding join tokens, by token hash.
     pub invitations: Table<EventHash, Timestamp>,
-    /// Those that are out for good.
+    /// The ids of permanently removed nodes.
     pub removed: BTreeSet<u64>,
 }
 
 impl ControlNodes {
-    /// Whether this number was given to a node that has not been shut out.
+    /// Returns true if `id` was assigned to a node that has not been removed.
     #[must_use]
     pub fn is_admitted(&self, id: u64) -> bool {
         (1..=self.last).contains(&id) && !self.removed.contains(&id)
     }
 
-    /// Whether the control plane never had another node than its first.
+    /// Returns true if the control plane has only ever had its first node, and none is invited.
     #[must_use]
     pub fn is_untouched(&self) -> bool {
         self.last == 0 && self.invitations.is_empty() && self.removed.is_empty()
@@ -76,9 +79,10 @@ pub(crate) fn decide(
         Command::InviteNode { hash, expires_at } => {
             needs_system(actor)?;
             if *expires_at > at.plus(INVITATION_VALID_MAX) {
-                return Err(Refusal::Invalid("a node has at most 24 hours to join".to_owned()));
+                return Err(Refusal::Invalid("a node's invitation is valid for at most 24 hours".to_owned()));
             }
-            // Several nodes begin with all that their version has. After that it takes an administrator.
+            // A cluster starts at this version's log level. Raising it later requires an
+            // administrator.
             let raised = raised(state).filter(|_| nodes.is_untouched());
             let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
             Ok(raised.into_iter().chain([invited]).collect())
@@ -86,13 +90,13 @@ pub(crate) fn decide(
         Command::JoinNode { hash, address, above } => {
             needs_system(actor)?;
             let ends = nodes.invitations.get(hash);
-            let ends = ends.ok_or(Refusal::JoinToken("is not known or was used already"))?;
+            let ends = ends.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
             if *ends <= at {
                 return Err(Refusal::JoinToken("has expired"));
             }
             let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none() || address.len() > ADDRESS_BYTES_MAX {
-                return Err(Refusal::Invalid(format!("`{address}` is no address: host:port")));
+                return Err(Refusal::Invalid(format!("invalid address `{address}`; expected host:port")));
             }
             let id = nodes.last.max(*above).saturating_add(1);
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])

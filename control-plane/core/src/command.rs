@@ -1,4 +1,4 @@
-//! What can be asked of the control plane. Time and random ids are inputs (C2).
+//! The commands that the control plane accepts. Time and random ids are inputs (C2).
 
 use writ_model::config::TokenKey;
 use writ_model::{Principal, Timestamp};
@@ -6,22 +6,22 @@ use writ_model::{Principal, Timestamp};
 use crate::event::ActorName;
 use crate::{approvals, cluster, databases, fleet, identity, policy};
 
-/// A command with who asks and when.
+/// A command with its actor and time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Submission {
-    /// Who asks; already authenticated.
+    /// The caller, already authenticated.
     pub actor: ActorName,
-    /// When, by the leader's clock.
+    /// The time according to the leader's clock.
     pub at: Timestamp,
-    /// What.
+    /// The command.
     pub command: Command,
 }
 
-/// One command; those about one subject are where that is.
+/// Any command. The commands of each subject are defined in that subject's module.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Makes the first state; only the system, and only once.
+    /// Creates the initial state. Only the system may submit this, and only once.
     Bootstrap {
         cluster: String,
         admin: Principal,

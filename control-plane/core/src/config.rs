@@ -1,4 +1,4 @@
-//! What nodes are told of the state.
+//! Derives from the state the configuration that is sent to edges and lakes.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use crate::fleet::departure::Departures;
 use crate::state::State;
 use crate::table::Table;
 
-/// How many of the nodes that are out others hear of.
+/// The maximum number of departed nodes listed in a configuration.
 const DEPARTURES_TOLD_MAX: usize = 256;
 
 impl State {
-    /// What one environment's edges decide with; `None`: what a lake gets.
+    /// Returns the configuration for the edges of `environment`, or for lakes if it is `None`.
     #[must_use]
     pub fn edge_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
         let columns = environment.into_iter().flat_map(|e| self.classifications_of(e));
@@ -27,7 +27,8 @@ impl State {
         }
     }
 
-    /// The same without people and columns, of which there are many.
+    /// Returns the same configuration without its large parts: principals and column
+    /// classifications.
     #[must_use]
     pub fn small_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
         let mut config = EdgeConfig {
@@ -57,7 +58,7 @@ impl State {
         config
     }
 
-    /// What is known of the columns of each database of an environment.
+    /// Returns the column classifications of each database in `environment`.
     pub fn classifications_of(
         &self,
         environment: &EnvironmentName,
@@ -68,7 +69,8 @@ impl State {
         self.classifications.iter().filter(move |(name, _)| here(name))
     }
 
-    /// Whose sessions are over since `before`, an earlier state: they were disabled, or their tokens were ended.
+    /// Returns the principals whose sessions must end because, since the earlier state `before`,
+    /// they were disabled or all their tokens were revoked.
     pub fn ended_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a PrincipalId> {
         self.principals.since(&before.principals).filter_map(|(id, now)| {
             let then = before.principals.get(id)?;
@@ -76,21 +78,24 @@ impl State {
         })
     }
 
-    /// The ids of single tokens that were revoked since then.
+    /// Returns the ids of individual tokens revoked since the earlier state `before`.
     pub fn revoked_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a String> {
         let (now, then) = (&self.entrances.tokens.revoked, &before.entrances.tokens.revoked);
         now.since(then).map(|(id, _)| id).filter(|id| !then.contains_key(id))
     }
 
-    /// The newest of those that are out, as all nodes know them: they tell it where this log was restored from before.
+    /// Returns the most recently departed nodes. Every node receives this list, and reports it back
+    /// if the log is restored from an older backup.
     #[must_use]
     pub fn told_departures(departures: &Departures) -> BTreeSet<(EdgeId, [u8; 32])> {
         let newest = departures.values().rev().take(DEPARTURES_TOLD_MAX);
         newest.map(|gone| (gone.name.clone(), gone.key.0)).collect()
     }
 
-    /// Those of `nodes` that the nodes of an environment know: lakes (`None`) take the records of all, and edges give theirs to lakes.
-    /// C6: a certificate lasts longer than its node may.
+    /// Returns the nodes that the nodes of `environment` may talk to. Lakes (`None`) accept records
+    /// from all nodes, and edges send theirs to lakes.
+    ///
+    /// The list is needed because a certificate can outlive its node's enrolment (C6).
     pub fn peers<'n>(
         nodes: &'n Table<EdgeId, Node>,
         environment: Option<&EnvironmentName>,

@@ -1,4 +1,5 @@
-//! A command against the state: events, or a refusal. Rights are checked here, so that no caller can forget.
+//! Decides a command against the state, yielding events or a refusal. Authorization is checked
+//! here, so that no caller can omit it.
 
 use writ_model::{EdgeId, Epoch, EventSeq, PrincipalId, Timestamp};
 
@@ -12,13 +13,13 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{approvals, cluster, databases, fleet, identity, policy};
 
-/// The longest text for people that a command may carry (a reason, a display name), in bytes.
+/// The maximum length of free text in a command, such as a reason or a display name, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4_096;
 
-/// Who asks, and when.
+/// The actor and the time of a command.
 pub(crate) type By<'a> = (&'a ActorName, Timestamp);
 
-/// Decides. No events: the command asks for what is so already.
+/// Returns the events that a command causes. The list is empty if the command would change nothing.
 pub fn decide(
     state: &State,
     submission: &Submission,
@@ -39,7 +40,7 @@ pub fn decide(
     }
 }
 
-/// The principal that acts, if it is enabled and in one of `groups`.
+/// Returns the calling principal, or an error unless it is enabled and in one of `groups`.
 pub(crate) fn needs<'a>(
     state: &State,
     actor: &'a ActorName,
@@ -51,21 +52,22 @@ pub(crate) fn needs<'a>(
     if state.is_member(id, groups) { Ok(id) } else { Err(forbidden()) }
 }
 
-/// The enrolled node that acts.
+/// Returns the calling node, or an error unless the caller is an enrolled node.
 pub(crate) fn needs_node<'a, 's>(
     state: &'s State,
     actor: &'a ActorName,
 ) -> Result<(&'a EdgeId, &'s Node), Refusal> {
     let forbidden = || Refusal::Forbidden {
         actor: actor.to_string(),
-        needs: "the enrolled edges; enrol this one again with `writ join-token`".to_owned(),
+        needs: "the fleet; enrol this node again with `writ join-token`".to_owned(),
     };
     let ActorName::Node(name) = actor else { return Err(forbidden()) };
     let node = state.nodes.get(name).ok_or_else(forbidden)?;
     Ok((name, node))
 }
 
-/// The enrolled edge that acts: a lake has nothing to say about databases and who works with them.
+/// Returns the calling edge, or an error unless the caller is an enrolled edge. A lake has no
+/// authority over databases or their users.
 pub(crate) fn needs_edge<'a, 's>(
     state: &'s State,
     actor: &'a ActorName,
@@ -74,7 +76,7 @@ pub(crate) fn needs_edge<'a, 's>(
     match node.kind {
         NodeKind::Edge => Ok((name, node)),
         NodeKind::Lake => {
-            let needs = "the enrolled edges, and it is a lake".to_owned();
+            let needs = "the fleet as an edge, and this node is a lake".to_owned();
             Err(Refusal::Forbidden { actor: actor.to_string(), needs })
         }
     }
@@ -97,13 +99,15 @@ pub(crate) fn short(what: &str, text: &str) -> Result<(), Refusal> {
     )))
 }
 
-/// Says that it takes this version from here on.
+/// Returns the event that raises the log level and names this version as the minimum.
 pub(crate) fn level_raised(level: u32) -> Event {
     Event::LevelRaised { level, needs: env!("CARGO_PKG_VERSION").to_owned() }
 }
 
-/// Puts events in their place after `state`: numbered, chained, and under a new epoch where any of them
-/// changes what edges get (E5: one command, one epoch). Where they are newer than the log, that comes first.
+/// Numbers `events` and chains them to the end of `state`'s log.
+///
+/// If any event changes the edge configuration, all of them get one new epoch (E5: one command, one
+/// epoch). If any needs a higher log level, a `LevelRaised` event is inserted first.
 pub fn seal(
     state: &State,
     submission: &Submission,

@@ -1,7 +1,7 @@
-//! An event in its place in the log, and the chain over what is stored (C1).
+//! The stored form of an event, and the log's hash chain (C1).
 //!
-//! The hash covers the bytes as they were written, never what today's structs would write: a new field with a default
-//! changes nothing for the events that are there.
+//! The hash covers the bytes as originally written, not what the current structs would serialize
+//! to. Adding a field with a default therefore does not affect existing events.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -13,27 +13,31 @@ use writ_model::{Epoch, EventSeq, Timestamp};
 
 use crate::event::{ActorName, Event, EventHash};
 
-/// The largest event that is made, in bytes as it is stored. The lake keeps events in order and whole: one that does not fit into a
-/// record of its own would end the audit of everything after it. Earlier versions made larger ones, and those stay readable.
+/// The maximum stored size of a new event, in bytes.
+///
+/// The lake stores events whole and in order, so an event too large for one record would block the
+/// auditing of all later ones. Larger events written by earlier versions remain readable.
 pub const EVENT_BYTES_MAX: usize = 15 * 1024 * 1024;
 
-/// What the chain covers, in the order in which it is written.
+/// The fields that the hash chain covers, in serialization order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct EventBody {
-    /// Dense from 1.
+    /// The sequence number, from 1 and without gaps.
     pub seq: EventSeq,
-    /// When the leader decided.
+    /// The time at which the leader decided the command.
     pub at: Timestamp,
-    /// Who caused it.
+    /// The actor that caused the event.
     pub actor: ActorName,
-    /// The epoch after the command that it belongs to.
+    /// The epoch after the event's command.
     pub epoch: Epoch,
-    /// What happened.
+    /// The event.
     pub event: Event,
 }
 
-/// An event as the log has it: read it like an [`EventBody`]. Nothing can alter one, and each was read from its own
-/// stored text, so the state that is made of it now is the state that a replay makes.
+/// An immutable event as stored in the log. Dereferences to [`EventBody`].
+///
+/// Every envelope is parsed from its own stored JSON, so applying it now gives the same state as a
+/// later replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventEnvelope {
     body: EventBody,
@@ -43,70 +47,69 @@ pub struct EventEnvelope {
     stored: Arc<str>,
 }
 
-/// Why an event does not continue a log (C1).
+/// The reason why an event cannot be appended to a log (C1).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// A number is missing or there twice.
+    /// A sequence number is missing or duplicated.
     #[error("event {found} does not follow event {last}")]
     Gap {
-        /// The last event there is.
+        /// The log's last sequence number.
         last: u64,
-        /// What came.
+        /// The new event's sequence number.
         found: u64,
     },
-    /// It was chained to something else, or was altered.
+    /// The event was altered, or is chained to a different predecessor.
     #[error("event {0} does not continue the hash chain")]
     Hash(u64),
-    /// This version would not make of it what its writer did.
+    /// This version cannot interpret the event as its writer did.
     #[error("the log was written by a newer version: {0}")]
     Newer(Newer),
-    /// The lake could not keep it.
+    /// The event is too large for the lake.
     #[error(
-        "this would be an event of {bytes} bytes, and one has at most {EVENT_BYTES_MAX}, so that the audit lake can keep it; nothing \
-         changed: use shorter texts, or do less at once"
+        "the event would have {bytes} bytes, but the audit lake can store at most {EVENT_BYTES_MAX}; nothing changed: shorten the input, or split the command"
     )]
     TooLarge {
-        /// How large it would be.
+        /// The event's stored size.
         bytes: usize,
     },
-    /// It cannot be written so that it can be read again.
+    /// The event does not survive a serialization round trip.
     #[error("event {0} cannot be encoded: {1}")]
     Encode(u64, String),
 }
 
-/// What a log needs that this version does not know. Nothing is wrong with it.
+/// The reason why an intact log needs a newer version of Writ.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Newer {
-    /// The log says so itself.
-    #[error("from event {event} on it needs Writ {needs} or a later one; start that")]
+    /// A `LevelRaised` event demands a newer version.
+    #[error("from event {event} on it needs Writ {needs} or later; start that version")]
     Level {
         /// The first event that is too new.
         event: u64,
         /// The version that wrote it.
         needs: String,
     },
-    /// The text is as it was written, and does not parse.
-    #[error("event {event} is not known here ({reason}); start the version that ran last")]
+    /// An event matches its hash but does not parse.
+    #[error("this version cannot read event {event} ({reason}); start the version that ran last")]
     Event {
         /// The first event that is too new.
         event: u64,
-        /// What is not known.
+        /// The parse error.
         reason: String,
     },
 }
 
-/// Why a stored text is no event.
+/// The reason why a stored event cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// It is another text than the one that was written.
+    /// The stored bytes are corrupt.
     #[error("an event is damaged: {0}")]
     Damaged(String),
-    /// It is whole.
+    /// The event is intact, but a newer version wrote it.
     #[error("the log was written by a newer version: {0}")]
     Newer(Newer),
 }
 
-/// What is stored; the event is parsed from its own text.
+/// The stored fields of an envelope, with the event left as raw JSON.
 #[derive(Deserialize)]
 struct Row<'a> {
     seq: EventSeq,
@@ -119,7 +122,8 @@ struct Row<'a> {
     hash: EventHash,
 }
 
-/// An event's place in the chain, without what happened: enough to check a log, and quick to read.
+/// An event's sequence number and hashes, without its payload. Cheap to parse, and sufficient to
+/// verify a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 pub struct Links {
     seq: EventSeq,
@@ -128,7 +132,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Those of the event that was stored as `text`, which is as it was written.
+    /// Parses the links of the event stored as `text`, and verifies its hash.
     pub fn read(text: &[u8]) -> Result<Self, ReadError> {
         let damaged = |error: String| ReadError::Damaged(error);
         let text = std::str::from_utf8(text).map_err(|e| damaged(e.to_string()))?;
@@ -139,19 +143,19 @@ impl Links {
         }
     }
 
-    /// The number of the event; 0: before the first.
+    /// Returns the event's sequence number, or 0 before the first event.
     #[must_use]
     pub fn seq(&self) -> EventSeq {
         self.seq
     }
 
-    /// The hash of the event.
+    /// Returns the event's hash.
     #[must_use]
     pub fn hash(&self) -> EventHash {
         self.hash
     }
 
-    /// These, if their event comes right after that of `before`.
+    /// Returns `self`, or an error unless its event directly follows that of `before`.
     pub fn follow(self, before: &Self) -> Result<Self, ChainError> {
         let (last, found) = (before.seq.0, self.seq.0);
         if found != last.saturating_add(1) {
@@ -164,13 +168,13 @@ impl Links {
     }
 }
 
-/// How the stored text ends.
+/// Returns the suffix of a stored event: both hashes and the closing brace.
 fn tail(previous_hash: EventHash, hash: EventHash) -> String {
     let (previous, own) = (hex::encode(previous_hash.0), hex::encode(hash.0));
     format!(r#","previous_hash":"{previous}","hash":"{own}"}}"#)
 }
 
-/// Over the previous hash and the JSON of the body, which `body` is without its closing brace.
+/// Hashes the previous hash and the body's JSON. `body` is that JSON without its closing brace.
 fn chained(previous_hash: EventHash, body: &str) -> EventHash {
     let mut hash = Sha256::new();
     hash.update(previous_hash.0);
@@ -184,18 +188,18 @@ fn is_intact(stored: &str, previous_hash: EventHash, hash: EventHash) -> bool {
     body.is_some_and(|body| chained(previous_hash, body) == hash)
 }
 
-/// An event as the lake records it: all but its epoch, and the link to the one before it.
+/// An event as the lake records it, which omits the epoch and the previous hash.
 #[derive(Debug, Clone, Copy)]
 pub struct Recorded<'a> {
-    /// Its number.
+    /// The sequence number.
     pub seq: EventSeq,
-    /// When it was decided.
+    /// The time at which it was decided.
     pub at: Timestamp,
-    /// Who caused it, as [`ActorName`] displays it.
+    /// The actor, in the `Display` format of [`ActorName`].
     pub actor: &'a str,
-    /// What happened, as it was stored.
+    /// The event's JSON, as stored.
     pub payload_json: &'a str,
-    /// Its hash.
+    /// The event's hash.
     pub hash: EventHash,
 }
 
@@ -209,7 +213,8 @@ struct RecordedBody<'a> {
 }
 
 impl Recorded<'_> {
-    /// The text that was stored, and its epoch. `None`: no event has this hash that comes after one with `previous_hash` under `before`.
+    /// Reconstructs the stored JSON and the epoch, given the epoch and the hash of the preceding
+    /// event. Returns `None` if the result does not match `self.hash`.
     #[must_use]
     pub fn stored(&self, before: Epoch, previous_hash: EventHash) -> Option<(String, Epoch)> {
         let event: &RawValue = serde_json::from_str(self.payload_json).ok()?;
@@ -217,7 +222,7 @@ impl Recorded<'_> {
             Ok(Event::EpochPassed { held, .. }) => held,
             _ => before,
         };
-        // A command begins an epoch or none.
+        // A command either keeps the epoch or starts the next one.
         let next = Epoch(before.max(passed).0.saturating_add(1));
         [before, next].into_iter().find_map(|epoch| {
             let actor = self.actor.parse().ok()?;
@@ -231,7 +236,7 @@ impl Recorded<'_> {
 }
 
 impl EventEnvelope {
-    /// The event after the one with `previous_hash`.
+    /// Serializes `body` and chains it to `previous_hash`.
     pub(crate) fn seal(body: &EventBody, previous_hash: EventHash) -> Result<Self, ChainError> {
         let failed = |reason: String| ChainError::Encode(body.seq.0, reason);
         let mut text = serde_json::to_string(body).map_err(|e| failed(e.to_string()))?;
@@ -244,7 +249,7 @@ impl EventEnvelope {
         Self::read(&text).map_err(|e| failed(e.to_string()))
     }
 
-    /// The event that was stored as `text`. Its place in the chain is checked by [`crate::State::apply`].
+    /// Parses the event stored as `text`. [`crate::State::apply`] checks its position in the chain.
     pub fn read(text: &str) -> Result<Self, ReadError> {
         let row = serde_json::from_str(text).map_err(|e| ReadError::Damaged(e.to_string()))?;
         let Row { seq, at, actor, epoch, event, previous_hash, hash } = row;
@@ -259,16 +264,16 @@ impl EventEnvelope {
         Ok(Self { body, previous_hash, hash, stored: text.into() })
     }
 
-    /// The text that is stored.
+    /// Returns the stored JSON.
     #[must_use]
     pub fn stored(&self) -> &str {
         &self.stored
     }
 
-    /// What happened, as the stored JSON says it.
+    /// Returns the `event` field of the stored JSON.
     #[must_use]
     pub fn payload_json(&self) -> &str {
-        // It was read from the same text, so it is there.
+        // Cannot fail: the envelope was parsed from this string.
         serde_json::from_str::<Row<'_>>(&self.stored).map_or("", |row| row.event.get())
     }
 
@@ -284,7 +289,7 @@ impl EventEnvelope {
         self.hash
     }
 
-    /// Whether the stored text has the hash that it names.
+    /// Returns true if the stored JSON matches its hash.
     pub(crate) fn is_intact(&self) -> bool {
         is_intact(&self.stored, self.previous_hash, self.hash)
     }

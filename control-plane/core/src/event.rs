@@ -1,5 +1,7 @@
-//! Facts. Names and fields here are the log's format: a new field has a `serde(default)`, what there is never changes (C1), and what is
-//! new says so in [`Event::level`].
+//! The events of the log.
+//!
+//! The names and fields here are the log format. Existing ones never change (C1). A new field needs
+//! `serde(default)`, and every addition must be declared in [`Event::level`].
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,17 +23,19 @@ use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;
 
-/// The newest form of the log that this version knows. A log begins at 0. Each release that writes anything new (a kind of event, or a
-/// field in one) has a level of its own: versions before it would leave that out without a word, and go on with another state.
+/// The highest log level (format version) that this version supports. A log starts at level 0.
+///
+/// Each release that adds an event kind or a field needs a new level. Otherwise earlier versions
+/// would silently ignore the addition and compute a different state.
 pub const LEVEL: u32 = 5;
 
-/// Who caused an event: a principal, `edge:NAME`, `lake:NAME` or `system`.
+/// The actor that caused an event: a principal, `node:NAME` or `system`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "by", content = "id")]
 pub enum ActorName {
     /// A person, a service or an agent.
     Principal(PrincipalId),
-    /// An enrolled node, or one that enrols.
+    /// A node that is enrolled or enrolling.
     Node(EdgeId),
     /// The control plane itself.
     System,
@@ -49,7 +53,7 @@ impl fmt::Display for ActorName {
 
 impl FromStr for ActorName {
     type Err = IdError;
-    /// Reads what [`ActorName`] displays.
+    /// Parses the `Display` format of [`ActorName`].
     fn from_str(text: &str) -> Result<Self, IdError> {
         match text.strip_prefix("node:") {
             Some(name) => name.parse().map(Self::Node),
@@ -59,7 +63,7 @@ impl FromStr for ActorName {
     }
 }
 
-/// What sort of node.
+/// The kind of an enrolled node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeKind {
@@ -70,7 +74,7 @@ pub enum NodeKind {
 }
 
 impl NodeKind {
-    /// The word in certificates and messages.
+    /// Returns the name used in certificates and messages.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -80,7 +84,7 @@ impl NodeKind {
     }
 }
 
-/// A fact.
+/// A fact recorded in the control plane's log.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
@@ -102,17 +106,18 @@ pub enum Event {
         id: PrincipalId,
         groups: BTreeSet<GroupName>,
     },
-    /// Every token that it has is over, and it gets new ones as ever.
+    /// All of a principal's tokens were revoked. It can still obtain new ones.
     TokensEnded {
         id: PrincipalId,
     },
-    /// Another password of a service, beside the one that it may have.
+    /// A service got a password, in addition to any that it already has.
     PasswordSet {
         id: PrincipalId,
         number: u32,
         salt: Salt,
         keys: SealedKeys,
-        /// Where it opens databases; none in logs from before passwords had environments: everywhere.
+        /// The environments in which the password is valid. `None`, in logs from before passwords
+        /// had environments, means all.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         environments: Option<BTreeSet<EnvironmentName>>,
     },
@@ -126,7 +131,8 @@ pub enum Event {
     EnvironmentSet {
         environment: Environment,
     },
-    /// The environment opens in these ways once another administrator stands for it, which is an `EnvironmentSet`.
+    /// An administrator proposed new login methods. A second administrator's confirmation is logged
+    /// as `EnvironmentSet`.
     LoginsProposed {
         environment: EnvironmentName,
         logins: Logins,
@@ -141,7 +147,8 @@ pub enum Event {
     ClassificationDetected {
         database: DatabaseName,
         columns: Vec<ColumnClassification>,
-        /// They are in addition to those of the event before it: a large database has more than one event can hold.
+        /// True if `columns` continues the previous event's list. A large database needs several
+        /// events.
         #[serde(default, skip_serializing_if = "is_first")]
         continued: bool,
     },
@@ -149,7 +156,7 @@ pub enum Event {
         database: DatabaseName,
         classification: ColumnClassification,
     },
-    /// What a person said of the column counts no more.
+    /// A column's override was removed.
     ClassificationReset {
         database: DatabaseName,
         column: ColumnRef,
@@ -166,7 +173,8 @@ pub enum Event {
         kind: NodeKind,
         environment: Option<EnvironmentName>,
         expires_at: Timestamp,
-        /// The one node that it is for, which may come with another key.
+        /// The node that the token may re-enrol with a different key. The token is valid for no
+        /// other node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replaces: Option<EdgeId>,
     },
@@ -179,29 +187,32 @@ pub enum Event {
         environment: Option<EnvironmentName>,
         host_names: Vec<String>,
         certificate_expires_at: Timestamp,
-        /// The SHA-256 of the public key that the name is bound to; none in logs from before names had keys.
+        /// The SHA-256 of the public key that the name is bound to. `None` in logs from before
+        /// names were bound to keys.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         key: Option<EventHash>,
     },
     NodeRenewed {
         name: EdgeId,
         certificate_expires_at: Timestamp,
-        /// Where it is another one than before.
+        /// The new key, if it changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         key: Option<EventHash>,
     },
     NodeRemoved {
         name: EdgeId,
     },
-    /// A node holds this epoch, which the log does not have: it was restored from an older copy. The next epoch is behind it, or
-    /// the node would obey nothing until as many were made (E5).
+    /// A node holds an epoch that the log lacks, because the log was restored from an older backup.
+    /// The next epoch must be higher than `held`, or the node would ignore all updates until the
+    /// log caught up (E5).
     EpochPassed {
         held: Epoch,
-        /// The last event that the node's configuration was made of; 0: it does not say. None in logs from before that was kept.
+        /// The last event that the node's configuration reflects, or 0 if unknown. `None` in logs
+        /// from before this was recorded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         event: Option<EventSeq>,
     },
-    /// The log is an older copy, and what happened after it is lost.
+    /// The log was restored from an older backup, and later events are lost.
     LogRestored {},
     /// Another node of the control plane may join. Only the SHA-256 of its token is kept.
     ControlNodeInvited {
@@ -213,12 +224,15 @@ pub enum Event {
         id: u64,
         address: String,
     },
-    /// It does not come back under this number.
+    /// A control plane node was removed. Its id is never reused.
     ControlNodeRemoved {
         id: u64,
     },
-    /// The lake has other records under the node's name than the node: two wrote, or one side was rolled back. By the system, with the
-    /// name that its own records bear: this log was replaced by another copy.
+    /// The lake's records under a node's name differ from the node's own: there were two writers,
+    /// or one side was rolled back.
+    ///
+    /// If the actor is the system, `name` is the control plane's own source name, and this log was
+    /// replaced by another copy.
     RecordsDiverged {
         name: EdgeId,
         reason: String,
@@ -230,19 +244,20 @@ pub enum Event {
         involved: Vec<PrincipalId>,
         expires_at: Timestamp,
     },
-    /// Another session waits in the same request.
+    /// Another session joined the request.
     ApprovalJoined {
         id: ApprovalId,
         session: Box<WaitingSession>,
     },
-    /// One session waits no more, the request goes on.
+    /// One session left the request, which stays open.
     ApprovalLeft {
         id: ApprovalId,
         edge: EdgeId,
         key: String,
         reason: String,
     },
-    /// Those that wait from place `first_seat` on were not seen by a voter: they wait in `to`.
+    /// The pending sessions from index `first_seat` onwards, which a voter had not seen, moved to
+    /// request `to`.
     ApprovalMoved {
         id: ApprovalId,
         to: ApprovalId,
@@ -270,14 +285,15 @@ pub enum Event {
     ApprovalUsed {
         id: ApprovalId,
         binding_digest: BindingDigest,
-        /// Which session's, by its idempotency key; empty: the only one's.
+        /// The idempotency key of the session that used its grant. Empty means the request's only
+        /// session.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         key: String,
-        /// Its edge says when what it runs is over; those of earlier versions do not.
+        /// True if the edge will report when the statement finishes. Older edges do not.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         end_is_told: bool,
     },
-    /// What a session of the edge that says so ran with it is over.
+    /// The acting edge reported that a session's approved statement has finished.
     ApprovalFinished {
         id: ApprovalId,
         key: String,
@@ -301,7 +317,8 @@ pub enum Event {
         database: DatabaseName,
         reason: String,
     },
-    /// Only the SHA-256 of the invitation is kept. `confirmed`: nobody else has to stand for it.
+    /// A user was invited. Only the invitation's SHA-256 is kept. `confirmed` is true if it needs
+    /// no second administrator.
     InvitationIssued {
         hash: EventHash,
         principal: PrincipalId,
@@ -311,44 +328,47 @@ pub enum Event {
     InvitationConfirmed {
         hash: EventHash,
     },
-    /// It lets nobody in any more.
+    /// The invitation can no longer be used.
     InvitationWithdrawn {
         hash: EventHash,
     },
-    /// From now on `key` logs in whom the invitation names.
+    /// The invited user redeemed the invitation, and can now log in with `key`.
     InvitationUsed {
         hash: EventHash,
         key: TokenKey,
         expires_at: Timestamp,
-        /// Whether more than one stood for it then; none in logs from before that was asked then: as it was made.
+        /// True if the invitation counted as confirmed when it was used. `None`, in older logs,
+        /// means that the value at issue applies.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         confirmed: Option<bool>,
     },
-    /// By somebody else than its principal.
+    /// A token was issued for a service or an agent at another principal's request.
     TokenIssued {
         token: IssuedToken,
     },
-    /// One token, before its time.
+    /// A single token was revoked before its expiry.
     TokenRevoked {
         id: String,
         expires_at: Timestamp,
     },
-    /// Somebody looked at who may do what, and signed for each.
+    /// An administrator reviewed and signed off the access of these accounts.
     AccessReviewed {
         accounts: Vec<ReviewedAccount>,
     },
-    /// Somebody asked for what they may not do.
+    /// A command was refused for lack of permission.
     CommandRefused {
         command: String,
         reason: String,
-        /// How many more of the same person are not in the log: nobody fills it that way.
+        /// The number of further refusals of the same principal that were not logged, to prevent
+        /// flooding.
         #[serde(default, skip_serializing_if = "is_none")]
         unnamed: u64,
     },
-    /// What follows may be new at this level. Older versions stop here, and say which one they need.
+    /// Later events may use features of this log level. Older versions stop here and report which
+    /// version is needed.
     LevelRaised {
         level: u32,
-        /// The version that writes it.
+        /// The version that wrote this event.
         needs: String,
     },
 }
@@ -358,14 +378,15 @@ fn is_none(count: &u64) -> bool {
     *count == 0
 }
 
-/// What an event that holds all there is leaves out, as all did before there were others.
+/// Returns true if `continued` is omitted, so that a single-event report serializes as it did
+/// before reports could be split.
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes references
 fn is_first(continued: &bool) -> bool {
     !continued
 }
 
 impl Event {
-    /// Whether it changes what edges get, and so begins a new epoch (E5).
+    /// Returns true if the event changes the edge configuration, and so starts a new epoch (E5).
     #[must_use]
     pub fn changes_configuration(&self) -> bool {
         match self {
@@ -425,8 +446,10 @@ impl Event {
         }
     }
 
-    /// The level that a log has to have for this. What is new since a release needs the next one: a kind here, a field by whether it is
-    /// there. No kind is left out, so that a new one is thought about.
+    /// Returns the lowest log level at which this event may be written.
+    ///
+    /// An event kind added after a release needs the next level. So does a new field, whenever it
+    /// is present. The match is exhaustive, so that a new kind must be assigned a level.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
@@ -472,26 +495,26 @@ impl Event {
             // The restricted role, and several statements of a change in one query string.
             Self::DatabaseSet { database } => 5 * u32::from(database.restricted.is_some()),
             Self::ApprovalJoined { session, .. } if session.places_after > 0 => 5,
-            // Changes that are approved before they run.
+            // Pre-approved changes.
             Self::ApprovalRequested { request, .. } => u32::from(request.ahead.is_some()),
             Self::ApprovalJoined { session, .. } => u32::from(session.place.is_some()),
             Self::TokenRevoked { .. } => 1,
-            // What still runs with an approval.
+            // Tracking of statements that still run under an approval.
             Self::ApprovalUsed { end_is_told, .. } => 2 * u32::from(*end_is_told),
             Self::ApprovalFinished { .. } => 2,
-            // What a log lacks that was restored.
+            // Restore from an older backup.
             Self::EpochPassed { event, .. } => 3 * u32::from(event.is_some()),
             Self::LogRestored {} | Self::InvitationWithdrawn { .. } => 3,
             // More than one node.
             Self::ControlNodeInvited { .. }
             | Self::ControlNodeJoined { .. }
             | Self::ControlNodeRemoved { .. } => 3,
-            // What auditors ask for.
+            // Audit evidence.
             Self::AccessReviewed { .. } | Self::CommandRefused { .. } => 4,
         }
     }
 
-    /// The approval that it is about.
+    /// Returns the id of the approval that the event concerns, if any.
     #[must_use]
     pub fn approval(&self) -> Option<&ApprovalId> {
         match self {
@@ -511,7 +534,7 @@ impl Event {
         }
     }
 
-    /// The stable name, as in the log.
+    /// Returns the event's stable type name, as written in the log.
     #[must_use]
     pub fn kind(&self) -> String {
         serde_json::to_value(self)

@@ -1,4 +1,4 @@
-//! What a fact does to the state.
+//! Applies events to the state.
 
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::evolve as approvals;
@@ -11,8 +11,8 @@ use crate::identity::{invitation, password, people, tokens};
 use crate::restored;
 use crate::state::State;
 
-/// Changes `state` by one fact. Total: a fact about what is not there changes nothing. Each kind has an arm of its own, so that none is
-/// forgotten.
+/// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
+/// The match is exhaustive, so that no event kind is forgotten.
 pub(crate) fn evolve(state: &mut State, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
     match &envelope.event {
@@ -23,7 +23,7 @@ pub(crate) fn evolve(state: &mut State, envelope: &EventEnvelope) {
         Event::ControlNodeInvited { .. } => cluster::invited(state, envelope),
         Event::ControlNodeJoined { hash, id, .. } => cluster::joined(state, hash, *id),
         Event::ControlNodeRemoved { id } => _ = state.log.nodes.removed.insert(*id),
-        // Nothing but that it happened.
+        // These events exist only for the audit trail.
         Event::SessionKilled { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
 

@@ -1,5 +1,8 @@
-//! The control plane's rules, pure: a command is decided against the state into events or a refusal; events
-//! evolve the state. Time and random ids are inputs (C2); the event log is dense and hash-chained (C1).
+//! The control plane's rules, as a pure state machine without I/O.
+//!
+//! Deciding a command against the state yields events or a refusal. Applying the events yields the
+//! next state. Time and random ids are inputs (C2). The event log is hash-chained and has no gaps
+//! (C1).
 
 pub mod approvals;
 pub mod cluster;

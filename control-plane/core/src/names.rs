@@ -1,5 +1,6 @@
-//! New names must not pass for others: no letters of one script among those of another, and none that looks like a name
-//! that is there (Unicode UTS 39). Names in old logs stay as they are (C1): only commands are checked.
+//! Rejects confusable names (Unicode UTS 39): those that mix scripts or look like an existing name.
+//!
+//! Only commands are checked. Names that are already in a log stay valid (C1).
 
 use unicode_security::{
     RestrictionLevel, RestrictionLevelDetection, confusable_detection::skeleton,
@@ -7,24 +8,24 @@ use unicode_security::{
 
 use crate::refusal::Refusal;
 
-/// Errors where people could take `name` for another one; `known`: those that are there.
+/// Returns an error if `name` mixes scripts, or looks like one of the existing names in `known`.
 pub(crate) fn is_distinct<'a>(
     name: &str,
     mut known: impl Iterator<Item = &'a str>,
 ) -> Result<(), Refusal> {
-    // An address has a part of its own before the @: анна@example.org is fine.
+    // Check each side of an email address separately: анна@example.org is fine.
     if !name.split('@').all(is_of_one_script) {
         return Err(Refusal::Invalid(format!(
-            "`{name}` ({}) mixes letters of several scripts, so it could pass for another name; write it in one",
+            "`{name}` ({}) mixes letters of several scripts, so it could be mistaken for another name; use a single script",
             escaped(name)
         )));
     }
-    // Plain ASCII is for people to tell apart: `modern` and `modem` are both fine.
+    // Two ASCII names never conflict: `modern` and `modem` are both fine.
     let is_plain = name.is_ascii();
     let like = known.find(|known| !(is_plain && known.is_ascii()) && looks_like(name, known));
     like.map_or(Ok(()), |like| {
         Err(Refusal::Conflict(format!(
-            "`{name}` looks like `{like}`, which is there; take another name"
+            "`{name}` looks like `{like}`, which already exists; choose another name"
         )))
     })
 }
@@ -40,7 +41,7 @@ fn looks_like(name: &str, known: &str) -> bool {
     name != known && skeleton(name).eq(skeleton(known))
 }
 
-/// Shows what only looks like ASCII.
+/// Escapes non-ASCII characters, to reveal those that only look like ASCII.
 fn escaped(name: &str) -> String {
     let shown = |c: char| if c.is_ascii() { c.to_string() } else { c.escape_unicode().to_string() };
     name.chars().map(shown).collect()

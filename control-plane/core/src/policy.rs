@@ -1,4 +1,4 @@
-//! The policy set: applied as a whole.
+//! The policy set, which is always replaced as a whole.
 
 use writ_model::config::PolicyFile;
 
@@ -10,17 +10,18 @@ use crate::state::State;
 
 /// The largest policy set, in bytes of text.
 pub const POLICY_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The most files in one policy set.
+/// The maximum number of files in a policy set.
 pub const POLICY_FILES_MAX: usize = 1_000;
-/// Says whether a policy set compiles, and where not. Given from outside, so that this crate names no language.
+/// A callback that compiles a policy set and describes any errors. It is injected so that this
+/// crate does not depend on a policy language.
 pub type PolicyCheck<'a> = &'a dyn Fn(&[PolicyFile]) -> Result<(), String>;
 
-/// What can be asked about policies.
+/// A command that acts on the policy set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// From now on these hold, and no others.
+    /// Replaces the whole policy set.
     ApplyPolicies {
-        /// All of them.
+        /// All files of the new policy set.
         files: Vec<PolicyFile>,
     },
 }
@@ -44,7 +45,7 @@ fn apply(
     let bytes: usize = files.iter().map(|f| f.text.len()).sum();
     if bytes > POLICY_BYTES_MAX || files.len() > POLICY_FILES_MAX {
         return Err(Refusal::Invalid(format!(
-            "a policy set has at most {POLICY_FILES_MAX} files and {POLICY_BYTES_MAX} bytes; this one has {} and {bytes}",
+            "a policy set can have at most {POLICY_FILES_MAX} files and {POLICY_BYTES_MAX} bytes; this one has {} and {bytes}",
             files.len()
         )));
     }

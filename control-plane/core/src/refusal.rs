@@ -1,125 +1,126 @@
-//! Why a command is refused, with the next step.
+//! The reasons for refusing a command. Messages also say what to do next.
 
 use writ_model::config::ActorError;
 
-/// Whose turn it is, for the status that the caller sees.
+/// The category of a refusal, which determines the status code that the caller sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// The caller may not.
+    /// The caller lacks permission.
     Forbidden,
-    /// What it names is not there.
+    /// The command names an object that does not exist.
     NotFound,
-    /// Not in this state of things.
+    /// The command conflicts with the current state.
     Conflict,
-    /// The command itself is wrong.
+    /// The command is malformed.
     Invalid,
 }
 
-/// A refusal; nothing changed.
+/// The reason why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The caller lacks a right.
-    #[error("{actor} may not do this; it takes a member of {needs}")]
+    /// The caller lacks permission.
+    #[error("{actor} may not do this; it requires membership in {needs}")]
     Forbidden {
-        /// Who tried.
+        /// The caller.
         actor: String,
-        /// What it would take.
+        /// The required groups, or another phrase that completes "it requires membership in".
         needs: String,
     },
     /// C4: this person may not vote on this request.
     #[error("{0} may not vote on this request: {1}")]
     NotAnApprover(String, &'static str),
-    /// An unknown thing.
-    #[error("there is no {what} `{name}`; list what there is with `{list}`")]
+    /// The named object does not exist.
+    #[error("there is no {what} `{name}`; run `{list}` to see which exist")]
     NotFound {
-        /// What sort of thing.
+        /// The kind of object.
         what: &'static str,
         /// Its name.
         name: String,
-        /// The command that lists them.
+        /// The CLI command that lists such objects.
         list: &'static str,
     },
-    /// A column that no edge saw.
+    /// No edge has seen the column.
     #[error(
-        "{database} has no column {column}; {near}To say it of one that comes later, add --ahead"
+        "{database} has no column {column}; {near}To classify a column that does not exist yet, add --ahead"
     )]
     NoColumn {
-        /// As it was written.
+        /// The column name as given.
         column: String,
-        /// Where.
+        /// The database.
         database: String,
-        /// The one that was probably meant, as a question.
+        /// A "did you mean" suggestion, or empty.
         near: String,
     },
-    /// A tag that is nearly another one.
+    /// The tag is unknown, but close to a known one.
     #[error(
-        "nothing knows the tag {tag}; did you mean {near}? To use it all the same, add --ahead"
+        "unknown tag {tag}; did you mean {near}? To use it anyway, add --ahead"
     )]
     NoTag {
-        /// As it was written.
+        /// The tag as given.
         tag: String,
-        /// The one that was probably meant.
+        /// The tag that was probably meant.
         near: String,
     },
     /// The principal cannot act.
     #[error(transparent)]
     Actor(#[from] ActorError),
-    /// It is there already, and different.
+    /// The command conflicts with an existing object or a limit.
     #[error("{0}")]
     Conflict(String),
-    /// The approval is not in the state that this needs.
+    /// The approval's status does not allow the command.
     #[error("approval {id} is {status}{why}; {next}")]
     ApprovalState {
-        /// Which.
+        /// The approval's id.
         id: String,
-        /// Where it stands.
+        /// Its status.
         status: &'static str,
-        /// Why it ended, in parentheses after a blank; empty where nobody said.
+        /// The reason why it ended, in parentheses after a space. Empty if there is none.
         why: String,
-        /// What to do.
+        /// The suggested next step.
         next: &'static str,
     },
-    /// C4: nobody approves more executions than were shown to them.
+    /// C4: several sessions are waiting, and the voter did not say how many the vote covers.
     #[error(
-        "{waiting} sessions wait in approval {id}, and each would run the statement once; look at them with `writ approvals show {id}`, then say how many with --sessions {waiting}"
+        "{waiting} sessions wait in approval {id}, and each would run the statement once; review them with `writ approvals show {id}`, then confirm the number with --sessions {waiting}"
     )]
     HowMany {
-        /// Which.
+        /// The approval's id.
         id: String,
-        /// How many wait.
+        /// The number of waiting sessions.
         waiting: usize,
     },
-    /// C4: the grant does not cover this.
+    /// C4: the grant does not cover the statement.
     #[error("the grant of approval {0} does not cover this statement: {1}; request a new approval")]
     NotCovered(String, &'static str),
-    /// A join token that does not open anything.
+    /// The join token is not valid.
     #[error("the join token {0}; get a new one with `writ join-token`")]
     JoinToken(&'static str),
-    /// An invitation that does not let anybody in.
-    #[error("the invitation {0}; an administrator gives a new one with `writ identities invite`")]
+    /// The invitation is not valid.
+    #[error("the invitation {0}; an administrator can issue a new one with `writ identities invite`")]
     Invitation(&'static str),
-    /// C6: one administrator alone makes nobody an approver, and acts as nobody who is there.
+    /// C6: the invitation needs confirmation. A single administrator can neither create an approver
+    /// nor impersonate an existing user.
     #[error(
-        "{by} alone invited {id}; another administrator, or {id} on a machine that is logged in, stands for it with `writ identities confirm {invitation}`"
+        "{by} alone invited {id}; another administrator, or {id} on a machine that is logged in, must confirm the invitation with `writ identities confirm {invitation}`"
     )]
     Unconfirmed {
-        /// Whom.
+        /// The invited user.
         id: String,
-        /// Who did.
+        /// The issuer of the invitation.
         by: String,
-        /// Which invitation it was.
+        /// The invitation's name.
         invitation: String,
     },
     /// A malformed command.
     #[error("{0}")]
     Invalid(String),
     /// The policy set does not compile.
-    #[error("the policies are not accepted: {0}; nothing changed")]
+    #[error("the policies are invalid: {0}; nothing changed")]
     Policy(String),
 }
 
 impl Refusal {
-    /// The first axis: whose fault.
+    /// Returns the refusal's category.
     #[must_use]
     pub fn kind(&self) -> RefusalKind {
         match self {

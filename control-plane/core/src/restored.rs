@@ -1,4 +1,5 @@
-//! What a log has to take back that was restored from an older copy: what happened after the copy may have ended what it gives (C4, C6).
+//! Handles a log that was restored from an older backup. Lost events may have ended approvals and
+//! credentials that the backup still considers valid, so those are withdrawn (C4, C6).
 
 use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Epoch, EventSeq, Timestamp};
@@ -7,42 +8,44 @@ use crate::event::Event;
 use crate::state::State;
 use crate::table::Table;
 
-/// So long after the first word of what a log lacks, nodes are heard that know more. Who comes later may be months behind.
+/// How long after a restore is first detected nodes may still report newer events. A node that
+/// reports later may be months out of date.
 const NODES_ARE_HEARD_FOR: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// Why approvals end that were asked for before.
+/// The reason recorded for approvals that a restore cancels.
 const REASON: &str = "the control plane was restored from an older copy; ask again";
 
-/// What a node proves to hold.
+/// The configuration version that a node has proved it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// Its epoch.
+    /// The configuration's epoch.
     pub epoch: Epoch,
-    /// The last event that it was made of, where this log has another one in that place or none; `None`: that is not known.
+    /// The last event that the configuration reflects, if this log lacks that event or has a
+    /// different one in its position. `None` if unknown.
     pub event: Option<EventSeq>,
 }
 
-/// What this log is known to lack.
+/// The events that this log is known to have lost in a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lost {
-    /// The last event that a node proved to know; 0: none did yet.
+    /// The latest event that a node has proved it knows, or 0 if no node has reported yet.
     pub event: EventSeq,
-    /// Since when that is known.
+    /// The time at which the loss was detected.
     pub since: Timestamp,
 }
 
 impl Lost {
-    /// This, if nodes are still heard.
+    /// Returns `self` if nodes may still report newer events at `at`.
     fn lately(self, at: Timestamp) -> Option<Self> {
         (at < self.since.plus(NODES_ARE_HEARD_FOR)).then_some(self)
     }
 }
 
-/// What the log lacks, where that was found out lately.
+/// Returns the known loss, if it was detected within `NODES_ARE_HEARD_FOR`.
 pub(crate) fn lately(state: &State, at: Timestamp) -> Option<Lost> {
     state.log.lost.and_then(|lost| lost.lately(at))
 }
 
-/// Whether `held` is more than the log has, and more than other nodes said.
+/// Returns true if `held` is newer than both the log and the earlier reports of other nodes.
 pub(crate) fn is_news(state: &State, at: Timestamp, held: Held) -> bool {
     let says_more = |event: EventSeq| match state.log.lost {
         None => true,
@@ -52,7 +55,8 @@ pub(crate) fn is_news(state: &State, at: Timestamp, held: Held) -> bool {
     held.epoch > state.epoch || is_another || held.event.is_some_and(says_more)
 }
 
-/// Ends all that was given and can still be used: approvals, invitations, join tokens. Each may have been used, declined or revoked since.
+/// Returns events that end all open approvals, invitations and join tokens. Any of them may have
+/// been used, denied or revoked after the backup.
 pub(crate) fn given_ends(state: &State) -> Vec<Event> {
     let open = state.approvals.values().filter(|approval| approval.status.can_expire());
     let cancelled = open.map(|approval| Event::ApprovalCancelled {
@@ -65,16 +69,16 @@ pub(crate) fn given_ends(state: &State) -> Vec<Event> {
     cancelled.chain(invitations).chain(tokens).collect()
 }
 
-/// The log was restored, and nobody gave back what came after the copy.
+/// Applies a `LogRestored` event: the events after the backup were not recovered.
 pub(crate) fn was_restored(state: &mut State, at: Timestamp) {
-    // Whoever was let in since has the keys already.
+    // These invitations may have been used since the backup.
     state.log.nodes.invitations = Table::default();
     state.log.lost = Some(Lost { event: EventSeq(0), since: at });
 }
 
-/// A node proved to know more.
+/// Applies an `EpochPassed` event: a node proved that it knows later events.
 pub(crate) fn was_passed(state: &mut State, at: Timestamp, event: Option<EventSeq>) {
-    // Earlier versions did not say.
+    // Earlier versions did not record the event.
     let Some(event) = event else { return };
     let lost = lately(state, at).unwrap_or(Lost { event, since: at });
     state.log.lost = Some(Lost { event: lost.event.max(event), ..lost });

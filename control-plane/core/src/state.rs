@@ -1,4 +1,4 @@
-//! What the log adds up to (C1): a fold over its envelopes, the same on every node.
+//! The control plane's state: a fold over the log's events that is identical on every node (C1).
 
 use std::collections::BTreeSet;
 
@@ -25,33 +25,35 @@ use crate::identity::password::ServicePasswords;
 use crate::restored::Lost;
 use crate::table::{Shared, Table};
 
-/// The number of the form that [`State`] has, with what is made of events. Kept states of another one are of no use: raise it whenever
-/// the same log gives another state, or another text of it.
+/// The format version of [`State`]. Saved states with another version are unusable. Increment it
+/// whenever the same log would yield a different state or a different serialization.
 pub const STATE_FORMAT: u32 = 3;
 
-/// What is known of the log as such.
+/// Metadata about the log itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogStatus {
-    /// What may be in it: see [`Event::level`].
+    /// The log level, which limits the events that may be written. See [`Event::level`].
     pub level: u32,
-    /// The latest time of any event. Nothing is decided at an earlier one, whatever the clock says: what has expired stays so.
+    /// The latest time of any event. No command is decided at an earlier time, even if the clock
+    /// goes back, so whatever has expired stays expired.
     pub at: Timestamp,
-    /// What the lake has of another copy of this log, as it was found last.
+    /// The latest report that the lake holds events from a different copy of this log.
     pub diverged: Option<String>,
-    /// What it lacks since it was restored from a copy.
+    /// The events lost when the log was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<Lost>,
-    /// Who keeps it.
+    /// The control plane nodes that replicate the log.
     #[serde(default, skip_serializing_if = "ControlNodes::is_untouched")]
     pub nodes: ControlNodes,
 }
 
-/// Everything that the control plane knows. A copy shares what does not change: there is one for each batch of events.
+/// The control plane's entire state. It is cloned for each batch of events, and clones share
+/// unchanged data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// The cluster's name; empty before the first event.
     pub cluster: String,
-    /// The last event.
+    /// The sequence number of the last event.
     pub last: EventSeq,
     /// Its hash.
     pub last_hash: EventHash,
@@ -59,41 +61,41 @@ pub struct State {
     pub epoch: Epoch,
     /// Users, services and agents.
     pub principals: Table<PrincipalId, Principal>,
-    /// What the passwords of services are checked against.
+    /// The passwords of services.
     #[serde(default)]
     pub passwords: Table<PrincipalId, ServicePasswords>,
-    /// What people get in by.
+    /// Invitations, login keys and tokens.
     #[serde(default)]
     pub entrances: Entrances,
-    /// What people were until lately.
+    /// The past status of users, for the two-administrator rule.
     #[serde(default)]
     pub remembered: Remembered,
     /// All groups.
     pub groups: Shared<BTreeSet<GroupName>>,
     /// All environments.
     pub environments: Table<EnvironmentName, Environment>,
-    /// Ways to log in that an environment gets when another administrator stands for them.
+    /// Proposed login methods that await a second administrator.
     #[serde(default)]
     pub logins_waiting: Table<EnvironmentName, WaitingLogins>,
     /// All databases.
     pub databases: Table<DatabaseName, Database>,
-    /// What is known of their columns.
+    /// The column classifications of each database.
     pub classifications: Table<DatabaseName, ClassifiedColumns>,
     /// The policy set.
     pub policies: Shared<Vec<PolicyFile>>,
     /// Keys that verify tokens.
     pub token_keys: Vec<TokenKey>,
-    /// Join tokens that are out.
+    /// Outstanding join tokens, by hash.
     pub join_tokens: Table<EventHash, JoinToken>,
     /// Enrolled nodes.
     pub nodes: Table<EdgeId, Node>,
-    /// Nodes that are out.
+    /// Nodes that were removed or replaced.
     #[serde(default)]
     pub departures: Departures,
-    /// The log itself.
+    /// Metadata about the log.
     #[serde(default)]
     pub log: LogStatus,
-    /// Approvals: all that go on, and the newest of those that ended.
+    /// All active approvals, and the most recent ended ones.
     pub approvals: Table<ApprovalId, Approval>,
 }
 
@@ -108,9 +110,9 @@ impl Principals for State {
 }
 
 impl State {
-    /// Takes the next event. On an error nothing changed.
+    /// Applies the next event. On error, the state is unchanged.
     pub fn apply(&mut self, envelope: &EventEnvelope) -> Result<(), ChainError> {
-        // C1: dense and chained, checked where state is made.
+        // C1: check for gaps and verify the hash chain wherever state is built.
         let expected = self.last.0.saturating_add(1);
         if envelope.seq.0 != expected {
             return Err(ChainError::Gap { last: self.last.0, found: envelope.seq.0 });
@@ -137,8 +139,8 @@ impl State {
         resolve_actor(&self.principals, id)
     }
 
-    /// Whether an enabled principal is a direct member of any of `groups`, with everybody it acts for: an agent never has more
-    /// than they have.
+    /// Returns true if `id` is enabled, and it and every principal it acts for are direct members
+    /// of one of `groups`. An agent never has more rights than those it acts for.
     #[must_use]
     pub fn is_member(&self, id: &PrincipalId, groups: &[&str]) -> bool {
         let is_one =
@@ -146,8 +148,8 @@ impl State {
         self.actor(id).is_ok_and(|actor| is_one(&actor.principal) && actor.chain.iter().all(is_one))
     }
 
-    /// The approval that `edge` asked for under this idempotency key, and the session's seat in it. `near`: where it
-    /// was last seen, which is looked at first.
+    /// Returns the approval that `edge` requested with idempotency key `key`, and the session's
+    /// `Seat` in it. The approval `near`, where the session was last seen, is searched first.
     #[must_use]
     pub fn seat(
         &self,
@@ -158,13 +160,13 @@ impl State {
         let near = near.and_then(|id| self.approvals.get(id));
         let find = |approval: &'_ Approval| approval.seats.find(edge, key).is_some();
         let approval = near.filter(|a| find(a)).or_else(|| {
-            // Without a key, only the one that was named can be meant.
+            // An empty key can match only in `near`.
             (!key.is_empty()).then(|| self.approvals.values().find(|a| find(a))).flatten()
         })?;
         approval.seats.find(edge, key).map(|seat| (approval, seat))
     }
 
-    /// When the next approval ends by itself.
+    /// Returns the time at which the next approval expires.
     #[must_use]
     pub fn next_expiry(&self) -> Option<Timestamp> {
         self.approvals.values().filter(|a| a.status.can_expire()).map(|a| a.expires_at).min()

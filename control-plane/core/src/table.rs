@@ -1,5 +1,7 @@
-//! A map that shares with its copies what did not change. A state is copied for each batch of events, while others still read the one
-//! before: of ten thousand people, only the one that an event is about is copied.
+//! A persistent sorted map, whose clones share unchanged entries.
+//!
+//! The state is cloned for each batch of events while readers still use the previous one. An event
+//! about one of ten thousand principals copies only that principal.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,16 +12,17 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use writ_model::config::Principals;
 use writ_model::{Principal, PrincipalId};
 
-/// The most entries in one piece; a piece is copied where one of them changes, without their values.
+/// The maximum number of entries in a chunk. Changing an entry copies its chunk, but not the other
+/// values.
 const PIECE_ENTRIES_MAX: usize = 64;
 
-/// Sorted by key, never empty.
+/// A chunk of entries, sorted by key and never empty.
 type Piece<K, V> = Vec<(K, Arc<V>)>;
 
-/// Sorted by key, like a [`BTreeMap`], and copied in no time.
+/// A map sorted by key, like a [`BTreeMap`], that clones in constant time.
 pub struct Table<K, V>(Arc<Vec<Arc<Piece<K, V>>>>);
 
-/// Where a key is, or would be: the piece, and the place in it.
+/// The chunk index and the binary search result for a key.
 type Place = (usize, Result<usize, usize>);
 
 impl<K: Ord, V> Table<K, V> {
@@ -30,20 +33,21 @@ impl<K: Ord, V> Table<K, V> {
         (number, found.unwrap_or(Err(0)))
     }
 
-    /// The value under this key.
+    /// Returns the value for `key`.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
         let (piece, Ok(at)) = self.place(key) else { return None };
         self.0.get(piece)?.get(at).map(|(_, value)| &**value)
     }
 
-    /// Whether there is one.
+    /// Returns true if the map contains `key`.
     #[must_use]
     pub fn contains_key(&self, key: &K) -> bool {
         self.place(key).1.is_ok()
     }
 
-    /// The entries that may be others than in `before`, an earlier copy: what both still share is passed over unread.
+    /// Returns the entries that may differ from those in `before`, an earlier clone. Chunks that
+    /// both maps still share are skipped.
     pub fn since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
         let is_shared = move |number: usize, piece: &Arc<Piece<K, V>>| {
             let is_at = |at: usize| before.0.get(at).is_some_and(|then| Arc::ptr_eq(then, piece));
@@ -55,30 +59,31 @@ impl<K: Ord, V> Table<K, V> {
 }
 
 impl<K, V> Table<K, V> {
-    /// Whether one is a copy of the other, and neither changed since: then they are equal, which costs nothing to find out.
+    /// Returns true if both maps are unmodified clones of each other. This implies equality, and
+    /// takes constant time.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// How many there are.
+    /// Returns the number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.iter().map(|piece| piece.len()).sum()
     }
 
-    /// Whether there are none.
+    /// Returns true if the map has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// In the order of the keys.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
         self.0.iter().flat_map(|piece| piece.iter()).map(|(key, value)| (key, &**value))
     }
 
-    /// A copy of everything.
+    /// Copies all entries into a [`BTreeMap`].
     #[must_use]
     pub fn to_map(&self) -> BTreeMap<K, V>
     where
@@ -100,19 +105,19 @@ impl<K, V> Table<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Table<K, V> {
-    /// The value under this key, to change it.
+    /// Returns a mutable reference to the value for `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        // Looked up first: what is not there must not copy anything.
+        // Search first, so that a missing key copies nothing.
         let (piece, Ok(at)) = self.place(key) else { return None };
         let piece = Arc::make_mut(Arc::make_mut(&mut self.0).get_mut(piece)?);
         piece.get_mut(at).map(|(_, value)| Arc::make_mut(value))
     }
 
-    /// Puts a value under a key, in place of the one that may be there.
+    /// Inserts a value, replacing any existing value for `key`.
     pub fn insert(&mut self, key: K, value: V) {
         let (number, at) = self.place(&key);
         let pieces = Arc::make_mut(&mut self.0);
-        // What comes after everything else goes behind the last one.
+        // A key greater than all others goes into the last chunk.
         let number = number.min(pieces.len().saturating_sub(1));
         let Some(piece) = pieces.get_mut(number) else {
             pieces.push(Arc::new(vec![(key, Arc::new(value))]));
@@ -136,7 +141,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         }
     }
 
-    /// Changes the value under this key, which begins as the default.
+    /// Calls `change` on the value for `key`, first inserting the default value if there is none.
     pub fn update(&mut self, key: &K, change: impl FnOnce(&mut V))
     where
         V: Default,
@@ -149,7 +154,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         }
     }
 
-    /// Takes a value out.
+    /// Removes and returns the value for `key`.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let (number, Ok(at)) = self.place(key) else { return None };
         let pieces = Arc::make_mut(&mut self.0);
@@ -161,14 +166,14 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         Some(Arc::unwrap_or_clone(value))
     }
 
-    /// Takes the first one out.
+    /// Removes and returns the entry with the smallest key.
     pub fn pop_first(&mut self) -> Option<(K, V)> {
         let key = self.keys().next()?.clone();
         let value = self.remove(&key)?;
         Some((key, value))
     }
 
-    /// Takes those out that `stays` says no to.
+    /// Keeps only the entries for which `stays` returns true.
     pub fn retain(&mut self, mut stays: impl FnMut(&K, &V) -> bool) {
         let gone: Vec<K> =
             self.iter().filter(|(k, v)| !stays(k, v)).map(|(k, _)| k.clone()).collect();
@@ -206,7 +211,7 @@ impl<K: Eq, V: Eq> Eq for Table<K, V> {}
 
 impl<K: Ord, V> Index<&K> for Table<K, V> {
     type Output = V;
-    /// Panics where there is none, like a [`BTreeMap`]: for tests.
+    /// Panics if the key is missing, like a [`BTreeMap`]. Intended for tests.
     #[allow(clippy::expect_used)]
     fn index(&self, key: &K) -> &V {
         self.get(key).expect("an entry under this key")
@@ -219,7 +224,7 @@ impl<K: Ord, V> FromIterator<(K, V)> for Table<K, V> {
         let mut entries = sorted.into_iter().map(|(key, value)| (key, Arc::new(value))).peekable();
         let mut pieces = Vec::new();
         while entries.peek().is_some() {
-            // Half full, so that the next ones find room.
+            // Leave chunks half full, so that inserts do not split them immediately.
             pieces.push(Arc::new(entries.by_ref().take(PIECE_ENTRIES_MAX / 2).collect()));
         }
         Self(Arc::new(pieces))
@@ -244,7 +249,7 @@ impl Principals for Table<PrincipalId, Principal> {
     }
 }
 
-/// A value that is shared with copies until one of them changes it.
+/// A copy-on-write value. Clones share it until one of them modifies it.
 #[derive(Debug, Default)]
 pub struct Shared<T>(Arc<T>);
 
@@ -263,7 +268,7 @@ impl<T: PartialEq> PartialEq for Shared<T> {
 impl<T: Eq> Eq for Shared<T> {}
 
 impl<T: Clone> Shared<T> {
-    /// A copy of its own.
+    /// Returns an owned copy of the value.
     #[must_use]
     pub fn to_value(&self) -> T {
         (*self.0).clone()

@@ -1,4 +1,4 @@
-//! Administrators who ask any node.
+//! Admin clients that can connect to any node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use writ_proto::v1::command::Command;
 use crate::nodes::Node;
 use crate::{Result, joining};
 
-/// How long the first node may take to start, and one to lead.
+/// The timeout for the first node to start, and for a leader to be elected.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How often a connection is checked.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ impl tonic::service::Interceptor for Bearer {
 
 pub(crate) type Admin = AdminServiceClient<InterceptedService<Again, Bearer>>;
 
-/// Who may ask, and where.
+/// The credentials and node URLs from which clients are created.
 pub(crate) struct Clients {
     ca: PathBuf,
     token: String,
@@ -57,23 +57,23 @@ async fn until<T, F: Future<Output = Option<T>>>(
 }
 
 impl Clients {
-    /// Those of a control plane that has just started with its first node.
+    /// Waits for the first node of a new control plane to start, and reads its credentials.
     pub(crate) async fn of_first(node: &Node) -> Result<Self> {
         let (ca, token) = (node.dir.join("ca.pem"), node.dir.join("admin.token"));
         until("the first node", || async { (ca.exists() && token.exists()).then_some(()) }).await?;
         let token = std::fs::read_to_string(token)?;
-        // It outlives the node's directory.
+        // Copy the CA certificate, so that it outlives the node's directory.
         let kept = node.dir.with_extension("pem");
         std::fs::copy(ca, &kept)?;
         Ok(Self { ca: kept, token, urls: vec![node.url()] })
     }
 
-    /// The same people, with more nodes to ask.
+    /// Returns the same credentials with the URLs of `nodes`.
     pub(crate) fn at(self, nodes: &[Node]) -> Self {
         Self { urls: nodes.iter().map(Node::url).collect(), ..self }
     }
 
-    /// A channel that begins at one of the nodes.
+    /// Returns a channel that tries the node at index `first` before the others.
     fn channel(&self, first: usize) -> Result<Again> {
         let mut urls = self.urls.clone();
         let first = first % urls.len();
@@ -101,17 +101,17 @@ impl Clients {
         Ok(AdminServiceClient::with_interceptor(self.channel(first)?, Self::bearer(&self.token)?))
     }
 
-    /// One that begins at one of the nodes.
+    /// Returns a client that tries the node at index `first` before the others.
     pub(crate) fn admin(&self, first: usize) -> Admin {
         self.connect(first).expect("the CA and the token were good before")
     }
 
-    /// Lets `node` in, and gives it its directory.
+    /// Joins `node` to the cluster and initializes its data directory.
     pub(crate) async fn join(&self, first: &Node, node: &Node) -> Result<()> {
         joining::join(self.channel(0)?, &first.dir, &node.dir, node.address()).await.map(drop)
     }
 
-    /// Lets it vote, once it has the log.
+    /// Promotes node `id` to a voter once it has caught up.
     pub(crate) async fn promote(&self, id: u64) -> Result<()> {
         joining::promote(self.channel(0)?, &self.token, id).await
     }
@@ -120,7 +120,7 @@ impl Clients {
         Ok(self.connect(0)?.cluster_status(v1::Empty {}).await?.into_inner())
     }
 
-    /// Whether somebody leads, and all others have the log.
+    /// Returns true if there is a leader, and all nodes are reachable voters that have caught up.
     pub(crate) async fn are_well(&self) -> bool {
         let is_well = |status: v1::ClusterStatusReply| {
             let members = &status.members;
@@ -140,7 +140,7 @@ impl Clients {
         .await
     }
 
-    /// By which events each person was added.
+    /// Returns, for each principal, the sequence numbers of the events that added it.
     pub(crate) async fn added(&self) -> Result<BTreeMap<String, Vec<u64>>> {
         let request = v1::ListEventsRequest { from: 1, follow: false };
         let mut events = self.connect(0)?.list_events(request).await?.into_inner();
@@ -156,7 +156,7 @@ impl Clients {
     }
 }
 
-/// Adds a person; the event and the epoch that the client is told.
+/// Adds a user. Returns the event number and the epoch from the reply.
 pub(crate) async fn add(admin: &mut Admin, id: &str) -> std::result::Result<(u64, u64), Status> {
     let principal = v1::Principal { id: id.to_owned(), ..v1::Principal::default() };
     let add = Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) });
@@ -164,11 +164,11 @@ pub(crate) async fn add(admin: &mut Admin, id: &str) -> std::result::Result<(u64
     Ok((done.last_event, done.epoch))
 }
 
-/// Asks how far the log is.
+/// Reads the last event number and the epoch.
 pub(crate) async fn look(admin: &mut Admin) -> std::result::Result<(u64, u64), Status> {
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
     match status.leader {
-        // What one node knows without the others may be old, and says so.
+        // Without a leader, the node's answer may be stale.
         0 => Err(Status::unavailable("nobody leads")),
         _ => Ok((status.last_event, status.epoch)),
     }

@@ -1,21 +1,23 @@
-//! What clients were told, and whether the log agrees.
+//! Checks the replies that clients received against the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a client was told, with when it asked and heard, since the start.
+/// A successful request, with the times of the request and the reply relative to the start of the
+/// run.
 #[derive(Debug, Clone)]
 pub(crate) struct Told {
-    /// Whom it added; `None`: it only read.
+    /// The user that was added, or `None` for a read.
     pub(crate) added: Option<String>,
     pub(crate) asked: Duration,
     pub(crate) heard: Duration,
-    /// The last event then.
+    /// The last event number in the reply.
     pub(crate) event: u64,
     pub(crate) epoch: u64,
 }
 
-/// What is wrong with `history`, where `log` has the events by which each was added.
+/// Returns the consistency violations in `history`. `log` maps each user to the events that added
+/// it.
 pub(crate) fn faults(history: &[Told], log: &BTreeMap<String, Vec<u64>>) -> Vec<String> {
     let mut faults = Vec::new();
     for told in history {
@@ -30,7 +32,7 @@ pub(crate) fn faults(history: &[Told], log: &BTreeMap<String, Vec<u64>>) -> Vec<
             }
         }
     }
-    // Whoever asks after somebody heard knows at least as much.
+    // A request sent after a reply was received must see at least that reply's event and epoch.
     let mut by_heard: Vec<&Told> = history.iter().collect();
     by_heard.sort_by_key(|told| told.heard);
     let mut by_asked = by_heard.clone();

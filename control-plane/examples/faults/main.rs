@@ -1,5 +1,6 @@
-//! Three nodes of a control plane under load, while they are killed, stopped, copied and cut off from each other. Then the log has to have
-//! what was acknowledged. Run by `loadtest/faults`.
+//! A fault injection test. Three control plane nodes run under load while they are killed, paused,
+//! copied and partitioned. Afterwards, the log must contain every acknowledged write. Run by
+//! `loadtest/faults`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -29,13 +30,14 @@ use relay::Links;
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const CLIENTS: usize = 16;
-/// How long a fault that ends by itself goes on after the others have taken over.
+/// How long a temporary fault continues after the other nodes have taken over.
 const FAULT_LASTS: Duration = Duration::from_secs(1);
-/// The longest pause of a client between two requests. Without one, a thousand rounds would add more people than there can be.
+/// The longest pause of a client between two requests. Without pauses, a thousand rounds would
+/// exceed the limit on principals.
 const PAUSE_MS_MAX: u64 = 400;
-/// So many writes are measured at each node with nobody else there.
+/// The number of writes measured at each node without other load.
 const WRITES_ALONE: usize = 20;
-/// How long all may take to be as before.
+/// The timeout for the cluster to recover from a fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +49,8 @@ enum Fault {
     NothingLeaves,
     KillAll,
     StartFromCopies,
-    /// Of the leader. It needs disks that can be filled, and so an administrator: only where it is asked for by its name.
+    /// Fills the leader's disk. Mounting the small disks requires root, so this runs only if
+    /// requested by name.
     FullDisk,
 }
 
@@ -68,9 +71,9 @@ struct Cluster {
     durability: Durability,
     begun: Instant,
     history: Arc<Mutex<Vec<Told>>>,
-    /// Requests that were carried out twice.
+    /// Requests that were applied twice.
     twice: Arc<Mutex<Vec<String>>>,
-    /// Who was not added, as their clients were told.
+    /// Users whose addition was reported to the client as not applied.
     refused: Arc<Mutex<Vec<String>>>,
 }
 
@@ -104,7 +107,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Adds people and asks how far the log is, until told to stop.
+    /// Starts clients that add users and read the log position until `stop` is set.
     fn load(&self, clients: usize, stop: &Arc<AtomicBool>) -> JoinSet<()> {
         let mut work = JoinSet::new();
         for client in 0..clients {
@@ -129,7 +132,8 @@ impl Cluster {
                         Ok((event, epoch)) => {
                             history.lock().push(Told { added: name, asked, heard, event, epoch });
                         }
-                        // Each name is asked for once: the answer to a request that was sent again is that to the first.
+                        // Each name is added only once, and a retry must get the first attempt's
+                        // reply. A conflict means that it was applied twice.
                         Err(status)
                             if matches!(
                                 status.code(),
@@ -141,7 +145,7 @@ impl Cluster {
                         Err(status) if status.code() == Code::Unavailable => {
                             refused.lock().extend(name)
                         }
-                        // Nobody knows, and the client was told so.
+                        // The client was told that the outcome is unknown.
                         Err(_) => {}
                     }
                 }
@@ -150,7 +154,7 @@ impl Cluster {
         work
     }
 
-    /// Until all nodes have the log.
+    /// Waits until all nodes have caught up.
     async fn recovered(&self) -> Result<()> {
         let begun = Instant::now();
         while !self.clients.are_well().await {
@@ -162,7 +166,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// How long after now the first request is heard that is asked from now on.
+    /// Waits until a write that starts from now on is acknowledged, and returns the time that this
+    /// took.
     async fn next_answer(&self) -> Result<Duration> {
         let from = self.begun.elapsed();
         loop {
@@ -180,7 +185,8 @@ impl Cluster {
         }
     }
 
-    /// One round; how long the next write took, where a majority was left.
+    /// Injects one fault and waits for recovery. Returns the time until the next write, if a
+    /// majority of nodes survived.
     async fn suffer(&mut self, fault: Fault) -> Result<Option<Duration>> {
         let leader = self.clients.leader().await?;
         let place = self.nodes.iter().position(|node| node.id == leader).ok_or("no such node")?;
@@ -232,11 +238,13 @@ impl Cluster {
         Ok(answered)
     }
 
-    /// C3: a node that cannot write ends. It is started again as a service manager does, once there is room.
+    /// Fills a node's disk until the node exits, as it must when it cannot write (C3). Then frees
+    /// the space and restarts the node, as a service manager would.
     async fn without_room(&mut self, place: usize) -> Result<Duration> {
         let answered = async {
             let begun = Instant::now();
-            // Again and again: it removes files of its own, and the last page of its log has room.
+            // Keep filling: the node deletes its own files, and the last page of its log has free
+            // space.
             while !self.nodes[place].has_ended()? {
                 if begun.elapsed() > RECOVERY_TIMEOUT {
                     return Err("it goes on as if there were room".into());
@@ -253,7 +261,8 @@ impl Cluster {
         answered
     }
 
-    /// All nodes lose power at once.
+    /// Simulates a simultaneous power loss by restarting all nodes from copies of their
+    /// directories.
     fn start_from_copies(&mut self) -> Result<()> {
         self.nodes.iter().try_for_each(Node::stop)?;
         for node in &mut self.nodes {
@@ -266,7 +275,7 @@ impl Cluster {
         self.nodes.iter_mut().try_for_each(|node| node.start(&self.links, self.durability))
     }
 
-    /// Starts all nodes anew, with whole links between them.
+    /// Restores all links and restarts all nodes.
     fn begin_again(&mut self) -> Result<()> {
         let (links, durability) = (self.links.clone(), self.durability);
         links.set([]);
@@ -274,7 +283,8 @@ impl Cluster {
         self.nodes.iter_mut().try_for_each(|node| node.start(&links, durability))
     }
 
-    /// The last event that all nodes have: each has its own copy, and they must be the same (C1).
+    /// Kills the nodes and checks that their logs are identical up to the last event that all have
+    /// (C1). Returns that event's number.
     fn compare(&mut self) -> Result<u64> {
         self.nodes.iter_mut().try_for_each(Node::kill)?;
         let open = |node: &Node| Store::open(&node.dir.join("raft"), Durability::Synced);
@@ -311,7 +321,7 @@ fn copied(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// How many there are; their median, 99th percentile and longest.
+/// Formats the count, median, 99th percentile and maximum of `times` as table cells.
 fn figures(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let at =
@@ -322,7 +332,7 @@ fn figures(mut times: Vec<Duration>) -> String {
     format!("{} | {} | {} | {}", times.len(), at(50), at(99), at(100))
 }
 
-/// Runs `rounds`, and returns what is wrong.
+/// Injects each fault in `rounds`, and returns the violations found.
 async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
     let root = tempfile::tempdir()?;
     eprintln!("{}", root.path().display());
@@ -375,7 +385,7 @@ async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Writes and reads of the same clients, where everything takes `takes` from one node to another.
+/// Measures write and read latency with a one-way delay of `takes` between nodes.
 async fn far_apart(takes: Duration, clients: usize, lasts: Duration) -> Result<()> {
     let root = tempfile::tempdir()?;
     let cluster = Cluster::new(root.path(), Durability::Synced, takes, false).await?;
@@ -420,7 +430,8 @@ async fn main() -> Result<()> {
                 if durability == "lost" { Durability::Lost } else { Durability::Synced };
             nodes::serve(id.parse()?, port.parse()?, durability, dir.into()).await
         }
-        // Control: without fsync, what all nodes forget at the same time is lost, and that has to be found.
+        // Control experiment: without fsync, killing all nodes loses writes, and the check must
+        // detect that.
         ["control"] => match run(&[Fault::KillAll], Durability::Lost).await?.first() {
             Some(fault) => Ok(println!("control: {fault}")),
             None => Err("nothing is lost without fsync: the check is blind".into()),

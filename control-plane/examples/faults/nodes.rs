@@ -1,4 +1,4 @@
-//! The nodes' processes.
+//! Starts and controls the node processes.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,14 +17,14 @@ pub(crate) struct Node {
     pub(crate) dir: PathBuf,
     pub(crate) port: u16,
     process: Option<Child>,
-    /// A disk of its own, which can be filled.
+    /// The node's own small disk, for the `FullDisk` fault.
     disk: Option<SmallDisk>,
 }
 
-/// What the smallest disk of a node has, in bytes.
+/// The size of a `SmallDisk`, in bytes.
 const SMALL_DISK_BYTES: u64 = 192 * 1024 * 1024;
 
-/// A file system in memory, which only an administrator can make.
+/// A small tmpfs. Mounting it requires root.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -75,7 +75,7 @@ impl Node {
         Ok(Self { id, dir: root.join(id.to_string()), port, process: None, disk })
     }
 
-    /// Leaves no room on its disk, nor in what RocksDB has reserved for its log.
+    /// Fills the node's disk, including the space that RocksDB has preallocated for its log.
     pub(crate) fn fill(&self) -> Result<()> {
         let disk = self.disk.as_ref().ok_or("it has no disk of its own")?;
         disk.fill()?;
@@ -91,23 +91,23 @@ impl Node {
         self.go_on()
     }
 
-    /// Whether its process has ended by itself.
+    /// Returns true if the node's process has exited.
     pub(crate) fn has_ended(&mut self) -> Result<bool> {
         Ok(self.process.as_mut().ok_or("it does not run")?.try_wait()?.is_some())
     }
 
-    /// Makes room again.
+    /// Frees the space that `fill` used.
     pub(crate) fn clear(&self) -> Result<()> {
         let disk = self.disk.as_ref().ok_or("it has no disk of its own")?;
         Ok(std::fs::remove_file(disk.ballast())?)
     }
 
-    /// Where clients reach it.
+    /// Returns the URL that clients connect to.
     pub(crate) fn url(&self) -> String {
         format!("https://localhost:{}", self.port)
     }
 
-    /// Where the other nodes do.
+    /// Returns the address that other nodes connect to.
     pub(crate) fn address(&self) -> String {
         format!("{}:{}", host(self.id), self.port)
     }
@@ -128,7 +128,7 @@ impl Node {
         Ok(())
     }
 
-    /// Returns once all its threads stand still.
+    /// Pauses the process with SIGSTOP, and waits until all its threads have stopped.
     pub(crate) fn stop(&self) -> Result<()> {
         let process = self.pid()?;
         kill_process(process, Signal::STOP)?;
@@ -162,21 +162,21 @@ impl Drop for Node {
     }
 }
 
-/// Each node has an address of its own, where a relay listens.
+/// Returns the node's own loopback address, on which its relay listens.
 fn host(id: u64) -> String {
     format!("127.0.1.{id}")
 }
 
-/// What a node's process does.
+/// Runs a node. This is the entry point of the child process.
 pub(crate) async fn serve(id: u64, port: u16, durability: Durability, dir: PathBuf) -> Result<()> {
-    // To the file beside its directory, for whoever looks into a round.
+    // stderr goes to a file next to the node's directory, for debugging.
     let filter = std::env::var("WRIT_LOG").unwrap_or_else(|_| "warn".to_owned());
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(false)
         .with_writer(std::io::stderr)
         .init();
-    // It ends with whoever started it.
+    // Exit when the parent closes stdin.
     std::thread::spawn(|| {
         std::io::stdin().lines().for_each(drop);
         std::process::exit(0);

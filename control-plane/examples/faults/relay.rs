@@ -1,5 +1,5 @@
-//! What is between the nodes: each is reached through a relay of ours, which can hold back what one node sends to another. This kernel has no
-//! faults of its own to switch on.
+//! The simulated network between nodes. Each node is reached through a TCP relay that can delay or
+//! block traffic, because the test machine's kernel offers no fault injection.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -16,22 +16,22 @@ use tokio::time::Instant;
 
 use crate::Result;
 
-/// What is read at one time, in bytes.
+/// The size of the read buffer, in bytes.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// So many of these are on the way at one time.
+/// The maximum number of chunks in flight per direction of a connection.
 const CHUNKS_ON_THE_WAY: usize = 256;
 
-/// From whom to whom nothing gets.
+/// The blocked links, as pairs of sender and receiver.
 type Cut = BTreeSet<(u64, u64)>;
 
-/// All links.
+/// The links between all nodes.
 #[derive(Clone)]
 pub(crate) struct Links {
     cut: watch::Sender<Cut>,
-    /// The nodes' processes, by which their connections are told apart.
+    /// The process id of each node, used to identify the source of a connection.
     processes: Arc<Mutex<Vec<(u64, u32)>>>,
-    /// How long anything takes from one node to another.
+    /// The one-way delay between nodes.
     takes: Duration,
 }
 
@@ -50,7 +50,8 @@ impl Links {
         processes.push((node, process));
     }
 
-    /// Listens where other nodes reach `node`, and passes on to where it is.
+    /// Listens on `from`, where other nodes connect to `node`, and forwards to its real address
+    /// `to`.
     pub(crate) async fn relay(&self, node: u64, from: SocketAddr, to: SocketAddr) -> Result<()> {
         let (listener, links) = (TcpListener::bind(from).await?, self.clone());
         tokio::spawn(async move {
@@ -61,12 +62,13 @@ impl Links {
                     let known = links.clone();
                     let caller =
                         tokio::task::spawn_blocking(move || known.caller(peer, from)).await;
-                    // Whose link it is has to be known, or it would not be cut. The node tries again.
+                    // Drop a connection of unknown source, which could not be blocked. The node
+                    // will retry.
                     let Ok(Some(caller)) = caller else { return };
                     let _ = (there.set_nodelay(true), here.set_nodelay(true));
                     let ((from_caller, to_caller), (from_node, to_node)) =
                         (there.into_split(), here.into_split());
-                    // One that ends takes the other along.
+                    // When one direction ends, close the other.
                     tokio::select! {
                         () = links.pass((caller, node), from_caller, to_node) => {}
                         () = links.pass((node, caller), from_node, to_caller) => {}
@@ -100,14 +102,15 @@ impl Links {
                 }
             }
         };
-        // What was sent before the end still arrives.
+        // Deliver the data that is still in flight after the sender closes.
         tokio::select! {
             () = arrive => {}
             () = async { send.await; std::future::pending().await } => {}
         }
     }
 
-    /// Which node has the other end of a connection: the kernel knows its socket, and whose that is.
+    /// Returns the node that opened a connection, by finding its socket and the owning process in
+    /// `/proc`.
     fn caller(&self, peer: SocketAddr, at: SocketAddr) -> Option<u64> {
         let sockets = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let port = |address: SocketAddr| format!(":{:04X}", address.port());

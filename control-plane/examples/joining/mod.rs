@@ -1,4 +1,4 @@
-//! Another node for a control plane, as `writ cluster invite`, `join` and `promote` make one.
+//! Adds a node to a control plane, as `writ cluster invite`, `join` and `promote` do.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use crate::Result;
 
-/// How long a node may take to get the log.
+/// The timeout for a new node to catch up.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) fn with_token<T>(token: &str, message: T) -> Result<Request<T>> {
@@ -21,7 +21,8 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Result<Request<T>> {
     Ok(request)
 }
 
-/// Makes `dir` the directory of a node at `address`; `first` is that of a node which is there. Its number.
+/// Initializes `dir` for a new node at `address`, and returns the node's id. `first` is the data
+/// directory of an existing node.
 pub(crate) async fn join(channel: Again, first: &Path, dir: &Path, address: String) -> Result<u64> {
     let mut cluster = ClusterServiceClient::new(channel);
     let proof = node_proof(first, (Ports::standard().clock)())?;
@@ -33,7 +34,7 @@ pub(crate) async fn join(channel: Again, first: &Path, dir: &Path, address: Stri
     Ok(joining.finish(&reply.into_inner())?)
 }
 
-/// Lets it vote, once it has the log.
+/// Promotes node `id` to a voter once it has caught up.
 pub(crate) async fn promote(channel: Again, token: &str, id: u64) -> Result<()> {
     let (mut cluster, begun) = (ClusterServiceClient::new(channel), Instant::now());
     while let Err(status) = cluster.promote_node(with_token(token, v1::NodeRequest { id })?).await {

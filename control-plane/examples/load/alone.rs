@@ -1,4 +1,4 @@
-//! The network of a cluster of one: there is nobody to talk to.
+//! A stub Raft network for a single-node cluster.
 
 use std::future::Future;
 
@@ -11,7 +11,7 @@ use openraft::{AnyError, BasicNode, OptionalSend};
 
 use writ_control_plane::raft::{SnapshotRef, Types};
 
-/// Reaches no other node.
+/// A Raft network in which every other node is unreachable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Alone;
 

@@ -1,5 +1,8 @@
-//! One client's writes at three nodes with much to remember, in turn with those at three members of etcd. Both sync each write, and both are
-//! asked at their leader, over gRPC; etcd has no TLS here, and no token to check.
+//! Compares one client's write latency on three control plane nodes with a large state and on a
+//! three-member etcd cluster, in alternating rounds.
+//!
+//! Both sync every write, and both are called at their leader over gRPC. etcd runs without TLS or
+//! token checks.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -13,12 +16,12 @@ use tonic_prost::ProstCodec;
 use crate::{Client, PRINCIPALS, Plane, Result, fill, groups, joining};
 
 const ROUNDS: u64 = 7;
-/// Of each, in a round.
+/// The number of writes per system and round.
 const WRITES: u64 = 500;
-/// How long etcd may take to have a leader.
+/// The timeout for etcd to elect a leader.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// etcd's `PutRequest`, as much as is used.
+/// The fields of etcd's `PutRequest` that are used here.
 #[derive(prost::Message)]
 struct Put {
     #[prost(bytes, tag = "1")]
@@ -27,7 +30,7 @@ struct Put {
     value: Vec<u8>,
 }
 
-/// Its `StatusResponse`.
+/// The fields of etcd's `StatusResponse` that are used here.
 #[derive(prost::Message)]
 struct Standing {
     #[prost(message, optional, tag = "1")]
@@ -42,7 +45,7 @@ struct Header {
     member: u64,
 }
 
-/// A member, which ends with this.
+/// An etcd process, which is killed on drop.
 struct Member(Child);
 
 impl Drop for Member {
@@ -65,7 +68,7 @@ where
     Ok(etcd.unary(tonic::Request::new(asked), path, ProstCodec::default()).await?.into_inner())
 }
 
-/// Three members, and the way to the one that leads.
+/// Starts three etcd members. Returns them and a client of the leader.
 async fn start_etcd(root: &Path) -> Result<(Vec<Member>, Grpc<Channel>)> {
     let url = || Result::Ok(format!("http://127.0.0.1:{}", free_port()?));
     let urls = (0..3).map(|_| Ok((url()?, url()?))).collect::<Result<Vec<_>>>()?;
@@ -94,7 +97,7 @@ async fn start_etcd(root: &Path) -> Result<(Vec<Member>, Grpc<Channel>)> {
     Err("etcd has no leader".into())
 }
 
-/// Three nodes that vote, and a client of the one that leads.
+/// Starts three voting control plane nodes. Returns them and a client of the leader.
 async fn start_ours(root: &Path) -> Result<(Vec<Plane>, Client)> {
     let first = root.join("1");
     let mut planes = vec![Plane::start(&first, 0)?];
@@ -115,7 +118,7 @@ fn median<T: PartialOrd + Copy>(mut all: Vec<T>) -> T {
     all[all.len() / 2]
 }
 
-/// The median time of a round's writes, in milliseconds.
+/// Runs one round of writes and returns their median latency, in milliseconds.
 async fn round(number: u64, mut write: impl AsyncFnMut(u64) -> Result<()>) -> Result<f64> {
     let mut times = Vec::new();
     for person in number * WRITES..(number + 1) * WRITES {

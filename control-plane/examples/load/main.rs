@@ -1,4 +1,5 @@
-//! What commands cost a control plane that has much to remember, and how long it takes to start. Run by `loadtest/control-plane`.
+//! Measures the command throughput, CPU cost and startup time of a control plane with a large
+//! state. Run by `loadtest/control-plane`.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader};
@@ -32,23 +33,23 @@ use alone::Alone;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-/// That of `writ`.
+/// The same allocator as `writ`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const CLIENTS: u64 = 64;
 const PRINCIPALS: u64 = 10_000;
 const COLUMNS: u64 = 200_000;
-/// Requests that were given up, before those that wait.
+/// The number of cancelled approval requests, which are created before the pending ones.
 const ENDED: u64 = 600;
 const WAITING: u64 = 900;
 const LONG_LOG_EVENTS: u64 = 1_000_000;
-/// How long each sort of command is sent.
+/// How long each kind of command is measured.
 const MEASURED: Duration = Duration::from_secs(10);
-/// Events that one entry of the long log has.
+/// The number of events per Raft entry in the long log.
 const ENTRY_EVENTS: usize = 5_000;
 
-/// A control plane in a process of its own, so that its time is not its clients'.
+/// A control plane in its own process, so that its CPU time is separate from the clients'.
 struct Plane {
     process: Child,
     url: String,
@@ -56,7 +57,7 @@ struct Plane {
 }
 
 impl Plane {
-    /// `port`: 0 takes a free one.
+    /// Starts the process. A `port` of 0 selects a free port.
     fn start(dir: &Path, port: u16) -> Result<Self> {
         let begun = Instant::now();
         let mut process = Process::new(std::env::current_exe()?)
@@ -73,14 +74,15 @@ impl Plane {
         Ok(Self { process, url, started_in: begun.elapsed() })
     }
 
-    /// It ends with its input.
+    /// Stops the process by closing its stdin.
     fn stop(mut self) -> Result<()> {
         drop(self.process.stdin.take());
         self.process.wait()?;
         Ok(())
     }
 
-    /// Its processor time so far, in user and system mode: fields 14 and 15 of its `stat`, in hundredths of a second.
+    /// Returns the process's user and system CPU time: fields 14 and 15 of its `stat`, which count
+    /// hundredths of a second.
     fn cpu(&self) -> Result<Duration> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.id()))?;
         let fields = stat.rsplit_once(')').ok_or("a stat line")?.1.split_whitespace();
@@ -99,7 +101,7 @@ async fn serve(dir: &Path, port: u16) -> Result<()> {
     Ok(())
 }
 
-/// An administrator with a connection of its own.
+/// An admin client with its own connection.
 #[derive(Clone)]
 struct Client {
     channel: Channel,
@@ -150,7 +152,7 @@ fn add(person: u64) -> Order {
     Order::AddPrincipal(v1::AddPrincipal { principal: Some(principal) })
 }
 
-/// All numbers below `count`, shared out among the clients.
+/// Submits `order(n)` for every `n` below `count`, spread across the clients.
 async fn each(clients: &[Client], count: u64, order: impl Fn(u64) -> Order) -> Result<()> {
     let next = AtomicU64::new(0);
     let (next, order) = (&next, &order);
@@ -166,7 +168,8 @@ async fn each(clients: &[Client], count: u64, order: impl Fn(u64) -> Order) -> R
     try_join_all(work).await.map(drop)
 }
 
-/// A database whose columns are classified, and requests of its sessions.
+/// Adds a database, enrols an edge and reports the database's classified columns. Returns the
+/// edge's client.
 async fn fill_edge(
     dir: &Path,
     url: &str,
@@ -276,7 +279,8 @@ async fn measure(
     Ok(())
 }
 
-/// Makes the log of a control plane that does not run a long one, through its own replicated log.
+/// Grows the log of a stopped control plane to `LONG_LOG_EVENTS` events, by writing through its
+/// Raft log.
 async fn lengthen(dir: &Path) -> Result<()> {
     let store = Arc::new(Store::open(&dir.join("raft"), Durability::Synced)?);
     let machine = Machine::open(Arc::clone(&store))?;
@@ -304,7 +308,7 @@ async fn lengthen(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives a new control plane much to remember; its clients.
+/// Fills a new control plane with a large state, and returns the clients.
 async fn fill(dir: &Path, plane: &Plane) -> Result<Vec<Client>> {
     let clients: Vec<Client> =
         (0..CLIENTS).map(|_| Client::new(dir, &plane.url)).collect::<Result<_>>()?;

@@ -1,4 +1,5 @@
-//! Changes that are approved before they run (C4): asked for once, and used statement by statement.
+//! Pre-approved changes (C4). A change is approved once, before it runs, and its grant is then used
+//! one statement at a time.
 
 use std::collections::BTreeSet;
 
@@ -11,15 +12,15 @@ use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// How long a request waits for votes that nobody waits for with an open session.
+/// How long a pre-approval request waits for votes. No session is held open meanwhile.
 pub const AHEAD_EXPIRES: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 pub use writ_model::ahead::USABLE as AHEAD_USABLE;
 
-/// A statement that is about to run, and where it is said to stand.
+/// The position that an edge claims for a statement within a pre-approved change.
 pub(crate) struct Place<'a> {
     pub(crate) change: &'a ApprovalId,
     pub(crate) number: u32,
-    /// How many statements after that one are in the same query string.
+    /// The number of following statements that are in the same query string.
     pub(crate) after: u32,
 }
 
@@ -29,12 +30,13 @@ pub(crate) fn check(ahead: &Ahead) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Invalid(format!(
-        "a change has 1 to {STATEMENTS_MAX} statements, not {statements}, and its names stand for {FOOTING_MAX} things at most, not {things}"
+        "a change must have 1 to {STATEMENTS_MAX} statements (it has {statements}) and depend on at most {FOOTING_MAX} objects (it depends on {things})"
     )))
 }
 
 impl State {
-    /// The request for the same change that waits for votes or may run: asking again makes no other.
+    /// Returns the pending or granted, still unused request for the same change, so that a repeated
+    /// request creates no duplicate.
     #[must_use]
     pub fn same_change(&self, at: Timestamp, request: &ApprovalRequest) -> Option<&Approval> {
         let ahead = request.ahead.as_ref()?;
@@ -49,7 +51,7 @@ impl State {
         })
     }
 
-    /// The approved changes that may run in an environment.
+    /// Returns the pre-approved changes that may run in `environment`.
     pub fn approved_changes(
         &self,
         environment: &EnvironmentName,
@@ -68,7 +70,7 @@ impl State {
 }
 
 impl Approval {
-    /// The places of a change's statements that ran, or are about to.
+    /// Returns the positions of the change's statements that have run or are about to run.
     #[must_use]
     pub fn places_used(&self) -> BTreeSet<u32> {
         let taken = |status| matches!(status, ApprovalStatus::Granted | ApprovalStatus::Used);
@@ -76,7 +78,8 @@ impl Approval {
     }
 }
 
-/// Gives a statement its place in a change: a grant of its own, used at once, or a refusal that says why it has to wait.
+/// Claims a statement's position in a pre-approved change. The statement gets its own grant, which
+/// can be used immediately. A refusal says why the change does not cover it.
 pub(crate) fn take_place(
     state: &State,
     at: Timestamp,
@@ -85,35 +88,35 @@ pub(crate) fn take_place(
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
     let no = |why| Err(Refusal::NotCovered(place.change.to_string(), why));
-    let Some(approval) = state.approvals.get(place.change) else { return no("it is over") };
-    let Some(ahead) = &approval.request.ahead else { return no("it is for one statement") };
+    let Some(approval) = state.approvals.get(place.change) else { return no("the approval has ended") };
+    let Some(ahead) = &approval.request.ahead else { return no("the approval is for a single statement, not for a change") };
     if let Some((_, seat)) = state.seat(edge, &request.idempotency_key, None) {
         if seat.who.place == Some(place.number) && seat.who.binding_digest == request.binding_digest
         {
             return Ok(Vec::new());
         }
-        return no("the statement was asked for otherwise before");
+        return no("a different request was already made with the same statement id");
     }
     if approval.status != ApprovalStatus::Granted || approval.expires_at <= at {
-        return no("it may not run now");
+        return no("the change is not granted or has expired");
     }
     let known = &approval.request;
     let same = (&known.principal, &known.database, &known.environment)
         == (&request.principal, &request.database, &request.environment);
     if !same {
-        return no("it is for somebody else, or for another database");
+        return no("the approval is for another principal or another database");
     }
     let count = u32::try_from(ahead.statements.0.len()).unwrap_or(u32::MAX);
     let last = place.number.saturating_add(place.after);
     if last >= count || approval.places_used().range(place.number..=last).next().is_some() {
-        return no("this statement of it has run");
+        return no("this statement of the change has already run");
     }
-    // The rule that holds the statement now says who has to have approved it.
+    // The rule that holds the statement now determines whose approvals count.
     let groups: Vec<&str> = request.approvers.iter().map(|group| group.as_str()).collect();
     let standing = state.standing_approvers(approval, at);
     let enough = standing.iter().filter(|id| state.is_member(id, &groups)).count();
     if u32::try_from(enough).unwrap_or(u32::MAX) < request.quorum {
-        return no("the rule that holds this statement asks for other approvers, or for more");
+        return no("the rule that holds this statement requires different or additional approvers");
     }
     let (place, places_after) = (Some(place.number), place.after);
     let who = WaitingSession { place, places_after, ..WaitingSession::of(edge, request) };

@@ -1,4 +1,4 @@
-//! Approvals as data: what is asked, who voted, where it stands (C4).
+//! Data types for approvals: the request, its votes and its status (C4).
 
 use serde::{Deserialize, Serialize};
 use writ_model::ahead::Ahead;
@@ -18,61 +18,63 @@ pub struct TouchedColumn {
     pub relation: String,
     /// The column's name.
     pub column: String,
-    /// What it holds; empty: harmless.
+    /// The column's classification tag. Empty if the column is not sensitive.
     pub tag: String,
-    /// Whether it is written.
+    /// True if the statement writes the column.
     pub written: bool,
 }
 
-/// What an edge asks for.
+/// An edge's request for approval of a held statement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApprovalRequest {
-    /// The statement id: asking twice makes one request.
+    /// The statement id. Repeating a request with the same key creates no duplicate.
     pub idempotency_key: String,
-    /// Who wants to run the statement.
+    /// The principal that wants to run the statement.
     pub principal: PrincipalId,
-    /// Whom that principal acts for, nearest first, as the edge saw it.
+    /// The principals that it acts for, nearest first, as reported by the edge.
     pub on_behalf_of: Vec<PrincipalId>,
-    /// In which session.
+    /// The session that sent the statement.
     pub session: SessionId,
-    /// In which environment.
+    /// The database's environment.
     pub environment: EnvironmentName,
-    /// Against which database.
+    /// The target database.
     pub database: DatabaseName,
-    /// Who answers for the database.
+    /// The database's owner.
     pub database_owner: String,
-    /// Where the client is.
+    /// The client's network address.
     pub client_address: String,
-    /// What the client calls itself.
+    /// The application name that the client reported.
     pub application_name: String,
-    /// The statement, for people; the digest covers the exact bytes.
+    /// The SQL, for display. The digest covers the exact bytes.
     pub statement_text: String,
-    /// The bind values, for people.
+    /// The bind values, for display.
     pub bind_summary: String,
-    /// What kinds of statement it is.
+    /// The statement's kinds.
     pub kinds: Vec<String>,
-    /// The columns it touches.
+    /// The columns that the statement reads or writes.
     pub columns: Vec<TouchedColumn>,
     /// The planner's estimate, in whole rows: a float would not survive JSON bit for bit (C1).
     pub rows_estimate: Option<u64>,
     /// Members of any of these groups may vote.
     pub approvers: Vec<GroupName>,
-    /// How many distinct approvals it takes.
+    /// The number of distinct approvers required.
     pub quorum: u32,
-    /// How long it waits.
+    /// How long the request waits for votes.
     pub expires: DurationMs,
-    /// Why it is held.
+    /// The reason why the statement is held.
     pub reason: String,
-    /// The rules that hold it.
+    /// The rules that hold the statement.
     pub rules: Vec<RuleId>,
-    /// The epoch it was decided under.
+    /// The epoch under which the edge decided to hold it.
     pub epoch: Epoch,
-    /// What the grant is bound to.
+    /// The digest that the grant is bound to.
     pub binding_digest: BindingDigest,
-    /// The same without the session: requests that share it may be one. `None`: it joins nothing.
+    /// Like `binding_digest`, but without the session. Requests with equal digests may be merged. A
+    /// request with `None` is never merged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub joint_digest: Option<JointDigest>,
-    /// What it is for where nobody waits: these statements run once it is approved.
+    /// For a pre-approval, the statements that may run once it is granted. No session waits for
+    /// such a request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Box<Ahead>>,
 }
@@ -80,62 +82,64 @@ pub struct ApprovalRequest {
 /// One person's vote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// Who.
+    /// The voter.
     pub approver: PrincipalId,
-    /// Yes or no.
+    /// True to approve, false to deny.
     pub approve: bool,
-    /// Why.
+    /// The reason that the voter gave.
     pub reason: String,
-    /// When.
+    /// The time of the vote.
     pub at: Timestamp,
-    /// How many sessions a yes is for: all that waited. `None`: a no, or a vote from before requests were joined.
+    /// The number of waiting sessions that an approving vote covers. `None` for a denial, and for
+    /// votes logged before requests could be merged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<u32>,
-    /// How often the approver's tokens had been ended: a yes from before the last time is nobody's.
+    /// The voter's token generation at the time of the vote. The vote stops counting when all of
+    /// the voter's tokens are revoked.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
 }
 
-// Serde asks with a reference.
+// serde passes a reference.
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// Where an approval stands.
+/// The status of an approval, or of one session in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ApprovalStatus {
     /// Waiting for votes.
     Pending,
-    /// Enough votes; may be used once.
+    /// The quorum was reached. The grant may be used once.
     Granted,
-    /// Somebody said no.
+    /// An approver denied the request.
     Denied,
-    /// Nobody decided, or nobody used it, in time.
+    /// The request was not decided, or the grant not used, in time.
     Expired,
-    /// The requester gave up, or is gone.
+    /// The requester cancelled the request or is gone.
     Cancelled,
     /// The grant was used.
     Used,
-    /// The grant was taken back.
+    /// The grant was revoked.
     Revoked,
 }
 
 impl ApprovalStatus {
-    /// Whether nothing can happen to it any more.
+    /// Returns true if the status can no longer change.
     #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Self::Denied | Self::Expired | Self::Cancelled | Self::Revoked)
     }
 
-    /// Whether time can end it.
+    /// Returns true if the approval is pending or granted, and so can expire.
     #[must_use]
     pub fn can_expire(self) -> bool {
         matches!(self, Self::Pending | Self::Granted)
     }
 
-    /// The word for people.
+    /// Returns the status's display name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -150,33 +154,36 @@ impl ApprovalStatus {
     }
 }
 
-/// One approval with everything that happened to it.
+/// An approval request with its sessions, votes and status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
-    /// Its id.
+    /// The approval's id.
     pub id: ApprovalId,
-    /// What is asked, as the first session asked it.
+    /// The request as the first session made it.
     pub request: ApprovalRequest,
-    /// The sessions that wait for it, or did, in the order in which they asked. Only their edges may use or cancel.
+    /// The sessions that wait or waited for this approval, in request order. Only a session's own
+    /// edge may use or cancel its grant.
     pub seats: Seats,
-    /// Where the sessions went on waiting that a voter had not seen.
+    /// The follow-up request that took over the sessions which a voter had not seen.
     pub follow_up: Option<ApprovalId>,
-    /// Everyone the requester acts for, as the control plane knows them and as the edge said: none may vote (C4).
+    /// The principals that the requester acts for, according to the control plane or the edge. None
+    /// of them may vote (C4).
     pub involved: Vec<PrincipalId>,
-    /// Where it stands.
+    /// The current status.
     pub status: ApprovalStatus,
     /// Votes in order.
     pub votes: Vec<Vote>,
-    /// When it was asked.
+    /// The time of the request.
     pub requested_at: Timestamp,
-    /// When it ends by itself; a grant moves this to when it must be used by.
+    /// The time at which the approval expires. Once granted, the deadline for using the grant.
     pub expires_at: Timestamp,
-    /// Why it ended, for people; empty while it goes on.
+    /// The reason why the approval ended, for display. Empty while it is active.
     pub ended_reason: String,
 }
 
 impl Approval {
-    /// The sessions whose statements run with it, as far as their edges have said.
+    /// Returns the sessions whose statements are still running under this approval, as reported by
+    /// their edges.
     pub fn running(&self) -> impl Iterator<Item = &Seat> {
         self.seats.iter().filter(|seat| seat.runs)
     }

@@ -1,4 +1,5 @@
-//! Approvals (C4): who may vote, when a grant comes to be, and when it may be used.
+//! Decides approval commands (C4): who may vote, when a request is granted, and when a grant may be
+//! used.
 
 use std::collections::BTreeSet;
 
@@ -21,24 +22,27 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
-/// The longest that a request may wait.
+/// The longest time that a request may wait for votes.
 pub const APPROVAL_EXPIRES_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// How long a grant may be used after the last vote: the edge waits for it, so it uses it at once.
+/// How long a grant stays usable after the deciding vote. This is short, because the edge is
+/// waiting and uses the grant immediately.
 pub const GRANT_USABLE: DurationMs = DurationMs::from_seconds(60);
-/// The most requests that wait at one time.
+/// The maximum number of pending requests.
 pub const PENDING_APPROVALS_MAX: usize = 1_000;
-/// The most of them that one person may have in an environment, together with all agents that act for that person. Sessions that join a
-/// request add none.
+/// The maximum number of pending requests per user and environment, including those of the user's
+/// agents. Sessions that join an existing request do not count.
 pub const PENDING_OF_ONE_MAX: usize = 100;
-/// The most of them that one edge may have: whatever it asks for, others find room.
+/// The maximum number of pending requests per edge, so that one edge cannot starve the others.
 pub const PENDING_OF_EDGE_MAX: usize = 900;
-/// The most votes that a request may take.
+/// The largest quorum that a request may require.
 pub const QUORUM_MAX: u32 = 16;
-/// The most columns that a request names.
+/// The maximum number of columns in a request.
 pub const TOUCHED_COLUMNS_MAX: usize = 10_000;
-/// The longest text that a client gives of itself, in bytes: what PostgreSQL takes in a start-up message.
+/// The maximum size of a client's application name, in bytes. This is PostgreSQL's limit for a
+/// startup message.
 pub const CLIENT_TEXT_BYTES_MAX: usize = 10_000;
-/// The most bytes of all names in one of a request's lists; ten thousand columns with names of the usual length have half of it.
+/// The maximum total size of the names in one of a request's lists, in bytes. Ten thousand columns
+/// with typical names use half of it.
 pub const NAMES_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(crate) fn decide(
@@ -78,7 +82,7 @@ pub(crate) fn decide(
     }
 }
 
-/// The edge that asks, which serves the request's environment.
+/// Returns the calling edge, or an error unless it serves the request's environment.
 fn serving<'s, 'a>(
     state: &'s State,
     actor: &'a ActorName,
@@ -129,7 +133,7 @@ fn request_approval(
     }
     has_room(state, (edge, &request.environment), &requester)?;
     if state.approvals.contains_key(id) {
-        return Err(Refusal::Conflict(format!("approval {id} exists already; try again")));
+        return Err(Refusal::Conflict(format!("approval {id} already exists; try again")));
     }
     let mut involved: BTreeSet<PrincipalId> = request.on_behalf_of.iter().cloned().collect();
     involved.extend(requester.chain_ids().cloned());
@@ -146,7 +150,8 @@ fn request_approval(
     }])
 }
 
-/// Whether one more request may wait. Nobody fills the list for everyone else.
+/// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
+/// else.
 fn has_room(
     state: &State,
     (edge, environment): (&EdgeId, &EnvironmentName),
@@ -157,31 +162,31 @@ fn has_room(
     for approval in state.approvals.values().filter(|a| a.status == ApprovalStatus::Pending) {
         all += 1;
         let theirs = approval.request.principal == *person || approval.involved.contains(person);
-        // An edge elsewhere says what it likes of people who never were there.
+        // Count per environment: a compromised edge could file requests in any user's name.
         own += usize::from(theirs && approval.request.environment == *environment);
         here +=
             usize::from(approval.seats.iter().next().is_some_and(|seat| seat.who.edge == *edge));
     }
     if own >= PENDING_OF_ONE_MAX {
         return Err(Refusal::Conflict(format!(
-            "{own} requests of {person} and of who acts for them are waiting, the most for one person; cancel some, or wait for \
-             their approvers"
+            "{person} and their agents have {own} pending requests, the limit per user; cancel some, or wait for the approvers"
         )));
     }
     if here >= PENDING_OF_EDGE_MAX {
         return Err(Refusal::Conflict(format!(
-            "{here} requests of sessions at {edge} are waiting, the most for one edge; try again later, or at another edge"
+            "{edge} has {here} pending requests, the limit per edge; try again later, or use another edge"
         )));
     }
     if all >= PENDING_APPROVALS_MAX {
         return Err(Refusal::Conflict(format!(
-            "{PENDING_APPROVALS_MAX} requests are waiting, the most; try again later"
+            "the limit of {PENDING_APPROVALS_MAX} pending requests is reached; try again later"
         )));
     }
     Ok(())
 }
 
-/// Bounds every text that an edge may fill: each field is named, so that a new one is thought about.
+/// Checks the size of every string that an edge supplies. The request is destructured, so that a
+/// new field breaks the build until it is handled here.
 fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
     let ApprovalRequest {
         idempotency_key,
@@ -213,8 +218,8 @@ fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
     short("the idempotency key", idempotency_key)?;
     short("the database's owner", database_owner)?;
     short("the client's address", client_address)?;
-    // C4: nothing is cut, or approvers would say yes to what they did not see.
-    at_most(SHOWN_TEXT_BYTES_MAX, "its text", statement_text.len())?;
+    // C4: refuse rather than truncate, or approvers would approve SQL that they did not see.
+    at_most(SHOWN_TEXT_BYTES_MAX, "its SQL", statement_text.len())?;
     at_most(SHOWN_TEXT_BYTES_MAX, "its bind values", bind_summary.len())?;
     at_most(CLIENT_TEXT_BYTES_MAX, "the application's name", application_name.len())?;
     let columns =
@@ -232,7 +237,7 @@ fn at_most(bytes_max: usize, what: &str, bytes: usize) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Invalid(format!(
-        "an approval request has at most {bytes_max} bytes for {what}, not {bytes}; run the statement in smaller parts"
+        "an approval request allows at most {bytes_max} bytes for {what}, not {bytes}; split the statement into smaller ones"
     )))
 }
 
@@ -245,7 +250,7 @@ fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
     } else if request.quorum == 0 || request.quorum > QUORUM_MAX {
         Some("a quorum of 1 to 16")
     } else if request.expires.0 == 0 {
-        Some("a time to wait")
+        Some("a timeout greater than zero")
     } else if request.columns.len() > TOUCHED_COLUMNS_MAX {
         Some("at most 10000 columns")
     } else {
@@ -254,7 +259,7 @@ fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
     wrong.map_or(Ok(()), |what| Err(Refusal::Invalid(format!("an approval request needs {what}"))))
 }
 
-/// A yes.
+/// The arguments of an approving vote.
 struct Ballot<'a> {
     id: &'a ApprovalId,
     reason: &'a str,
@@ -269,7 +274,8 @@ fn approve(
     ballot: &Ballot<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let (approval, approver) = open_vote(state, actor, at, ballot.id, ballot.reason)?;
-    // C4: a yes is for what the voter saw; the others wait on in a request of their own.
+    // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
+    // request.
     let seen = join::seen(approval, ballot.sessions)?;
     let mut events = join::move_unseen(state, approval, seen, ballot.follow_up)?;
     let covered = seen.min(approval.seats.count(ApprovalStatus::Pending));
@@ -316,7 +322,8 @@ fn deny(
     ])
 }
 
-/// The request, if it still takes votes and this one's.
+/// Returns the approval and the voter, or an error unless the request is still open and `actor` may
+/// vote on it.
 fn open_vote<'s, 'a>(
     state: &'s State,
     actor: &'a ActorName,
@@ -327,7 +334,7 @@ fn open_vote<'s, 'a>(
     short("the reason", reason)?;
     let approval = find(state, id)?;
     let approver = may_vote(state, actor, at, approval)?;
-    // C4: too late is too late, also before the expiry is in the log.
+    // C4: an overdue request takes no votes, even before its expiry is logged.
     if approval.status == ApprovalStatus::Pending && approval.expires_at <= at {
         return Err(in_state(approval, ApprovalStatus::Expired));
     }
@@ -338,8 +345,10 @@ fn open_vote<'s, 'a>(
 }
 
 impl State {
-    /// C4: the distinct people who said yes and still may, whatever the log holds. A yes does not outlive its voter's right to it:
-    /// not where they were disabled since, also if they are enabled again, and not where they left the groups.
+    /// Returns the distinct users who voted to approve and are still eligible to (C4).
+    ///
+    /// A logged vote stops counting if the voter has left the approver groups, or was disabled
+    /// after voting, even if re-enabled since.
     #[must_use]
     pub fn standing_approvers<'s>(
         &self,
@@ -360,7 +369,7 @@ fn generation(state: &State, id: &PrincipalId) -> u32 {
     state.principals.get(id).map_or(0, |principal| principal.token_generation)
 }
 
-/// Who votes, and not twice.
+/// Returns the voter, or an error if `actor` is not an eligible approver or has already voted.
 fn may_vote<'a>(
     state: &State,
     actor: &'a ActorName,
@@ -368,16 +377,18 @@ fn may_vote<'a>(
     approval: &Approval,
 ) -> Result<&'a PrincipalId, Refusal> {
     let no = |why| Err(Refusal::NotAnApprover(actor.to_string(), why));
-    let ActorName::Principal(id) = actor else { return no("only people vote") };
+    let ActorName::Principal(id) = actor else { return no("only users may vote") };
     is_approver(state, id, at, approval)?;
     if approval.votes.iter().any(|v| v.approver == *id && state.is_current(v)) {
-        return no("they have voted already; it takes another approver");
+        return no("they have already voted; another approver is required");
     }
     Ok(id)
 }
 
-/// C4: a person in the request's groups whom more than one administrator stands for, not the requester, nobody whom the requester acts
-/// for, and nobody who acts for any of these.
+/// Checks that `id` is an eligible approver (C4).
+///
+/// An approver must be a user in one of the request's groups whose invitation is confirmed. The
+/// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
 fn is_approver(
     state: &State,
     id: &PrincipalId,
@@ -390,23 +401,23 @@ fn is_approver(
     let approver = state.actor(id)?;
     match id.kind() {
         PrincipalKind::User => {}
-        PrincipalKind::Agent => return no("agents never approve"),
-        // Its token is whose who had it issued: that person could vote twice.
-        PrincipalKind::Service => return no("services never approve"),
+        PrincipalKind::Agent => return no("agents cannot approve"),
+        // The person who had the service's token issued could use it to vote twice.
+        PrincipalKind::Service => return no("services cannot approve"),
     }
     if approver.involves(&request.principal) {
-        return no("nobody approves their own statement");
+        return no("they cannot approve their own statement");
     }
     let requester_chain = state.actor(&request.principal).map(|a| a.chain).unwrap_or_default();
     let mut behind = approval.involved.iter().chain(requester_chain.iter().map(|p| &p.id));
     if behind.any(|involved| approver.involves(involved)) {
         return no("the statement runs on their behalf");
     }
-    // Whose session it is only who opened it knows: that may be anybody who gave the program its token or password.
+    // Anyone who issued the requester's token or password may have opened this session.
     let mut programs = [&request.principal].into_iter().chain(&approval.involved);
     if programs.any(|program| state.may_be_behind(id, program, at)) {
         return no(
-            "they alone gave who asks a way to log in, and may be using it; it takes another approver, or somebody else who stands for the invitation (`writ identities confirm`)",
+            "they alone issued the requester's credentials and could be using them; ask another approver, or have someone else confirm the invitation (`writ identities confirm`)",
         );
     }
     if !state.is_member(id, &groups) {
@@ -415,7 +426,7 @@ fn is_approver(
     state.confirmed(id, at)
 }
 
-/// What an edge is about to run.
+/// The arguments of a command that uses a grant.
 struct Use<'a> {
     id: &'a ApprovalId,
     key: &'a str,
@@ -431,7 +442,8 @@ fn use_grant(
 ) -> Result<Vec<Event>, Refusal> {
     let approval = find(state, used.id)?;
     let seat = own(state, actor, approval, used.key)?;
-    // C4: each session's grant at most once, in time, and for exactly what was approved.
+    // C4: a session's grant is used at most once, before it expires, and only for exactly what was
+    // approved.
     if seat.status != ApprovalStatus::Granted {
         return Err(in_state(approval, seat.status));
     }
@@ -440,20 +452,20 @@ fn use_grant(
     }
     if seat.who.binding_digest != *used.binding_digest {
         let why =
-            "something about the statement, its session or what it was decided on is different";
+            "the statement, its session or the basis of the decision has changed";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
     if approval.request.ahead.is_some()
         && seat.who.place.is_none()
         && !approval.places_used().is_empty()
     {
-        let why = "its change runs in another session already";
+        let why = "the change is already running in another session";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
     state.actor(&approval.request.principal)?;
     let standing = state.standing_approvers(approval, at).len();
     if u32::try_from(standing).unwrap_or(u32::MAX) < approval.request.quorum {
-        let why = "somebody who approved it may not approve it any more";
+        let why = "one of its approvers is no longer eligible to approve it";
         return Err(Refusal::NotCovered(approval.id.to_string(), why));
     }
     Ok(vec![Event::ApprovalUsed {
@@ -464,7 +476,8 @@ fn use_grant(
     }])
 }
 
-/// What ran at the edge that says so is over: for one session, or for all.
+/// Records that statements which ran under a grant at the calling edge have finished: one
+/// session's, or all of them if `id` is `None`.
 fn finish(
     state: &State,
     actor: &ActorName,
@@ -486,7 +499,7 @@ fn finish(
     Ok(state.approvals.values().flat_map(of).collect())
 }
 
-/// One session gives up. The last one that does ends the request.
+/// Withdraws one session from a request. Withdrawing the last session cancels the request.
 fn cancel(
     state: &State,
     actor: &ActorName,
@@ -498,7 +511,7 @@ fn cancel(
     let approval = find(state, id)?;
     let seat = own(state, actor, approval, key)?;
     if !seat.status.can_expire() {
-        // The edge gives up on what is over: nothing to do.
+        // Already used or ended, so there is nothing to cancel.
         return Ok(Vec::new());
     }
     let (id, reason) = (id.clone(), reason.to_owned());
@@ -521,7 +534,7 @@ fn revoke(
     groups.extend([GROUP_ADMINS, GROUP_DBA]);
     groups.sort_unstable();
     groups.dedup();
-    // Who asked for a change takes it back: no session ends it.
+    // A requester may revoke their own pre-approval, because there is no session to cancel it.
     let own = approval.request.ahead.is_some()
         && matches!(actor, ActorName::Principal(id) if *id == approval.request.principal);
     if !own {
@@ -549,7 +562,8 @@ fn find<'s>(state: &'s State, id: &ApprovalId) -> Result<&'s Approval, Refusal> 
     })
 }
 
-/// The seat of a session on the edge that acts.
+/// Returns the approval's `Seat` for `key`, or an error unless the session belongs to the calling
+/// edge.
 fn own<'s>(
     state: &State,
     actor: &ActorName,
@@ -559,17 +573,17 @@ fn own<'s>(
     let (edge, _) = needs_edge(state, actor)?;
     approval.seats.find(edge, key).ok_or_else(|| Refusal::Forbidden {
         actor: actor.to_string(),
-        needs: format!("the edge of a session that waits in approval {}", approval.id),
+        needs: format!("approval {}: an edge may act only for its own sessions in it", approval.id),
     })
 }
 
 fn in_state(approval: &Approval, status: ApprovalStatus) -> Refusal {
     let next = match status {
-        ApprovalStatus::Pending => "it takes more votes first",
-        ApprovalStatus::Granted => "the edge uses it; revoke it with `writ approvals revoke`",
-        // An edge that ends a request because something changed asks again by itself.
+        ApprovalStatus::Pending => "it needs more votes first",
+        ApprovalStatus::Granted => "the edge is about to use it; revoke it with `writ approvals revoke`",
+        // An edge that cancels a request because something changed makes a new one automatically.
         ApprovalStatus::Cancelled => {
-            "`writ approvals list` shows whether the statement waits anew; if not, it has to be run again"
+            "`writ approvals list` shows whether a new request is pending; if not, run the statement again"
         }
         _ => "run the statement again to request a new one",
     };

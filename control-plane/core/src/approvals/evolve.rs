@@ -1,4 +1,5 @@
-//! What events about approvals do to the state: total, and the same for logs of every age (C1, C2).
+//! Applies approval events to the state. The functions are total, and give the same result for logs
+//! written by any version (C1, C2).
 
 use writ_model::{ApprovalId, EdgeId, Timestamp};
 
@@ -8,9 +9,10 @@ use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::state::State;
 
-/// How many ended approvals are kept for listing, and as many used ones; older ones are only in the log.
+/// The number of ended approvals kept for listing. The same number of used approvals is kept. Older
+/// ones remain only in the log.
 pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
-/// How many sessions those of either kind may have had together.
+/// The maximum total number of sessions in the retained approvals of each kind (ended or used).
 pub const ENDED_SEATS_KEPT_MAX: usize = 20_000;
 
 pub(crate) fn requested(state: &mut State, envelope: &EventEnvelope) {
@@ -35,7 +37,8 @@ pub(crate) fn requested(state: &mut State, envelope: &EventEnvelope) {
     state.approvals.insert(id.clone(), approval);
 }
 
-/// Those that a voter did not see go on waiting elsewhere, each since it asked.
+/// Moves the sessions that a voter did not see to the follow-up request `to`. They keep their
+/// original request times.
 pub(crate) fn moved(state: &mut State, id: &ApprovalId, to: &ApprovalId, first_seat: u32) {
     let first = usize::try_from(first_seat).unwrap_or(usize::MAX);
     let Some(from) = state.approvals.get_mut(id) else { return };
@@ -48,7 +51,7 @@ pub(crate) fn moved(state: &mut State, id: &ApprovalId, to: &ApprovalId, first_s
     follow_up.seats = seats;
 }
 
-/// The approval that a fact is about, while it is remembered.
+/// Returns the approval, if the state still retains it.
 fn known<'s>(state: &'s mut State, id: &ApprovalId) -> Option<&'s mut Approval> {
     state.approvals.get_mut(id)
 }
@@ -117,24 +120,26 @@ pub(crate) fn ended(state: &mut State, id: &ApprovalId, status: ApprovalStatus, 
     settle(approval);
 }
 
-/// Where nobody waits any more and some ran, it is used: they may still run, and be revoked.
+/// Marks the approval as used once no session is waiting and at least one has used its grant. Those
+/// statements may still be running and can be revoked.
 fn settle(approval: &mut Approval) {
     if approval.seats.active() == 0 && approval.seats.count(ApprovalStatus::Used) > 0 {
         approval.status = ApprovalStatus::Used;
     }
 }
 
-/// Drops the oldest approvals that need no more memory; which ones depends on the log alone (C1).
+/// Evicts the oldest ended approvals. The choice depends only on the log (C1).
 ///
-/// C4: what runs can be revoked, however long it runs and whatever came since. Edges of earlier versions do not say when a statement is
-/// over: for them, used ones have room of their own, which no number of requests takes that came to nothing.
+/// An approval with a running statement is never evicted, so that it can always be revoked (C4).
+/// Older edges do not report when a statement finishes. Used approvals therefore have their own
+/// quota, which unused requests cannot exhaust.
 fn forget_ended(state: &mut State, at: Timestamp) {
     forget_oldest(state, at, |status| status == ApprovalStatus::Used);
     forget_oldest(state, at, |status| !status.can_expire() && status != ApprovalStatus::Used);
 }
 
-/// Whether something may run with it at an edge that is there. One that was removed ends its sessions, and one whose certificate ended
-/// did not ask for another in all the time that it had for that.
+/// Returns true if a statement may still be running under `approval` at a live edge. A removed edge
+/// ends its sessions. An edge that let its certificate expire is presumed gone.
 fn may_run(state: &State, approval: &Approval, at: Timestamp) -> bool {
     approval.running().any(|seat| {
         state.nodes.get(&seat.who.edge).is_some_and(|edge| edge.certificate_expires_at > at)

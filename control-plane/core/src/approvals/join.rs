@@ -1,4 +1,5 @@
-//! One request for all sessions that wait with the same statement, without approving more than a voter saw (C4).
+//! Merges sessions that wait with the same statement into one request, without approving more
+//! sessions than a voter saw (C4).
 
 use writ_model::{ApprovalId, Timestamp};
 
@@ -9,15 +10,16 @@ use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// The most sessions that ever join one request; the next one makes a new request, which others join.
+/// The maximum number of sessions that ever join one request. The next session starts a new
+/// request, which later ones join.
 pub const SESSIONS_JOINED_MAX: usize = 500;
-/// How much of its time to wait a request must have left to be joined, so that nobody who joins waits less than
-/// that share of what policy says.
+/// The share of its timeout that a request must have left to be joined, in percent. A joining
+/// session thus waits at least this share of the policy's timeout.
 pub const JOIN_TIME_LEFT_PERCENT_MIN: u64 = 50;
 
-/// The request that a session may join instead of making one of its own.
+/// Returns a pending request that the session may join instead of creating its own.
 ///
-/// A request that somebody said yes to is joined by nobody: what was approved does not grow.
+/// A request that has a vote cannot be joined, so that the scope of a vote never grows.
 pub(crate) fn open_for<'s>(
     state: &'s State,
     at: Timestamp,
@@ -34,12 +36,12 @@ pub(crate) fn open_for<'s>(
         .filter(|a| a.request.joint_digest == request.joint_digest)
         .filter(|a| a.seats.joined() < SESSIONS_JOINED_MAX)
         .filter(|a| a.expires_at > at && a.expires_at.since(at).0 >= time_left_min)
-        // Digests are the edge's word: everything that approvers are shown is the same too.
+        // The digest comes from the edge, so also compare everything that approvers are shown.
         .find(|a| asks_for(&a.request, who, request))
 }
 
-/// Whether a session asks for just what `known` shows to approvers. The epoch may be another one (E5): what was decided on is
-/// in the digests.
+/// Returns true if `request` matches everything that `known` shows to approvers. The epoch may
+/// differ (E5), because the digests cover the basis of the decision.
 pub(crate) fn asks_for(
     known: &ApprovalRequest,
     who: &WaitingSession,
@@ -48,18 +50,20 @@ pub(crate) fn asks_for(
     ApprovalRequest { epoch: request.epoch, ..who.request(known) } == *request
 }
 
-/// How many waiting sessions a yes is for. Who does not say saw one.
+/// Returns the number of waiting sessions that an approving vote covers. The voter may omit the
+/// number only if at most one session is waiting.
 pub(crate) fn seen(approval: &Approval, said: Option<u32>) -> Result<usize, Refusal> {
     let waiting = approval.seats.count(ApprovalStatus::Pending);
     match said {
         None if waiting > 1 => Err(Refusal::HowMany { id: approval.id.to_string(), waiting }),
         None => Ok(1),
-        Some(0) => Err(Refusal::Invalid("an approval is for at least one session".to_owned())),
+        Some(0) => Err(Refusal::Invalid("an approval must cover at least one session".to_owned())),
         Some(said) => Ok(usize::try_from(said).unwrap_or(usize::MAX)),
     }
 }
 
-/// Moves those behind the first `seen` into `follow_up`, which nobody has voted on and which waits no longer.
+/// Moves all waiting sessions after the first `seen` into the new request `follow_up`, which has no
+/// votes and the same expiry time.
 pub(crate) fn move_unseen(
     state: &State,
     approval: &Approval,
@@ -68,7 +72,7 @@ pub(crate) fn move_unseen(
 ) -> Result<Vec<Event>, Refusal> {
     let Some((first, seat)) = approval.seats.unseen(seen) else { return Ok(Vec::new()) };
     if state.approvals.contains_key(follow_up) {
-        return Err(Refusal::Conflict(format!("approval {follow_up} exists already; try again")));
+        return Err(Refusal::Conflict(format!("approval {follow_up} already exists; try again")));
     }
     let requested = Event::ApprovalRequested {
         id: follow_up.clone(),

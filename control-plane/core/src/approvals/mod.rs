@@ -12,24 +12,26 @@ pub mod seats;
 use approval::ApprovalRequest;
 pub(crate) use decide::decide;
 
-/// What can be asked about approvals.
+/// A command that acts on approvals.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// `id` is fresh; where the idempotency key is known, or the session joins a request, `id` is not used.
+    /// Requests an approval. `id` is a fresh id. It is ignored if the idempotency key is already
+    /// known, or if the session joins an existing request.
     RequestApproval {
         id: ApprovalId,
         request: Box<ApprovalRequest>,
     },
-    /// A statement that is one of a change that was approved before it runs.
+    /// Claims a grant for a statement of a pre-approved change.
     RunOfChange {
         change: ApprovalId,
         place: u32,
-        /// How many statements after that one are in the same query string.
+        /// The number of following statements that are in the same query string.
         places_after: u32,
         request: Box<ApprovalRequest>,
     },
-    /// `sessions`: how many waiting sessions the voter saw. `follow_up` is fresh: those that came after wait there.
+    /// Casts a vote. `sessions` is the number of waiting sessions that the voter saw. Later
+    /// sessions move to a new request with the fresh id `follow_up`.
     Vote {
         id: ApprovalId,
         approve: bool,
@@ -37,15 +39,17 @@ pub enum Command {
         reason: String,
         follow_up: ApprovalId,
     },
-    /// `key`: the idempotency key that the session asked with, here and below.
+    /// Uses a session's grant. Here and below, `key` is the idempotency key of the session's
+    /// request.
     UseGrant {
         id: ApprovalId,
         key: String,
         binding_digest: BindingDigest,
-        /// The edge will say when what runs with it is over.
+        /// True if the edge will report when the statement finishes.
         end_is_told: bool,
     },
-    /// What a session ran with an approval is over. No `id`: the edge's process began anew, and with it ended all that ran there.
+    /// Reports that a session's approved statement has finished. If `id` is `None`, the edge has
+    /// restarted and all its approved statements have ended.
     FinishApproval {
         id: Option<ApprovalId>,
         key: String,
@@ -59,6 +63,6 @@ pub enum Command {
         id: ApprovalId,
         reason: String,
     },
-    /// Ends what is due; only the system.
+    /// Expires all overdue approvals. Only the system may submit this.
     ExpireDue,
 }

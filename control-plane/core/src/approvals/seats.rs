@@ -1,4 +1,5 @@
-//! Who waits in a request: each session has a seat, and once enough approved, a single-use grant of its own (C4).
+//! The sessions that wait in an approval request. Each has a `Seat`, and gets its own single-use
+//! grant once the quorum is reached (C4).
 
 use std::sync::Arc;
 
@@ -7,27 +8,27 @@ use writ_model::{BindingDigest, EdgeId, SessionId, Timestamp};
 
 use super::approval::{ApprovalRequest, ApprovalStatus};
 
-/// One session as it asked: what differs among those that wait in one request. Part of the log's format.
+/// The per-session part of an approval request. This is part of the log format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingSession {
-    /// The edge that it is on: only that edge may use or cancel for it.
+    /// The session's edge. Only this edge may use or cancel the session's grant.
     pub edge: EdgeId,
     /// The session.
     pub session: SessionId,
-    /// The statement id: asking twice makes one seat.
+    /// The statement id. Repeating a request with the same key creates no second `Seat`.
     pub idempotency_key: String,
-    /// What its grant is bound to.
+    /// The digest that the session's grant is bound to.
     pub binding_digest: BindingDigest,
-    /// Where the client is.
+    /// The client's network address.
     pub client_address: String,
-    /// What the client calls itself.
+    /// The application name that the client reported.
     pub application_name: String,
-    /// The planner's estimate when it asked, in whole rows.
+    /// The planner's estimate at the time of the request, in whole rows.
     pub rows_estimate: Option<u64>,
-    /// Which statement of a change that was approved before it runs.
+    /// The statement's position in a pre-approved change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<u32>,
-    /// How many of the statements after that one run with it, in the same query string.
+    /// The number of following statements that run with it in the same query string.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub places_after: u32,
 }
@@ -38,7 +39,7 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl WaitingSession {
-    /// The part of `request` that is the session's own.
+    /// Extracts the per-session part of `request`.
     #[must_use]
     pub fn of(edge: &EdgeId, request: &ApprovalRequest) -> Self {
         Self {
@@ -59,7 +60,7 @@ impl WaitingSession {
         self.place.into_iter().flat_map(|first| first..=first.saturating_add(self.places_after))
     }
 
-    /// `request` as this session would have made it.
+    /// Returns `request` with its per-session fields replaced by this session's.
     #[must_use]
     pub fn request(&self, request: &ApprovalRequest) -> ApprovalRequest {
         ApprovalRequest {
@@ -74,18 +75,19 @@ impl WaitingSession {
     }
 }
 
-/// A session in a request, and where its own grant stands.
+/// A session in an approval request, with the status of its own grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seat {
-    /// Who.
+    /// The session.
     pub who: WaitingSession,
-    /// When it asked.
+    /// The time of the session's request.
     pub asked_at: Timestamp,
-    /// Where it stands.
+    /// The status of the session's grant.
     pub status: ApprovalStatus,
-    /// Why it ended, for people; empty while it goes on.
+    /// The reason why it ended, for display. Empty while it is active.
     pub ended_reason: String,
-    /// Whether a statement runs with its grant, also a revoked one: until its edge says that it is over.
+    /// True while a statement runs under the grant, even a revoked one, until the edge reports that
+    /// it has finished.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs: bool,
 }
@@ -101,7 +103,8 @@ impl Seat {
     }
 }
 
-/// All seats of a request. Shared until they change: the state is copied for each event.
+/// All sessions of a request. The list is copy-on-write, because the state is cloned for each
+/// event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seats(Arc<Vec<Seat>>);
 
@@ -118,31 +121,31 @@ impl<'de> Deserialize<'de> for Seats {
 }
 
 impl Seats {
-    /// In the order in which they asked.
+    /// Iterates over the sessions in request order.
     pub fn iter(&self) -> impl Iterator<Item = &Seat> {
         self.0.iter()
     }
 
-    /// How many ever asked.
+    /// Returns the number of sessions that ever joined.
     #[must_use]
     pub fn joined(&self) -> usize {
         self.0.len()
     }
 
-    /// How many are in this state.
+    /// Returns the number of sessions with this status.
     #[must_use]
     pub fn count(&self, status: ApprovalStatus) -> usize {
         self.iter().filter(|seat| seat.status == status).count()
     }
 
-    /// How many wait for votes, or for their turn to use their grant.
+    /// Returns the number of sessions that are waiting for votes or have an unused grant.
     #[must_use]
     pub fn active(&self) -> usize {
         self.iter().filter(|seat| seat.status.can_expire()).count()
     }
 
-    /// The seat of the session on `edge` that asked under `key`. Where no key is given (edges that know of no joining):
-    /// the request's only one.
+    /// Returns the session on `edge` with idempotency key `key`. Older edges that do not support
+    /// joining send an empty key, which matches if the request has only one session.
     #[must_use]
     pub fn find(&self, edge: &EdgeId, key: &str) -> Option<&Seat> {
         match self.0.as_slice() {
@@ -151,14 +154,14 @@ impl Seats {
         }
     }
 
-    /// The first that waits for votes behind `seen` others that do, with its place.
+    /// Returns the first pending session after `seen` other pending ones, with its index.
     #[must_use]
     pub fn unseen(&self, seen: usize) -> Option<(usize, &Seat)> {
         let waiting = |(_, seat): &(usize, &Seat)| seat.status == ApprovalStatus::Pending;
         self.0.iter().enumerate().filter(waiting).nth(seen)
     }
 
-    /// The largest of the estimates: what all that wait were told to expect at most.
+    /// Returns the largest row estimate of any session.
     #[must_use]
     pub fn rows_estimate(&self) -> Option<u64> {
         self.iter().filter_map(|seat| seat.who.rows_estimate).max()
@@ -168,7 +171,7 @@ impl Seats {
         Arc::make_mut(&mut self.0).push(seat);
     }
 
-    /// Takes those out that wait for votes, from place `first` on.
+    /// Removes and returns the pending sessions from index `first` onwards.
     pub(crate) fn take_from(&mut self, first: usize) -> Self {
         let all = Arc::make_mut(&mut self.0);
         let tail = all.split_off(first.min(all.len()));
@@ -182,7 +185,8 @@ impl Seats {
         self.change(|s| s == ApprovalStatus::Pending, ApprovalStatus::Granted, "");
     }
 
-    /// Ends those that go on; a revocation also those that run.
+    /// Ends all pending and granted sessions. A revocation also ends those that have used their
+    /// grant.
     pub(crate) fn end_all(&mut self, status: ApprovalStatus, reason: &str) {
         let running = status == ApprovalStatus::Revoked;
         let ends = |s: ApprovalStatus| s.can_expire() || (running && s == ApprovalStatus::Used);
@@ -205,7 +209,7 @@ impl Seats {
         Arc::make_mut(&mut self.0).iter_mut().find(|seat| seat.is(edge, key))
     }
 
-    /// Ends one that waits.
+    /// Cancels one waiting session.
     pub(crate) fn leave(&mut self, edge: &EdgeId, key: &str, reason: &str) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.status = ApprovalStatus::Cancelled;
@@ -213,7 +217,8 @@ impl Seats {
         }
     }
 
-    /// Marks a grant as used. `runs`: until its edge says otherwise.
+    /// Marks a session's grant as used. If `runs` is true, the statement counts as running until
+    /// the edge reports its end.
     pub(crate) fn begin(&mut self, edge: &EdgeId, key: &str, runs: bool) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.status = ApprovalStatus::Used;
@@ -222,7 +227,7 @@ impl Seats {
         }
     }
 
-    /// Nothing runs with this grant any more.
+    /// Records that the session's statement has finished.
     pub(crate) fn finish(&mut self, edge: &EdgeId, key: &str) {
         if let Some(seat) = self.get_mut(edge, key) {
             seat.runs = false;

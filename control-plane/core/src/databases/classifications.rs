@@ -1,4 +1,4 @@
-//! What columns hold: what edges detect, and what people say of it.
+//! Column classifications: those that edges detect, and manual overrides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,28 +14,32 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::table::Shared;
 
-/// The most columns that are classified in one database.
+/// The maximum number of classified columns in one database.
 pub const CLASSIFIED_COLUMNS_MAX: usize = 200_000;
-/// So many bytes of columns, as they are stored, go into one event; the rest into the next ones.
+/// The maximum serialized size of the columns in one event, in bytes. The rest go into further
+/// events.
 pub const CLASSIFICATION_BYTES_PER_EVENT: usize = 4 * 1024 * 1024;
-/// The longest name of a schema, relation or column, in bytes: MySQL's 64 characters of four bytes. PostgreSQL's have 63 bytes.
+/// The maximum length of a schema, relation or column name, in bytes. MySQL allows 64 characters of
+/// four bytes; PostgreSQL allows 63 bytes.
 pub const COLUMN_NAME_BYTES_MAX: usize = 256;
-/// How much a name must be like another one to be taken for a slip of it (Jaro-Winkler, 0 to 1).
+/// The minimum Jaro-Winkler similarity (0 to 1) at which a column name is treated as a typo of
+/// another.
 const SLIP_LIKENESS_MIN: f64 = 0.85;
-/// So many letters that are missing, other ones or in another order make a slip of a tag.
+/// The maximum edit distance at which a tag is treated as a typo of another.
 const TAG_SLIPS_MAX: usize = 2;
 
-/// What is known of one database's columns: detection can be repeated, what people said stays.
+/// The classifications of one database's columns. Overrides survive repeated detection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassifiedColumns {
-    /// As the edge reported it last, sorted by column.
+    /// The edge's latest report, sorted by column.
     pub detected: Shared<Vec<ColumnClassification>>,
-    /// What people said, sorted by column; wins.
+    /// Manual overrides, sorted by column. They take precedence over `detected`.
     pub overrides: Shared<Vec<ColumnClassification>>,
 }
 
 impl ClassifiedColumns {
-    /// Takes what an edge found: all of it, or what is `continued` from the event before.
+    /// Replaces the detected columns, or appends to them if the report is `continued` from the
+    /// previous event.
     fn detect(&mut self, columns: &[ColumnClassification], continued: bool) {
         match continued {
             true => self.detected.extend_from_slice(columns),
@@ -43,7 +47,7 @@ impl ClassifiedColumns {
         }
     }
 
-    /// One entry for each column, overrides first.
+    /// Returns one classification per column, preferring overrides.
     #[must_use]
     pub fn effective(&self) -> Vec<ColumnClassification> {
         let both = self.detected.iter().chain(self.overrides.iter());
@@ -95,12 +99,12 @@ pub(crate) fn report(
     }
     if columns.len() > CLASSIFIED_COLUMNS_MAX {
         return Err(Refusal::Invalid(format!(
-            "at most {CLASSIFIED_COLUMNS_MAX} columns of a database are classified, not {}",
+            "a database can have at most {CLASSIFIED_COLUMNS_MAX} classified columns, not {}",
             columns.len()
         )));
     }
     if columns.iter().any(|c| c.source != ClassificationSource::Detected) {
-        return Err(Refusal::Invalid("an edge reports what it detected, no overrides".to_owned()));
+        return Err(Refusal::Invalid("an edge may report only detected classifications, not overrides".to_owned()));
     }
     for column in columns {
         short("the reason of a classification", &column.reason)?;
@@ -109,7 +113,8 @@ pub(crate) fn report(
     let mut columns = columns.to_vec();
     columns.sort_by(|a, b| a.column.cmp(&b.column));
     columns.dedup_by(|a, b| a.column == b.column);
-    // A report that says nothing new must not make a new epoch: edges report again and again, from other samples each time.
+    // Edges report repeatedly, from different samples. An equivalent report must not start a new
+    // epoch.
     let is_known = |known: &ClassifiedColumns| {
         let mut both = known.detected.iter().zip(&columns);
         known.detected.len() == columns.len() && both.all(|(old, new)| old.means_the_same(new))
@@ -120,7 +125,8 @@ pub(crate) fn report(
     Ok(in_parts(name, columns))
 }
 
-/// Takes over what is sensitive by `told`, which edges knew, and something else or harmless here.
+/// Returns events that adopt each sensitive tag in `told`, a node's classifications, where the
+/// state has a different tag or none. Used after a restore.
 pub(crate) fn learn(
     state: &State,
     database: &DatabaseName,
@@ -146,7 +152,8 @@ pub(crate) fn learn(
     if found.is_empty() {
         return events;
     }
-    // What people said of such a column was taken back since.
+    // The node has a detected tag for this column, so the override must have been reset since the
+    // backup.
     let is_said = |found: &&ColumnClassification| {
         here.overrides.iter().any(|said| said.column == found.column)
     };
@@ -161,11 +168,12 @@ pub(crate) fn learn(
     events
 }
 
-/// A database of 100,000 columns is an ordinary one, and is more than one event can hold.
+/// Splits a report into several events. A database with 100,000 columns is common, and does not fit
+/// in one.
 fn in_parts(database: &DatabaseName, columns: Vec<ColumnClassification>) -> Vec<Event> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for column in columns {
-        // What cannot be written is refused where the event is.
+        // A serialization error is reported later, when the event is sealed.
         let size = serde_json::to_string(&column).map_or(0, |text| text.len());
         if bytes + size > CLASSIFICATION_BYTES_PER_EVENT && !part.is_empty() {
             parts.push(std::mem::take(&mut part));
@@ -184,7 +192,8 @@ fn in_parts(database: &DatabaseName, columns: Vec<ColumnClassification>) -> Vec<
     parts.map(event).collect()
 }
 
-/// A column that a person speaks of; `ahead`: it need not be there yet.
+/// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist
+/// yet.
 pub(crate) fn say(
     state: &State,
     database: &DatabaseName,
@@ -222,13 +231,13 @@ fn set(
     }
     if known.is_some_and(|known| known.overrides.len() >= CLASSIFIED_COLUMNS_MAX) {
         return Err(Refusal::Conflict(format!(
-            "{CLASSIFIED_COLUMNS_MAX} columns of {database} are overridden, the most"
+            "{database} has reached the limit of {CLASSIFIED_COLUMNS_MAX} overridden columns"
         )));
     }
     Ok(vec![Event::ClassificationOverridden { database: database.clone(), classification }])
 }
 
-/// Takes back what a person said of a column: what edges detect counts again.
+/// Removes a column's override, so that the detected classification applies again.
 pub(crate) fn reset(
     state: &State,
     database: &DatabaseName,
@@ -242,7 +251,8 @@ pub(crate) fn reset(
     Ok(vec![Event::ClassificationReset { database: database.clone(), column: column.clone() }])
 }
 
-/// Every node of the environment holds them, and so does the log.
+/// Checks the length of the column's names. They are stored in the log and on every node of the
+/// environment.
 fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
     let ColumnRef { schema, relation, column } = column;
     let longest = [schema, relation, column].into_iter().map(String::len).max().unwrap_or(0);
@@ -250,16 +260,17 @@ fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
         return Ok(());
     }
     Err(Refusal::Invalid(format!(
-        "a name of a column, its table or schema has {longest} bytes; databases take {COLUMN_NAME_BYTES_MAX} at most"
+        "a column, table or schema name has {longest} bytes; the limit is {COLUMN_NAME_BYTES_MAX}"
     )))
 }
 
-/// Errors where edges have looked at the database and saw no such column. A slip here would leave the column meant as it was.
+/// Returns an error if edges have scanned the database and found no such column. A typo would
+/// otherwise leave the intended column unchanged.
 fn is_there(state: &State, database: &DatabaseName, column: &ColumnRef) -> Result<(), Refusal> {
     let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {
         return Ok(());
     };
-    // They are in order (see `report`).
+    // `report` sorted them.
     if known.detected.binary_search_by(|seen| seen.column.cmp(column)).is_ok() {
         return Ok(());
     }
@@ -274,8 +285,8 @@ fn is_there(state: &State, database: &DatabaseName, column: &ColumnRef) -> Resul
     Err(Refusal::NoColumn { column: wanted, database: database.to_string(), near })
 }
 
-/// Errors where a tag that nothing knows is nearly one that something does: such a slip would leave the column without the mask
-/// that was meant.
+/// Returns an error if `tag` is unknown but close to a known tag. A typo would otherwise leave the
+/// column without the intended mask.
 fn is_no_slip(state: &State, tag: &Tag) -> Result<(), Refusal> {
     let wanted = tag.as_str();
     let said = state.classifications.values().flat_map(|known| known.overrides.iter());

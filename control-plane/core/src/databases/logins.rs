@@ -1,7 +1,8 @@
-//! How clients of an environment prove who they are: what is refused of it, and what takes two administrators. Whoever has the
-//! key of a CA that is trusted for clients logs in as anybody, and whoever is the issuer is sent people's logins (C6).
+//! Validates an environment's client login methods, and requires a second administrator to enable
+//! or change one.
 //!
-//! Whether certificates are some, the shell has looked.
+//! The holder of a trusted client CA's key can log in as anyone, and the OAuth issuer receives
+//! users' logins (C6). The shell has already checked that the certificates parse.
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::Environment;
@@ -15,35 +16,37 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{GROUP_ADMINS, names};
 
-/// The largest set of CA certificates of one environment, in bytes of PEM.
+/// The maximum size of an environment's client CA certificates, in bytes of PEM.
 pub const CLIENT_CA_BYTES_MAX: usize = 64 * 1024;
-/// The longest address of an issuer, and the longest scope, in bytes.
+/// The maximum length of an issuer URL, and of a scope, in bytes.
 pub const ISSUER_BYTES_MAX: usize = 1_024;
-/// How long a change waits for another administrator.
+/// How long a proposed change waits for a second administrator.
 pub const LOGINS_WAIT_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
-/// Ways to log in that one administrator wants for an environment.
+/// A proposed change to an environment's login methods that awaits a second administrator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingLogins {
-    /// The event that says so.
+    /// The event that proposed the change.
     pub event: EventSeq,
-    /// Who wants it.
+    /// The administrator who proposed it.
     pub by: ActorName,
-    /// All of the environment's ways to log in, as they will be.
+    /// All of the environment's login methods after the change.
     pub logins: Logins,
-    /// Until when somebody can stand for it.
+    /// The deadline for confirming it.
     pub expires_at: Timestamp,
 }
 
 impl WaitingLogins {
-    /// What the change is called. It is another one for each change, so that nobody stands for what they have not seen.
+    /// Returns the change's name. Every proposal has a different name, so that nobody confirms a
+    /// change that they have not seen.
     #[must_use]
     pub fn name(&self, environment: &EnvironmentName) -> String {
         format!("{environment}@{}", self.event)
     }
 }
 
-/// What holds until somebody else stands for `new`: ways are closed at once, and none is opened.
+/// Returns the login methods that apply until `new` is confirmed. Removals take effect immediately;
+/// additions and changes do not.
 fn meanwhile(known: Option<&Environment>, new: &Logins) -> Logins {
     let Logins { certificates, oauth } = known.map(|e| e.logins.clone()).unwrap_or_default();
     Logins {
@@ -71,7 +74,7 @@ pub(crate) fn set_environment(
         }
         return Ok(vec![Event::EnvironmentSet { environment: new.clone() }]);
     }
-    // A program's token is somebody's, who could stand for the change too.
+    // A service's token is held by some person, who could then also confirm the change.
     administrators::in_person(state, actor, at)?;
     let environment = Environment { logins: closed, ..new.clone() };
     let is_same = |w: &WaitingLogins| w.logins == new.logins && w.expires_at > at;
@@ -87,7 +90,7 @@ pub(crate) fn set_environment(
     Ok(events)
 }
 
-/// Another administrator stands for ways to log in.
+/// Confirms a proposed change as the second administrator.
 pub(crate) fn confirm(
     state: &State,
     (actor, at): (&ActorName, Timestamp),
@@ -98,18 +101,18 @@ pub(crate) fn confirm(
     let found = all.find(|(environment, waiting)| waiting.name(environment) == change);
     let found = found.and_then(|(name, waiting)| Some((state.environments.get(name)?, waiting)));
     let (environment, waiting) = found.ok_or_else(|| Refusal::NotFound {
-        what: "change of an environment that waits",
+        what: "pending environment change",
         name: change.to_owned(),
         list: "writ environments list",
     })?;
     if waiting.by == *actor {
-        let needs = format!("{GROUP_ADMINS} other than {actor}");
+        let needs = format!("{GROUP_ADMINS}, as someone other than {actor}");
         return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
     }
-    // It would be one administrator's word alone.
+    // Otherwise the change would rest on only one current administrator.
     if !state.answers_for_what_it_gave(&waiting.by) {
         return Err(Refusal::Conflict(format!(
-            "{}, who wants this, is no administrator any more; ask for it again with `writ environments add {}`",
+            "{}, who proposed this change, is no longer an administrator; propose it again with `writ environments add {}`",
             waiting.by, environment.name
         )));
     }
@@ -117,7 +120,7 @@ pub(crate) fn confirm(
     Ok(vec![Event::EnvironmentSet { environment }])
 }
 
-/// A change waits for another administrator.
+/// Applies a `LoginsProposed` event.
 pub(crate) fn proposed(state: &mut State, envelope: &EventEnvelope) {
     let Event::LoginsProposed { environment, logins, expires_at } = &envelope.event else {
         return;
@@ -133,7 +136,7 @@ fn check(logins: &Logins) -> Result<(), Refusal> {
         && ca_pem.len() > CLIENT_CA_BYTES_MAX
     {
         return Err(Refusal::Invalid(format!(
-            "the CA certificates for clients have {} bytes; leave some out: at most {CLIENT_CA_BYTES_MAX} go",
+            "the client CA certificates have {} bytes, and the limit is {CLIENT_CA_BYTES_MAX}; remove some",
             ca_pem.len()
         )));
     }
@@ -146,13 +149,13 @@ fn issuer(issuer: &OauthIssuer) -> Result<(), Refusal> {
     let is_url = |byte: u8| byte.is_ascii_graphic() && !b"?#\"\\<>".contains(&byte);
     if host.is_empty() || !host.bytes().all(is_url) || url.len() > ISSUER_BYTES_MAX {
         return Err(Refusal::Invalid(format!(
-            "{url:?} is not an issuer's address: write https://HOST and its path, without a query, in at most {ISSUER_BYTES_MAX} bytes"
+            "invalid issuer URL {url:?}; expected https://HOST and a path, without a query, in at most {ISSUER_BYTES_MAX} bytes"
         )));
     }
     let is_scope = |byte: u8| matches!(byte, b' ' | b'!' | b'#'..=b'[' | b']'..=b'~');
     if scope.trim().is_empty() || !scope.bytes().all(is_scope) || scope.len() > ISSUER_BYTES_MAX {
         return Err(Refusal::Invalid(format!(
-            "{scope:?} is not a scope: write words with spaces between, in at most {ISSUER_BYTES_MAX} bytes"
+            "invalid scope {scope:?}; expected words separated by spaces, in at most {ISSUER_BYTES_MAX} bytes"
         )));
     }
     Ok(())

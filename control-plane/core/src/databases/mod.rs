@@ -1,4 +1,4 @@
-//! Environments, their databases, and what is known of columns there.
+//! Environments, their databases, and column classifications.
 
 use writ_model::config::{
     ColumnClassification, Database, Environment, Pooling, SHARED_CONNECTIONS_MAX, UpstreamTls,
@@ -15,17 +15,18 @@ use crate::{GROUP_ADMINS, GROUP_DBA, names};
 pub mod classifications;
 pub mod logins;
 
-/// The most databases.
+/// The maximum number of databases.
 pub const DATABASES_MAX: usize = 10_000;
 
-/// What can be asked about environments and databases.
+/// A command that acts on environments or databases.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     SetEnvironment {
         environment: Environment,
     },
-    /// `change`: its name, as [`crate::WaitingLogins::name`] has it.
+    /// Confirms a proposed change of login methods. `change` is the name that
+    /// [`crate::WaitingLogins::name`] returns.
     ConfirmLogins {
         change: String,
     },
@@ -35,7 +36,7 @@ pub enum Command {
     RemoveDatabase {
         name: DatabaseName,
     },
-    /// What an edge found; replaces what was found before, overrides stay.
+    /// Replaces the detected classifications with an edge's report. Overrides are kept.
     ReportClassification {
         database: DatabaseName,
         columns: Vec<ColumnClassification>,
@@ -45,10 +46,10 @@ pub enum Command {
         column: ColumnRef,
         tag: Option<Tag>,
         reason: String,
-        /// The column need not be there yet.
+        /// True if the column and the tag need not exist yet.
         ahead: bool,
     },
-    /// What edges find counts again.
+    /// Removes an override, so that the detected classification applies again.
     ResetClassification {
         database: DatabaseName,
         column: ColumnRef,
@@ -89,7 +90,7 @@ pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec
 
 pub(crate) fn environment_set(state: &mut State, environment: &Environment) {
     state.environments.insert(environment.name.clone(), environment.clone());
-    // What was said last holds.
+    // The latest setting supersedes any pending proposal.
     state.logins_waiting.remove(&environment.name);
 }
 
@@ -127,7 +128,7 @@ pub(crate) fn known_database<'s>(
 fn check_restricted_login(database: &Database) -> Result<(), Refusal> {
     let Some(restricted) = &database.restricted else { return Ok(()) };
     let problem = if restricted.username.is_empty() || restricted.username == database.username {
-        "must be another role than the one that the edge logs in with"
+        "must differ from the role that the edge logs in with"
     } else if !database.roles.is_empty() {
         "cannot be combined with --role; limit the privileges of those roles instead"
     } else {
@@ -141,7 +142,7 @@ fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusa
     known_environment(state, &database.environment)?;
     if database.host.is_empty() || database.port == 0 || database.dbname.is_empty() {
         return Err(Refusal::Invalid(format!(
-            "database {} needs a host, a port and the database's name at the server",
+            "database {} needs a host, a port and the database name on the server",
             database.name
         )));
     }
@@ -151,14 +152,14 @@ fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusa
     }
     if database.roles.len() > ROLE_RULES_MAX {
         return Err(Refusal::Invalid(format!(
-            "database {} has {} rules of roles, more than {ROLE_RULES_MAX}; name groups instead of people",
+            "database {} has {} role rules, more than {ROLE_RULES_MAX}; use groups instead of individual users",
             database.name,
             database.roles.len()
         )));
     }
     if database.client_certificate.is_some() && database.tls == UpstreamTls::Disable {
         return Err(Refusal::Invalid(format!(
-            "database {} has a client certificate and no TLS to show it in; set --tls verify-full",
+            "database {} has a client certificate, but TLS is disabled; set --tls verify-full",
             database.name
         )));
     }
@@ -181,7 +182,7 @@ fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusa
         }
         None if state.databases.len() >= DATABASES_MAX => {
             return Err(Refusal::Conflict(format!(
-                "there are {DATABASES_MAX} databases, the most"
+                "the limit of {DATABASES_MAX} databases is reached"
             )));
         }
         Some(_) => {}

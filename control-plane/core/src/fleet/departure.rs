@@ -1,5 +1,7 @@
-//! Which nodes are out of the fleet, by the event that did it. A node that is merely unknown may be new, and this state behind:
-//! only an event proves to a node that it has to end.
+//! Nodes that were removed or replaced, each with the event that did it.
+//!
+//! An unknown node may simply be newer than this state. Only such an event proves to a node that it
+//! must shut down.
 
 use serde::{Deserialize, Serialize};
 use writ_model::{EdgeId, EnvironmentName, EventSeq};
@@ -8,28 +10,30 @@ use crate::event::EventHash;
 use crate::state::State;
 use crate::table::Table;
 
-/// How many are remembered; of more, the oldest are forgotten. Those are still refused, but not told that it is for good.
+/// The maximum number of departures kept. The oldest are evicted first. Those nodes are still
+/// refused, but are not told that the refusal is permanent.
 pub const DEPARTURES_MAX: usize = 10_000;
 
-/// A key that had a node's name, and has it no more.
+/// A key that has lost its node name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
     /// The node.
     pub name: EdgeId,
     /// The SHA-256 of its public key.
     pub key: EventHash,
-    /// Whether another key got the name.
+    /// True if another key took over the name.
     pub replaced: bool,
-    /// Of which environment it was.
+    /// The environment that the node served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<EnvironmentName>,
 }
 
-/// All that are remembered, each under its event.
+/// The retained departures, by the sequence number of their event.
 pub type Departures = Table<EventSeq, Departure>;
 
 impl State {
-    /// The event by which this key lost the name; `None`: it never had it, has it, or that was too long ago.
+    /// Returns the event by which `key` lost `name`. Returns `None` if the key never had the name,
+    /// still has it, or the departure was evicted.
     #[must_use]
     pub fn departure(&self, name: &EdgeId, key: &EventHash) -> Option<(EventSeq, &Departure)> {
         let found = |(_, gone): &(&EventSeq, &Departure)| gone.name == *name && gone.key == *key;
@@ -37,7 +41,8 @@ impl State {
     }
 }
 
-/// Whether the name was that of another machine elsewhere. Its records stand under it, and whoever has it may write more (C6).
+/// Returns true if `name` belonged to a different key in a different environment. That node's
+/// records are stored under the name, and a new holder could add to them (C6).
 pub(crate) fn was_elsewhere(
     state: &State,
     name: &EdgeId,
@@ -48,12 +53,13 @@ pub(crate) fn was_elsewhere(
     others.into_iter().any(|gone| gone.environment.as_ref() != environment)
 }
 
-/// Takes note of who goes, where `comes` is the key that has the name from now on. Before the event changes the nodes.
+/// Records the departure of the current holder of `name`. `comes` is the key that holds the name
+/// next, if any. Call this before the event changes `state.nodes`.
 pub(crate) fn note(state: &mut State, event: EventSeq, name: &EdgeId, comes: Option<EventHash>) {
     if let Some(key) = comes {
         state.departures.retain(|_, gone| gone.name != *name || gone.key != key);
     }
-    // One that enrolled before names had keys cannot be told apart from who comes next.
+    // A node enrolled before names were bound to keys cannot be distinguished from its successor.
     let Some(node) = state.nodes.get(name) else { return };
     let (Some(key), environment) = (node.key, node.environment.clone()) else { return };
     if comes != Some(key) {

@@ -1,5 +1,7 @@
-//! How nodes come and go. A name belongs to the key that enrolled under it: who comes with another key needs a join token
-//! that was made to replace this node, and such a token is an event (C6).
+//! Join tokens, node enrolment and certificate renewal.
+//!
+//! A node name is bound to the key that enrolled it. Enrolling a different key under that name
+//! requires a join token issued to replace the node, and issuing one is a logged event (C6).
 
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Timestamp};
 
@@ -11,12 +13,13 @@ use crate::names;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// The longest life of a join token.
+/// The maximum lifetime of a join token.
 pub const JOIN_TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 impl Node {
-    /// Whether the name is this key's, given by its SHA-256. One that enrolled before names had keys is anybody's who has its
-    /// certificate, until it renews that.
+    /// Returns true if the node's name is bound to the key with this SHA-256. A node enrolled
+    /// before names were bound to keys matches any holder of its certificate, until it renews the
+    /// certificate.
     #[must_use]
     pub fn is_held_by(&self, key: &EventHash) -> bool {
         self.key.is_none_or(|own| own == *key)
@@ -24,15 +27,15 @@ impl Node {
 }
 
 impl State {
-    /// The join token with this SHA-256, if it opens anything at `at`.
+    /// Returns the join token with this SHA-256, or an error unless it is valid at `at`.
     pub fn join_token(&self, hash: &EventHash, at: Timestamp) -> Result<&JoinToken, Refusal> {
         let token = self.join_tokens.get(hash);
-        let token = token.ok_or(Refusal::JoinToken("is not known or was used already"))?;
+        let token = token.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
         if token.expires_at <= at {
             return Err(Refusal::JoinToken("has expired"));
         }
         if !token.by.as_ref().is_none_or(|by| self.answers_for_what_it_gave(by)) {
-            return Err(Refusal::JoinToken("is from somebody who is no administrator any more"));
+            return Err(Refusal::JoinToken("was issued by someone who is no longer an administrator"));
         }
         Ok(token)
     }
@@ -41,16 +44,16 @@ impl State {
 fn place(kind: NodeKind, environment: Option<&EnvironmentName>) -> Result<(), Refusal> {
     match (kind, environment) {
         (NodeKind::Edge, None) => {
-            Err(Refusal::Invalid("an edge serves one environment; name it".to_owned()))
+            Err(Refusal::Invalid("an edge serves one environment; specify which".to_owned()))
         }
         (NodeKind::Lake, Some(_)) => {
-            Err(Refusal::Invalid("a lake serves all environments; name none".to_owned()))
+            Err(Refusal::Invalid("a lake serves all environments; do not specify one".to_owned()))
         }
         _ => Ok(()),
     }
 }
 
-/// A join token as it is asked for: what it lets in, and until when.
+/// The parameters of a join token to be issued.
 pub(crate) struct Asked<'a> {
     pub(crate) hash: EventHash,
     pub(crate) kind: NodeKind,
@@ -79,7 +82,8 @@ pub(crate) fn issue_join_token(
     Ok(vec![Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces }])
 }
 
-/// A token that replaces nothing would only fail later, at the node.
+/// Checks that the node to be replaced exists with this kind and environment. Otherwise the token
+/// would only fail later, on the node.
 fn may_be_replaced(
     state: &State,
     name: &EdgeId,
@@ -93,7 +97,7 @@ fn may_be_replaced(
     let place = node.environment.as_ref().map(|e| format!(" --environment {e}"));
     let token = format!("{}{}", node.kind.as_str(), place.unwrap_or_default());
     Err(Refusal::Conflict(format!(
-        "{name} is another kind of node, or elsewhere; `writ join-token {token} --replace {name}` is for what takes its place"
+        "{name} is a different kind of node or is in another environment; to replace it, use `writ join-token {token} --replace {name}`"
     )))
 }
 
@@ -101,7 +105,7 @@ pub(crate) fn unknown(name: &EdgeId) -> Refusal {
     Refusal::NotFound { what: "node", name: name.to_string(), list: "writ edges list" }
 }
 
-/// Who enrols, and as what.
+/// The parameters of a node that is enrolling.
 pub(crate) struct Newcomer<'a> {
     pub(crate) name: &'a EdgeId,
     pub(crate) kind: NodeKind,
@@ -123,7 +127,7 @@ pub(crate) fn enroll(
         return Err(Refusal::JoinToken("is for another kind of node or another environment"));
     }
     if token.replaces.as_ref().is_some_and(|replaced| replaced != name) {
-        return Err(Refusal::JoinToken("was made to replace another node"));
+        return Err(Refusal::JoinToken("was issued to replace a different node"));
     }
     let host_names = host_names::checked(host_names)?;
     may_be_called(state, name, &key, token)?;
@@ -147,35 +151,39 @@ pub(crate) fn renew(
     key: EventHash,
 ) -> Result<Vec<Event>, Refusal> {
     let (name, node) = needs_node(state, actor)?;
-    // C6: whoever has the certificate for a moment must not keep the name.
+    // C6: brief access to the certificate must not be enough to take over the name.
     if !node.is_held_by(&key) {
         return Err(Refusal::Conflict(format!(
-            "{name} is enrolled with another key; it gets a new one only by a join token: `writ join-token … --replace {name}`"
+            "{name} is enrolled with another key; changing its key requires a join token: `writ join-token … --replace {name}`"
         )));
     }
     let key = node.key.is_none().then_some(key);
     Ok(vec![Event::NodeRenewed { name: name.clone(), certificate_expires_at, key }])
 }
 
-/// Whether a new node may be called so: not like a source of records that is none of the fleet's, and not like one that is there.
+/// Checks that a new node may use `name`. It must not resemble an existing node's name, or contain
+/// a colon, which marks record sources outside the fleet.
 fn is_free(state: &State, name: &EdgeId) -> Result<(), Refusal> {
     let text = name.as_str();
     if text.contains(':') {
         return Err(Refusal::Invalid(format!(
-            "{name} has a colon, as what is no node has; leave it out"
+            "node name {name} contains a colon, which is reserved for other record sources; remove it"
         )));
     }
     let known = || state.nodes.keys().map(EdgeId::as_str);
     if let Some(like) = known().find(|known| known.eq_ignore_ascii_case(text)) {
         return Err(Refusal::Conflict(format!(
-            "{like} is there already; take another name than {name}"
+            "{like} already exists; choose a name other than {name}"
         )));
     }
     names::is_distinct(text, known())
 }
 
-/// C6: nobody gets another node's name, and with it the right to write its records, by a token for a new one. A node may
-/// enrol again with the key that it has, but not as something else.
+/// Checks that `key` may enrol under `name` (C6).
+///
+/// A token for a new node cannot take over an existing name, and with it the right to write that
+/// node's records. A node may re-enrol with its current key, but not with another kind or
+/// environment.
 fn may_be_called(
     state: &State,
     name: &EdgeId,
@@ -185,20 +193,19 @@ fn may_be_called(
     let Some(known) = state.nodes.get(name) else {
         if departure::was_elsewhere(state, name, key, token.environment.as_ref()) {
             return Err(Refusal::Conflict(format!(
-                "{name} was another machine in another environment, whose records have that name; take another one"
+                "{name} was used by a machine in another environment, and its records still carry that name; choose another name"
             )));
         }
         return is_free(state, name);
     };
     if known.kind != token.kind || known.environment != token.environment {
         return Err(Refusal::Conflict(format!(
-            "{name} is enrolled elsewhere; remove it with `writ edges remove {name}` first"
+            "{name} is enrolled in another environment or as another kind of node; remove it with `writ edges remove {name}` first"
         )));
     }
     if known.key != Some(*key) && token.replaces.is_none() {
         return Err(Refusal::Conflict(format!(
-            "{name} is enrolled with another key; take another name, or, if this machine takes its place, get the join token \
-             with `writ join-token … --replace {name}`"
+            "{name} is enrolled with another key; choose another name or, if this machine replaces it, get a join token with `writ join-token … --replace {name}`"
         )));
     }
     Ok(())

@@ -1,16 +1,17 @@
-//! Names of hosts in the one form that they are kept and compared in. TLS looks at neither case nor a dot at the end, so
-//! `CP.example` and `cp.example.` pass for `cp.example`.
+//! The canonical form in which host names are stored and compared. TLS ignores case and a trailing
+//! dot, so `CP.example` and `cp.example.` both match `cp.example`.
 
 use std::net::IpAddr;
 
 use crate::refusal::Refusal;
 
-/// The most names in one node's certificate.
+/// The maximum number of host names in a node's certificate.
 pub const HOST_NAMES_MAX: usize = 32;
 /// The longest host name in one node's certificate, in bytes.
 pub const HOST_NAME_BYTES_MAX: usize = 253;
 
-/// The form that is kept: lower case, no dot at the end; an address as it is usually written.
+/// Returns the canonical form of `name`: lower case without a trailing dot, or the standard
+/// notation of an IP address.
 #[must_use]
 pub fn canonical(name: &str) -> String {
     let name = name.trim_end_matches('.');
@@ -20,17 +21,18 @@ pub fn canonical(name: &str) -> String {
     }
 }
 
-/// Whether everyone is this to itself: such a name says nothing about who answers.
+/// Returns true for `localhost` and loopback addresses, which identify no particular machine.
 #[must_use]
 pub fn is_loopback(canonical: &str) -> bool {
     canonical == "localhost"
         || canonical.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// The names for a node's certificate, each once, in the form that is kept.
+/// Validates the host names for a node's certificate, and returns them in canonical form without
+/// duplicates.
 pub fn checked(names: &[String]) -> Result<Vec<String>, Refusal> {
     if names.is_empty() || names.len() > HOST_NAMES_MAX {
-        return Err(Refusal::Invalid(format!("a node serves under 1 to {HOST_NAMES_MAX} names")));
+        return Err(Refusal::Invalid(format!("a node must have 1 to {HOST_NAMES_MAX} host names")));
     }
     let mut all = Vec::with_capacity(names.len());
     for name in names {
@@ -38,8 +40,8 @@ pub fn checked(names: &[String]) -> Result<Vec<String>, Refusal> {
         if !is_host(&canonical) {
             let shown: String = name.chars().take(HOST_NAME_BYTES_MAX).collect();
             return Err(Refusal::Invalid(format!(
-                "`{shown}` is not a host name for a node: an address, or letters, digits and hyphens between dots, \
-                 at most {HOST_NAME_BYTES_MAX} bytes; write international names as DNS has them (xn--…)"
+                "invalid host name `{shown}`: expected an IP address, or letters, digits, hyphens and dots, \
+                 at most {HOST_NAME_BYTES_MAX} bytes; write international names in Punycode (xn--…)"
             )));
         }
         if !all.contains(&canonical) {

@@ -1,5 +1,7 @@
-//! What a node knows that this log lacks: it was restored from an older copy, and nothing else has what happened since. Nobody gets more
-//! rights by that than the node's signed configuration gives them (C6).
+//! Reconciles a restored log with the newer signed configuration that a node holds, when nothing
+//! else records what happened after the backup.
+//!
+//! Nobody gains more rights this way than the node's signed configuration gives them (C6).
 
 use std::collections::BTreeSet;
 
@@ -12,20 +14,24 @@ use crate::event::{Event, EventHash};
 use crate::identity::people;
 use crate::state::State;
 
-/// For how long a token counts as revoked of which only the id is known: none lasts longer.
+/// How long a revocation is kept if only the token's id is known. This is the longest lifetime of a
+/// token.
 const REVOKED_FOR: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
 fn administers(principal: &Principal) -> bool {
     !principal.disabled && principal.groups.iter().any(|group| group.as_str() == GROUP_ADMINS)
 }
 
-/// What takes away what `known`, which is newer than `state`, does not give. Nothing is given: whoever came since has to be added again.
+/// Returns events that remove from `state` the access which the newer configuration `known` no
+/// longer grants, and adopt its policies and sensitive tags. Principals and databases added since
+/// the backup are not restored.
 pub(super) fn taken_away(state: &State, at: Timestamp, known: &EdgeConfig) -> Vec<Event> {
     let both = || {
         let there = |id: &PrincipalId| known.principals.get(id);
         state.principals.iter().filter_map(move |(id, here)| Some((here, there(id)?)))
     };
-    // Somebody must be able to see to it, also where all who could are new.
+    // If no administrator would remain, spare the current ones, so that someone can repair the
+    // state.
     let spared = both().all(|(here, there)| !administers(here) || !administers(there));
     let mut events = Vec::new();
     for (here, there) in both().filter(|(here, _)| !spared || !administers(here)) {
@@ -53,14 +59,15 @@ pub(super) fn taken_away(state: &State, at: Timestamp, known: &EdgeConfig) -> Ve
     events.extend(out.map(|(name, _)| Event::NodeRemoved { name: name.clone() }));
     let told = known.classifications.iter().filter(|(name, _)| state.databases.contains_key(name));
     events.extend(told.flat_map(|(name, columns)| classifications::learn(state, name, columns)));
-    // Lakes know no policies.
+    // A lake's configuration has no policies.
     if known.environment.is_some() && *state.policies != known.policies {
         events.push(Event::PoliciesApplied { files: known.policies.clone() });
     }
     events
 }
 
-/// What is in `known` and not in `state`, for people: it has to be added again.
+/// Returns the display names of the principals and databases that are in `known` but not in
+/// `state`. They must be added again.
 #[must_use]
 pub fn missing(state: &State, known: &EdgeConfig) -> Vec<String> {
     let people = known.principals.keys().filter(|id| !state.principals.contains_key(id));

@@ -1,4 +1,4 @@
-//! Edges and lakes: which there are, by which keys, and what operators do to them.
+//! The fleet of edges and lakes: the enrolled nodes, their keys, and operator commands.
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::EdgeConfig;
@@ -21,19 +21,20 @@ pub mod operations;
 use enrolment::{Asked, Newcomer};
 use operations::SessionToEnd;
 
-/// A join token that is out; only its hash is known.
+/// An outstanding join token. Only its hash is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
-    /// What it lets in.
+    /// The kind of node that it enrols.
     pub kind: NodeKind,
-    /// Where to; `None` for a lake.
+    /// The environment that it enrols into. `None` for a lake.
     pub environment: Option<EnvironmentName>,
-    /// Until when.
+    /// The expiry time.
     pub expires_at: Timestamp,
-    /// The one node that it is for, which may come with another key.
+    /// The node that the token may re-enrol with a different key. The token is valid for no other
+    /// node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<EdgeId>,
-    /// Who gave it; `None`: before that was kept.
+    /// The issuer. `None` for tokens from before this was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<ActorName>,
 }
@@ -41,21 +42,22 @@ pub struct JoinToken {
 /// An enrolled edge or lake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// What it is.
+    /// Edge or lake.
     pub kind: NodeKind,
-    /// Which environment it serves; `None` for a lake.
+    /// The environment that it serves. `None` for a lake.
     pub environment: Option<EnvironmentName>,
     /// Names and addresses in its certificate.
     pub host_names: Vec<String>,
-    /// When its newest certificate ends.
+    /// The expiry time of its newest certificate.
     pub certificate_expires_at: Timestamp,
-    /// The SHA-256 of the public key that the name is bound to; `None`: it enrolled before names had keys.
+    /// The SHA-256 of the public key that the name is bound to. `None` if the node enrolled before
+    /// names were bound to keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<EventHash>,
-    /// Whether the lake has other records under its name than it has itself.
+    /// True if the lake's records under this name differ from the node's own.
     #[serde(default)]
     pub diverged: bool,
-    /// Why it takes no new sessions; `None`: it does.
+    /// Set while the edge is drained and accepts no new sessions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<NodeDrain>,
 }
@@ -63,19 +65,20 @@ pub struct Node {
 /// An edge's drain, until it is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDrain {
-    /// Who said so.
+    /// The actor that started the drain.
     pub by: ActorName,
-    /// When its sessions end that have not ended by themselves.
+    /// The time at which the remaining sessions are terminated.
     pub deadline: Timestamp,
-    /// Why; empty where nobody said.
+    /// The reason given. May be empty.
     pub reason: String,
 }
 
-/// What can be asked about nodes.
+/// A command that acts on edges or lakes.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// `replaces`: the one node that it is for, which may come with another key.
+    /// Issues a join token. If `replaces` is set, the token is valid only for that node, which may
+    /// enrol with a different key.
     IssueJoinToken {
         hash: EventHash,
         kind: NodeKind,
@@ -83,7 +86,8 @@ pub enum Command {
         expires_at: Timestamp,
         replaces: Option<EdgeId>,
     },
-    /// `key`: the SHA-256 of the public key that asks, here and below; that it is the caller's is proven already.
+    /// Enrols a node. Here and below, `key` is the SHA-256 of the caller's public key. The caller
+    /// has already proved possession of the key.
     Enroll {
         token_hash: EventHash,
         name: EdgeId,
@@ -100,18 +104,21 @@ pub enum Command {
     RemoveNode {
         name: EdgeId,
     },
-    /// The caller proved to hold an epoch that was signed here, and that the log may not have. `known`: all of what was signed.
+    /// Reports that the caller holds an epoch which this control plane signed, but which the log
+    /// may lack. `known` is the full signed configuration.
     PassEpoch {
         held: Held,
         known: Option<Box<EdgeConfig>>,
     },
-    /// The log was restored from a copy, without all that came after it; only the system.
+    /// Records that the log was restored from a backup, and that later events are lost. Only the
+    /// system may submit this.
     GoOnFromCopy,
-    /// The lake has other records under the node's name than the node has.
+    /// Reports that the lake's records under the calling node's name differ from the node's own.
     ReportDivergence {
         reason: String,
     },
-    /// The lake has other events under the control plane's own name `source` than this log; only the system.
+    /// Reports that the lake's events under the control plane's own name `source` differ from this
+    /// log. Only the system may submit this.
     ReportLogDiverged {
         source: EdgeId,
         reason: String,
@@ -121,13 +128,13 @@ pub enum Command {
         target: SessionToEnd,
         reason: String,
     },
-    /// Makes an edge take no new sessions; those that it has then end.
+    /// Stops an edge from accepting new sessions. Its existing sessions end by the deadline.
     DrainEdge {
         name: EdgeId,
         deadline: DurationMs,
         reason: String,
     },
-    /// Makes it take sessions again.
+    /// Lets a drained edge accept sessions again.
     ResumeEdge {
         name: EdgeId,
     },
@@ -184,7 +191,7 @@ pub(crate) fn decide(
         Command::ReportDivergence { reason } => report_divergence(state, actor, reason),
         Command::ReportLogDiverged { source, reason } => {
             needs_system(actor)?;
-            // Once for each: it is found again whenever the lake is connected to.
+            // Log each divergence once. It is detected again on every connection to the lake.
             if state.log.diverged.as_ref() == Some(reason) {
                 return Ok(Vec::new());
             }
@@ -202,14 +209,15 @@ pub(crate) fn decide(
     }
 }
 
-/// The next epoch is behind what a node holds, and what ended by what it knows ends here.
+/// Advances the epoch past the one that a node holds, and reapplies the revocations in the node's
+/// configuration.
 fn pass_epoch(state: &State, at: Timestamp, held: Held, known: Option<&EdgeConfig>) -> Vec<Event> {
     if !restored::is_news(state, at, held) {
         return Vec::new();
     }
     let event = Some(held.event.unwrap_or_default());
     let mut events = vec![Event::EpochPassed { held: held.epoch, event }];
-    // Somebody copied the log back by hand, and nobody noticed until now.
+    // The log was restored by hand, and this is the first sign of it.
     if restored::lately(state, at).is_none() {
         events.extend(restored::given_ends(state));
     }
@@ -224,7 +232,7 @@ fn report_divergence(
 ) -> Result<Vec<Event>, Refusal> {
     let (name, node) = needs_edge(state, actor)?;
     short("the reason", reason)?;
-    // Once is enough: what is in the lake does not get better by itself.
+    // Log it once. A divergence does not resolve by itself.
     if node.diverged {
         return Ok(Vec::new());
     }
@@ -261,7 +269,7 @@ pub(crate) fn enrolled(state: &mut State, envelope: &EventEnvelope) {
         certificate_expires_at: *certificate_expires_at,
         key: *key,
         diverged: false,
-        // One that lost its disk is as drained as it was.
+        // An edge that re-enrols, for example after losing its disk, stays drained.
         drain: state.nodes.get(name).and_then(|known| known.drain.clone()),
     };
     state.nodes.insert(name.clone(), node);

@@ -1,4 +1,4 @@
-//! What operators do to what runs: ending a session, and draining an edge.
+//! Operator commands: killing a session, and draining or resuming an edge.
 
 use writ_model::{DatabaseName, DurationMs, EdgeId, PrincipalId, SessionId, Timestamp};
 
@@ -9,30 +9,31 @@ use crate::event::{ActorName, Event, NodeKind};
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// The longest that sessions of a drained edge may go on.
+/// The longest time that the sessions of a drained edge may continue.
 pub const DRAIN_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 
-/// A session as its edge described it to whoever asks to end it.
+/// A session to be killed, as described by its edge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionToEnd {
     /// The session.
     pub session: SessionId,
     /// Its edge.
     pub edge: EdgeId,
-    /// Whose it is.
+    /// The session's principal.
     pub principal: PrincipalId,
     /// The database that it is connected to.
     pub database: DatabaseName,
 }
 
-/// Who may see and end what goes on in a database: those who administer everything, and its owner's group.
+/// Returns the groups that may list and kill a database's sessions: the administrators and the
+/// owner group.
 fn answering_groups<'s>(state: &'s State, database: &DatabaseName) -> Vec<&'s str> {
     let owner = state.databases.get(database).map(|database| database.owner.as_str());
     [GROUP_ADMINS].into_iter().chain(owner).collect()
 }
 
 impl State {
-    /// Whether the principal administers everything, or is in the group that owns the database.
+    /// Returns true if the principal is an administrator or is in the group that owns the database.
     #[must_use]
     pub fn answers_for(&self, id: &PrincipalId, database: &DatabaseName) -> bool {
         self.is_member(id, &answering_groups(self, database))
@@ -72,10 +73,10 @@ pub(crate) fn drain(
     if deadline > DRAIN_MAX {
         let hours = DRAIN_MAX.0 / 3_600_000;
         return Err(Refusal::Invalid(format!(
-            "sessions of a drained edge go on for at most {hours} hours"
+            "the drain deadline must be at most {hours} hours"
         )));
     }
-    // Again is no repetition: the deadline is another one.
+    // Draining again is not a no-op: it sets a new deadline.
     let (name, reason) = (name.clone(), reason.to_owned());
     Ok(vec![Event::EdgeDrained { name, deadline: at.plus(deadline), reason }])
 }
@@ -87,11 +88,11 @@ pub(crate) fn resume(state: &State, name: &EdgeId) -> Result<Vec<Event>, Refusal
     Ok(vec![Event::EdgeResumed { name: name.clone() }])
 }
 
-/// A text for people that has to be there.
+/// Checks that a required free-text field is neither blank nor too long.
 fn said(what: &str, text: &str) -> Result<(), Refusal> {
     if text.trim().is_empty() {
         return Err(Refusal::Invalid(format!(
-            "{what} is empty; say why, for those who read it later"
+            "{what} is empty; give one for the audit log"
         )));
     }
     short(what, text)

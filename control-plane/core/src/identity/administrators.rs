@@ -1,5 +1,8 @@
-//! Whether an administrator acts alone (C6). What would let her act as somebody else takes a second one, once there are two. So
-//! nobody becomes the only one by what she does to the others: whoever was an administrator within the last day still counts.
+//! The two-administrator rule (C6).
+//!
+//! Once there are two administrators, any action that would let one impersonate another user needs
+//! the second. Anyone who was an administrator within the last day still counts, so nobody can
+//! bypass the rule by removing the others.
 
 use serde::{Deserialize, Serialize};
 use writ_model::ids::PrincipalKind;
@@ -12,17 +15,19 @@ use crate::state::State;
 use crate::table::Table;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
-/// For how long people still count as administrators after they were disabled, or lost their groups or keys.
+/// How long a user still counts as an administrator after being disabled, or after losing the group
+/// or their keys.
 pub const REMEMBERED: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-/// Who is in any of these decides for others.
+/// The privileged groups, whose members make decisions for others.
 const DECIDING_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
-/// What people were until an event may have changed it, and when that was.
+/// The past status of users, with the time of the last event that may have reduced it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remembered {
-    /// Those who could administer.
+    /// Users who were administrators.
     pub administrators: Table<PrincipalId, Timestamp>,
-    /// Everybody who could log in and may have lost that, for good: nobody else becomes them by one administrator's word.
+    /// Users who could once log in. Entries are never removed, so that a single administrator
+    /// cannot re-invite such a user and impersonate them.
     pub people: Table<PrincipalId, Timestamp>,
 }
 
@@ -31,14 +36,18 @@ fn is_recent(since: Timestamp, at: Timestamp) -> bool {
 }
 
 impl State {
-    /// Whether this person decides about others: then one administrator alone does not let it in.
+    /// Returns true if `id` is in a privileged group. A single administrator's invitation is not
+    /// enough for such a user.
     #[must_use]
     pub fn decides(&self, id: &PrincipalId) -> bool {
         self.is_member(id, &DECIDING_GROUPS)
     }
 
-    /// Whether an invitation of this person takes two administrators: of who decides about others, and of who ever logged in. One
-    /// administrator alone would act as somebody who is there. That a key has ended changes nothing: all do, every 90 days.
+    /// Returns true if inviting `id` requires two administrators: the user is privileged, or has
+    /// ever logged in.
+    ///
+    /// Otherwise one administrator could impersonate an existing user. This holds even if the
+    /// user's keys have expired, which all keys do after 90 days.
     #[must_use]
     pub fn takes_two(&self, id: &PrincipalId) -> bool {
         self.decides(id) || self.ever_logged_in(id)
@@ -48,8 +57,8 @@ impl State {
         self.entrances.keys.contains_key(id) || self.remembered.people.contains_key(id)
     }
 
-    /// Whether this person can log in and stand for what another administrator does, or could a day ago: a key that ends is no
-    /// event, and counts as one.
+    /// Returns true if `id` is a confirmed administrator with a login key that is valid or expired
+    /// less than a day ago. Key expiry is not an event, so its grace period is applied here.
     fn administers(&self, id: &PrincipalId, at: Timestamp) -> bool {
         let keys = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
         self.is_member(id, &[GROUP_ADMINS])
@@ -57,8 +66,9 @@ impl State {
             && self.confirmed(id, at).is_ok()
     }
 
-    /// Whether what `by` gave to others still opens anything: it ends with the right to give it. Who was disabled, or is no
-    /// administrator any more, leaves no way in behind (C6).
+    /// Returns true if `by` is the system or is still an administrator. Invitations and join tokens
+    /// are valid only while this holds for their issuer, so a former administrator leaves no back
+    /// door (C6).
     pub(crate) fn answers_for_what_it_gave(&self, by: &ActorName) -> bool {
         match by {
             ActorName::Principal(id) => self.is_member(id, &[GROUP_ADMINS]),
@@ -67,7 +77,7 @@ impl State {
         }
     }
 
-    /// Whether there is an administrator who could stand for what `by` does, or was one within the last day.
+    /// Returns true if an administrator other than `by` exists, or existed within the last day.
     pub(crate) fn has_another_administrator(&self, by: &ActorName, at: Timestamp) -> bool {
         let is_other = |id: &&PrincipalId| *by != ActorName::Principal((*id).clone());
         let remembered = self.remembered.administrators.iter();
@@ -77,7 +87,8 @@ impl State {
     }
 }
 
-/// The administrator who acts, in person: whoever gets a program's token must not get people's with it.
+/// Returns the caller, or an error unless it is an administrator and a confirmed user. A service's
+/// or agent's token must not be enough to obtain users' credentials.
 pub(crate) fn in_person<'a>(
     state: &State,
     actor: &'a ActorName,
@@ -85,20 +96,20 @@ pub(crate) fn in_person<'a>(
 ) -> Result<&'a PrincipalId, Refusal> {
     let id = needs(state, actor, &[GROUP_ADMINS])?;
     if id.kind() == PrincipalKind::User {
-        // Whom one administrator alone let in is no second one.
+        // A user whose invitation is unconfirmed does not count as a second administrator.
         state.confirmed(id, at)?;
         return Ok(id);
     }
-    let needs = format!("{GROUP_ADMINS} who is a person");
+    let needs = format!("{GROUP_ADMINS} as a user, not as a service or agent");
     Err(Refusal::Forbidden { actor: actor.to_string(), needs })
 }
 
-/// Whether members of these groups decide about others.
+/// Returns true if any of `groups` is privileged.
 pub(crate) fn are_deciding<'a>(mut groups: impl Iterator<Item = &'a str>) -> bool {
     groups.any(|group| DECIDING_GROUPS.contains(&group))
 }
 
-/// Takes note of what somebody is whom an event may make less. Before the event changes anything.
+/// Records the current status of `id`. Call this before applying an event that may reduce it.
 pub(crate) fn remember(state: &mut State, at: Timestamp, id: &PrincipalId, is_first: bool) {
     let (administers, logged_in) =
         (is_first || state.administers(id, at), state.ever_logged_in(id));

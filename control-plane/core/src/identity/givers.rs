@@ -1,5 +1,8 @@
-//! Who may be behind what a program does (C4): whoever had a token of it issued, or set its password, can log in as it. What it
-//! asks for is not approved by such a person. The same goes for people whom one administrator alone has let in: she may be them.
+//! Tracks who issued each principal's credentials (C4).
+//!
+//! Anyone who issued a token for a service or agent, or set its password, can log in as it, and so
+//! may not approve its requests. The same applies to an administrator who invited a user without
+//! confirmation.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +13,17 @@ use crate::event::ActorName;
 use crate::state::State;
 use crate::table::Table;
 
-/// For how long a session may go on after the token or password that opened it has ended: the log does not say when it closes.
+/// How long a session is assumed to outlive the token or password that opened it. The log does not
+/// record when sessions close.
 pub const SESSION_OUTLASTS: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
 
-/// For each program, who gave it what it logs in by, and until when a session by that counts as open.
+/// The credential issuers of each service or agent, each with the time until which a session opened
+/// with that credential is assumed to be open.
 pub type Givers = Table<PrincipalId, BTreeMap<PrincipalId, Timestamp>>;
 
 impl State {
-    /// Whether a session of `program`, or of somebody else, may be one that `person` opened.
+    /// Returns true if `person` could have opened a session as `program`, which may be a service,
+    /// an agent or another user.
     pub(crate) fn may_be_behind(
         &self,
         person: &PrincipalId,
@@ -39,7 +45,7 @@ impl State {
     }
 }
 
-/// Takes note of who gave a program what it can log in by until `ends`.
+/// Records that `by` gave `program` a credential that is valid until `ends`.
 pub(crate) fn gave(
     state: &mut State,
     at: Timestamp,

@@ -1,5 +1,7 @@
-//! How people get in (C6): an invitation is used once, by a key that was made on the person's own machine, and from then on
-//! that key logs them in. What makes somebody an approver takes two administrators, once there are two.
+//! Invitations and login keys (C6).
+//!
+//! An invitation is redeemed once, with a key generated on the user's own machine. That key then
+//! logs the user in. Once there are two administrators, making someone an approver requires two.
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::TokenKey;
@@ -16,84 +18,85 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::table::Table;
 
-/// The longest life of an invitation.
+/// The maximum lifetime of an invitation.
 pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
-/// How long a key logs its person in.
+/// The lifetime of a login key.
 pub const LOGIN_KEY_VALID: DurationMs = DurationMs::from_seconds(90 * 24 * 60 * 60);
-/// The most machines of one person; the newest count.
+/// The maximum number of login keys (machines) per user. The oldest is evicted first.
 pub const LOGIN_KEYS_MAX: usize = 8;
-/// The most invitations that are out.
+/// The maximum number of outstanding invitations.
 pub const INVITATIONS_MAX: usize = 10_000;
 /// The length of a login key, in bytes.
 const KEY_BYTES: usize = 32;
 
-/// An invitation that is out; only its hash is known.
+/// An outstanding invitation. Only its hash is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// Whom it lets in.
+    /// The invited user.
     pub principal: PrincipalId,
-    /// Who gave it.
+    /// The issuer.
     pub by: ActorName,
-    /// Until when.
+    /// The expiry time.
     pub expires_at: Timestamp,
-    /// Whether somebody else stands for it too, or nobody else was there who could when it was made.
+    /// True if a second person confirmed it, or if it needed no confirmation when it was issued.
     pub confirmed: bool,
-    /// Whether somebody else said so.
+    /// True if a second person explicitly confirmed it.
     #[serde(default)]
     pub stood_for: bool,
 }
 
-/// What logs a person in from one machine; the private part is there alone.
+/// A key that logs a user in from one machine. The private key never leaves that machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginKey {
-    /// Verifies what the machine signs.
+    /// The public key.
     pub key: TokenKey,
-    /// The invitation that it came by.
+    /// The hash of the invitation that registered the key.
     pub invitation: EventHash,
-    /// Who gave that.
+    /// The issuer of that invitation.
     pub by: ActorName,
-    /// Until when it logs in.
+    /// The expiry time.
     pub expires_at: Timestamp,
-    /// As of its invitation.
+    /// True if that invitation is confirmed.
     pub confirmed: bool,
 }
 
-/// What people get in by.
+/// The credentials that principals log in with: invitations, login keys and tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entrances {
-    /// Invitations that are out.
+    /// Outstanding invitations, by hash.
     pub invitations: Table<EventHash, Invitation>,
     /// Each person's keys, the oldest first.
     pub keys: Table<PrincipalId, Vec<LoginKey>>,
-    /// Who may have opened sessions of programs.
+    /// The issuers of the credentials of services and agents.
     #[serde(default)]
     pub givers: Givers,
-    /// What programs were given.
+    /// The tokens issued to services and agents.
     #[serde(default)]
     pub tokens: Tokens,
 }
 
-/// An invitation's name among people: it gives nothing away of what it is the hash of.
+/// Returns an invitation's display name, which reveals nothing about the secret.
 #[must_use]
 pub fn invitation_name(hash: &EventHash) -> String {
     format!("inv-{}", hex::encode(&hash.0[..8]))
 }
 
 impl State {
-    /// The keys that log `id` in at this time. What they open ends with them.
+    /// Returns the login keys of `id` that are valid at `at`. Access obtained with a key ends when
+    /// the key expires.
     #[must_use]
     pub fn login_keys(&self, id: &PrincipalId, at: Timestamp) -> Vec<&LoginKey> {
         let all = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
         all.iter().filter(|key| key.expires_at > at).collect()
     }
 
-    /// Errors where one administrator alone let this person in, and it now decides for others.
+    /// Returns an error if `id` is in a privileged group but has an unconfirmed invitation.
     pub fn login_stands(&self, id: &PrincipalId, at: Timestamp) -> Result<(), Refusal> {
         if self.decides(id) { self.confirmed(id, at) } else { Ok(()) }
     }
 
-    /// Errors where one administrator alone let this person in on any machine. Such a doubt does not end with the key: it takes a
-    /// key that two stand for.
+    /// Returns an error if any of the user's login keys came from an unconfirmed invitation. An
+    /// expired unconfirmed key still counts, unless the user has a valid confirmed key.
     pub(crate) fn confirmed(&self, id: &PrincipalId, at: Timestamp) -> Result<(), Refusal> {
         let all = self.entrances.keys.get(id).map_or(&[][..], Vec::as_slice);
         let is_proven = all.iter().any(|key| key.confirmed && key.expires_at > at);
@@ -117,7 +120,8 @@ pub(crate) fn invite(
     id: &PrincipalId,
     expires_at: Timestamp,
 ) -> Result<Vec<Event>, Refusal> {
-    // The control plane's own machine may too: it is the way back where no administrator has a key.
+    // The system (the control plane's own host) may invite too. This is the recovery path when no
+    // administrator has a key.
     if *actor != ActorName::System {
         administrators::in_person(state, actor, at)?;
     }
@@ -125,7 +129,7 @@ pub(crate) fn invite(
     state.actor(id)?;
     if id.kind() != PrincipalKind::User {
         return Err(Refusal::Invalid(format!(
-            "invitations are for people, and {id} is none; give it a token with `writ token issue {id}`"
+            "only users can be invited, and {id} is not a user; give it a token with `writ token issue {id}`"
         )));
     }
     if expires_at > at.plus(INVITATION_VALID_MAX) {
@@ -133,14 +137,14 @@ pub(crate) fn invite(
     }
     let out = state.entrances.invitations.values().filter(|known| known.expires_at > at);
     if out.count() >= INVITATIONS_MAX {
-        return Err(Refusal::Conflict(format!("{INVITATIONS_MAX} invitations are out, the most")));
+        return Err(Refusal::Conflict(format!("the limit of {INVITATIONS_MAX} outstanding invitations is reached")));
     }
     let alone = *actor == ActorName::System || !state.has_another_administrator(actor, at);
     Ok(vec![Event::InvitationIssued { hash, principal: id.clone(), expires_at, confirmed: alone }])
 }
 
-/// Somebody else stands for an invitation, before or after it was used: another administrator, or the person whom it names, on a
-/// machine that logs it in beyond doubt.
+/// Confirms an invitation, before or after it was used. The caller must be an administrator other
+/// than the issuer, or the invited user, logged in with a confirmed key.
 pub(crate) fn confirm(
     state: &State,
     (actor, at): (&ActorName, Timestamp),
@@ -169,13 +173,13 @@ pub(crate) fn confirm(
         return Ok(Vec::new());
     }
     if by == actor {
-        let needs = format!("{GROUP_ADMINS} other than {by}");
+        let needs = format!("{GROUP_ADMINS}, as someone other than {by}");
         return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
     }
     Ok(vec![Event::InvitationConfirmed { hash: *hash }])
 }
 
-/// Whoever has the invitation makes a key theirs. `actor` is whom the invitation names.
+/// Redeems an invitation and registers `key` as a login key. `actor` must be the invited user.
 pub(crate) fn redeem(
     state: &State,
     (actor, at): (&ActorName, Timestamp),
@@ -183,18 +187,18 @@ pub(crate) fn redeem(
     key: &TokenKey,
 ) -> Result<Vec<Event>, Refusal> {
     let known = state.entrances.invitations.get(&hash);
-    let known = known.ok_or(Refusal::Invitation("is not known or was used already"))?;
+    let known = known.ok_or(Refusal::Invitation("is unknown or was already used"))?;
     if known.expires_at <= at {
         return Err(Refusal::Invitation("has expired"));
     }
     if !state.answers_for_what_it_gave(&known.by) {
-        return Err(Refusal::Invitation("is from somebody who is no administrator any more"));
+        return Err(Refusal::Invitation("was issued by someone who is no longer an administrator"));
     }
     if *actor != ActorName::Principal(known.principal.clone()) {
-        return Err(Refusal::Invitation("is for somebody else"));
+        return Err(Refusal::Invitation("is for another user"));
     }
     if key.ed25519_public.len() != KEY_BYTES {
-        return Err(Refusal::Invalid(format!("a login key has {KEY_BYTES} bytes")));
+        return Err(Refusal::Invalid(format!("a login key must have {KEY_BYTES} bytes")));
     }
     state.actor(&known.principal)?;
     let confirmed = is_confirmed(state, known, at);
@@ -210,14 +214,17 @@ pub(crate) fn redeem(
     }])
 }
 
-/// Whether more than one stands for an invitation as things are when it is used. Who was alone when she gave it has a second
-/// administrator beside her by now, maybe, and must not keep a way to become that one.
+/// Returns true if an invitation counts as confirmed at the time it is used.
+///
+/// The issuer may have been the only administrator then, but not now. The issuer must not keep a
+/// way to impersonate the second administrator.
 fn is_confirmed(state: &State, known: &Invitation, at: Timestamp) -> bool {
     let alone = known.by == ActorName::System || !state.has_another_administrator(&known.by, at);
     known.stood_for || (known.confirmed && alone)
 }
 
-/// Somebody gets a token for what it answers for; people get their own by logging in.
+/// Issues a token for a service or agent that the caller is responsible for. Users get their own
+/// tokens by logging in.
 pub(crate) fn issue_token(
     state: &State,
     (actor, at): (&ActorName, Timestamp),
@@ -229,19 +236,20 @@ pub(crate) fn issue_token(
     match id.kind() {
         PrincipalKind::User => {
             return Err(Refusal::Invalid(format!(
-                "nobody gets {id}'s token but {id}; invite them with `writ identities invite {id}`"
+                "only {id} can get a token for {id}; invite them with `writ identities invite {id}`"
             )));
         }
         PrincipalKind::Service => drop(administrators::in_person(state, actor, at)?),
         PrincipalKind::Agent => {
-            // However many agents stand between: what it does, it does in the name of who is at the end.
+            // An agent acts in the name of the principal at the end of its chain, however long the
+            // chain is.
             let last = chain.last().map(|last| &last.id);
             match last.filter(|last| last.kind() == PrincipalKind::User) {
-                // Behind a program is who answers for that.
+                // The chain does not end in a user, so an administrator is responsible.
                 None => drop(administrators::in_person(state, actor, at)?),
                 Some(who) if ActorName::Principal(who.clone()) == *actor => {}
                 Some(who) => {
-                    let needs = format!("{who}, whom {id} acts for");
+                    let needs = format!("the delegation chain of {id}: only {who}, whom it acts for, may issue its tokens");
                     return Err(Refusal::Forbidden { actor: actor.to_string(), needs });
                 }
             }
@@ -251,20 +259,20 @@ pub(crate) fn issue_token(
     Ok(vec![Event::TokenIssued { token: issued.clone() }])
 }
 
-/// A token as the log keeps it.
+/// An issued token's metadata, as stored in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuedToken {
-    /// Its own id.
+    /// The token's id.
     pub id: String,
-    /// Whose it is.
+    /// The principal that it authenticates.
     pub principal: PrincipalId,
-    /// What it opens.
+    /// The audience that accepts it.
     pub audience: String,
-    /// When it ends.
+    /// The expiry time.
     pub expires_at: Timestamp,
 }
 
-/// An invitation is out.
+/// Applies an `InvitationIssued` event.
 pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope) {
     let Event::InvitationIssued { hash, principal, expires_at, confirmed } = &envelope.event else {
         return;
@@ -277,7 +285,7 @@ pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope) {
     invitations.insert(*hash, known);
 }
 
-/// Somebody else stands for it, used or not.
+/// Marks an invitation as confirmed, or its login key if it was already used.
 pub(crate) fn confirmed(state: &mut State, hash: &EventHash) {
     let Entrances { invitations, keys, .. } = &mut state.entrances;
     if let Some(known) = invitations.get_mut(hash) {
@@ -291,7 +299,7 @@ pub(crate) fn confirmed(state: &mut State, hash: &EventHash) {
     });
 }
 
-/// Somebody got in by it.
+/// Applies an `InvitationUsed` event: replaces the invitation with a login key.
 pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
     let Event::InvitationUsed { hash, key, expires_at, confirmed } = &envelope.event else {
         return;
@@ -299,7 +307,7 @@ pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
     let at = envelope.at;
     let Some(known) = state.entrances.invitations.get(hash).cloned() else { return };
     let Invitation { principal, by, .. } = known;
-    // One that an administrator alone gave puts all of the person's keys in doubt.
+    // An unconfirmed key makes the user unconfirmed, so record their status first.
     administrators::remember(state, at, &principal, false);
     state.entrances.invitations.remove(hash);
     let confirmed = confirmed.unwrap_or(known.confirmed);
@@ -313,7 +321,8 @@ pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
     });
 }
 
-/// C6: who was disabled comes back by a new invitation.
+/// Removes the login keys and invitations of a disabled user, who needs a new invitation to return
+/// (C6).
 pub(crate) fn shut_out(state: &mut State, id: &PrincipalId) {
     state.entrances.keys.remove(id);
     state.entrances.invitations.retain(|_, known| known.principal != *id);

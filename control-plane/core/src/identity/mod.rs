@@ -1,4 +1,4 @@
-//! Who there is, and how they get in.
+//! Principals, groups and credentials.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ use invitation::IssuedToken;
 use password::{Salt, SealedKeys};
 use review::ReviewedAccount;
 
-/// What can be asked about people and programs.
+/// A command that acts on principals or their credentials.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -40,7 +40,9 @@ pub enum Command {
         id: PrincipalId,
         groups: BTreeSet<GroupName>,
     },
-    /// `keys` are sealed: nobody reads them in the log. `environments`: where it opens databases; none: in the only one.
+    /// Adds a password to a service. `keys` are encrypted, so they cannot be read from the log.
+    /// `environments` lists where the password is valid, and may be empty if there is only one
+    /// environment.
     SetPassword {
         id: PrincipalId,
         salt: Salt,
@@ -51,13 +53,13 @@ pub enum Command {
         id: PrincipalId,
         number: u32,
     },
-    /// Lets a person in on one machine.
+    /// Invites a user to log in from one machine.
     Invite {
         hash: EventHash,
         principal: PrincipalId,
         expires_at: Timestamp,
     },
-    /// `invitation`: its name, as [`invitation::invitation_name`] has it.
+    /// Confirms an invitation, by the name that [`invitation::invitation_name`] returns.
     ConfirmInvitation {
         invitation: String,
     },
@@ -65,25 +67,25 @@ pub enum Command {
         hash: EventHash,
         key: TokenKey,
     },
-    /// For an agent or a service, by who answers for it.
+    /// Issues a token for an agent or a service that the caller is responsible for.
     IssueToken {
         token: IssuedToken,
     },
-    /// Ends one token of a program, by its own id.
+    /// Revokes one token of a service or agent, by token id.
     RevokeToken {
         id: String,
     },
-    /// Signs for accounts as they were shown.
+    /// Signs off an access review of the accounts as they were shown.
     Review {
         accounts: Vec<ReviewedAccount>,
     },
-    /// Notes that the actor was refused a command.
+    /// Records that a command of the actor was refused.
     NoteRefused {
         command: String,
         reason: String,
         unnamed: u64,
     },
-    /// Ends every token that a principal has, with its sessions.
+    /// Revokes all of a principal's tokens and ends its sessions.
     EndTokens {
         id: PrincipalId,
     },

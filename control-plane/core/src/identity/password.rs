@@ -1,5 +1,7 @@
-//! Passwords of services: what the log says of them, and the rules. The keys are sealed for the nodes of the control
-//! plane and the edges; whoever reads the log or the lake reads that there is a password, and nothing to test guesses by.
+//! Service passwords and the rules for setting them.
+//!
+//! The password keys are encrypted for the control plane's nodes and the edges. A reader of the log
+//! or the lake learns that a password exists, but cannot test guesses against it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,15 +18,15 @@ use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// The longest sealed keys, in bytes: two keys of 32, with what sealing adds.
+/// The maximum size of sealed keys, in bytes: two 32-byte keys plus encryption overhead.
 pub const SEALED_KEYS_BYTES_MAX: usize = 256;
 
-/// A salt; hexadecimal in the log. Not secret: whoever logs in is told it.
+/// A salt, hexadecimal in the log. It is not secret: every client that logs in receives it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Salt(pub [u8; SALT_BYTES]);
 
-/// The keys of one password as nobody reads them; hexadecimal in the log.
+/// The encrypted keys of one password, hexadecimal in the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SealedKeys(pub Vec<u8>);
@@ -72,28 +74,29 @@ impl TryFrom<String> for SealedKeys {
 /// One password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePassword {
-    /// From 1; never given twice.
+    /// The password's number, from 1. Numbers are never reused.
     pub number: u32,
-    /// Since when.
+    /// The time at which it was set.
     pub set_at: Timestamp,
-    /// What it is checked against.
+    /// The encrypted keys that verify it.
     pub keys: SealedKeys,
-    /// Where it opens databases; `None`: everywhere, as it was before passwords had environments.
+    /// The environments in which it is valid. `None`, from before passwords had environments, means
+    /// all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environments: Option<BTreeSet<EnvironmentName>>,
-    /// Who set it; `None`: before that was kept.
+    /// The actor that set it. `None` for passwords from before this was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<ActorName>,
 }
 
 impl ServicePassword {
-    /// Whether this person set it, and so may know it.
+    /// Returns true if `person` set the password, and so may know it.
     #[must_use]
     pub fn is_by(&self, person: &PrincipalId) -> bool {
         matches!(&self.by, Some(ActorName::Principal(by)) if by == person)
     }
 
-    /// Whether the edges of this environment get its keys.
+    /// Returns true if the edges of `environment` receive the password's keys.
     #[must_use]
     pub fn is_for(&self, environment: &EnvironmentName) -> bool {
         self.environments.as_ref().is_none_or(|all| all.contains(environment))
@@ -103,16 +106,17 @@ impl ServicePassword {
 /// The passwords of one service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePasswords {
-    /// Of all of them: a client is told one before it proves anything.
+    /// The salt of all the passwords. It is shared because the client receives it before
+    /// authenticating.
     pub salt: Salt,
-    /// The last number given.
+    /// The last password number assigned.
     pub last: u32,
-    /// At most [`PASSWORDS_MAX`] for each environment; none where all were removed.
+    /// At most [`PASSWORDS_MAX`] per environment. Empty if all were removed.
     pub list: Vec<ServicePassword>,
 }
 
 impl State {
-    /// The services with passwords that `person` set, and so may know; each with the password's number.
+    /// Returns the service and the number of each password that `person` set, and so may know.
     #[must_use]
     pub fn passwords_set_by(&self, person: &PrincipalId) -> Vec<(&PrincipalId, u32)> {
         let all = self.passwords.iter();
@@ -131,7 +135,7 @@ pub(crate) fn set(
     principal(state, id)?;
     if id.kind() != PrincipalKind::Service {
         return Err(Refusal::Invalid(format!(
-            "only services have passwords, and {id} is none: people and agents get tokens with `writ login`"
+            "only services have passwords, and {id} is not a service: users and agents get tokens with `writ login`"
         )));
     }
     if keys.0.len() > SEALED_KEYS_BYTES_MAX {
@@ -147,13 +151,13 @@ pub(crate) fn set(
             |place: &&EnvironmentName| known.list.iter().filter(|p| p.is_for(place)).count();
         if let Some(full) = environments.iter().find(|place| count(place) >= PASSWORDS_MAX) {
             return Err(Refusal::Conflict(format!(
-                "{id} has {PASSWORDS_MAX} passwords in {full}, the most; remove the one that is not used any more with \
+                "{id} has reached the limit of {PASSWORDS_MAX} passwords in {full}; remove an unused one with \
                  `writ identities password remove {id} NUMBER`"
             )));
         }
         if known.salt != salt {
             return Err(Refusal::Conflict(format!(
-                "another password of {id} was set meanwhile; run the command again"
+                "another password of {id} was set concurrently; run the command again"
             )));
         }
     }
@@ -162,7 +166,8 @@ pub(crate) fn set(
     Ok(vec![Event::PasswordSet { id, number, salt, keys, environments }])
 }
 
-/// Where a password is for: whom its keys are sent to can test guesses of it, and so do edges that serve others.
+/// Returns the environments that a new password is for. There is no default of all environments,
+/// because any edge that receives the keys can test guesses against them.
 fn places(
     state: &State,
     named: &BTreeSet<EnvironmentName>,
@@ -177,10 +182,10 @@ fn places(
     match all.len() {
         1 => Ok(state.environments.keys().cloned().collect()),
         0 => Err(Refusal::Invalid(
-            "there is no environment that the password could be for; add one with `writ environments add`".to_owned(),
+            "a password needs an environment, and none exists; add one with `writ environments add`".to_owned(),
         )),
         _ => Err(Refusal::Invalid(format!(
-            "say where the password is for, with --environment: {}",
+            "specify where the password is valid with --environment: {}",
             all.join(", ")
         ))),
     }
@@ -196,7 +201,7 @@ pub(crate) fn remove(state: &State, id: &PrincipalId, number: u32) -> Result<Vec
     Err(Refusal::NotFound { what: "password", name, list: "writ identities password list" })
 }
 
-/// A service has another one.
+/// Applies a `PasswordSet` event.
 pub(crate) fn was_set(state: &mut State, envelope: &EventEnvelope) {
     let Event::PasswordSet { id, number, salt, keys, environments } = &envelope.event else {
         return;
@@ -212,7 +217,8 @@ pub(crate) fn was_set(state: &mut State, envelope: &EventEnvelope) {
     state.passwords.insert(id.clone(), ServicePasswords { salt: *salt, last: *number, list });
 }
 
-/// One is gone. Who set it may still have a session that it opened.
+/// Applies a `PasswordRemoved` event. The person who set the password may still have a session open
+/// with it.
 pub(crate) fn was_removed(state: &mut State, at: Timestamp, id: &PrincipalId, number: u32) {
     let Some(known) = state.passwords.get_mut(id) else { return };
     let Some(place) = known.list.iter().position(|password| password.number == number) else {

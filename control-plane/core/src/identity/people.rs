@@ -1,4 +1,4 @@
-//! Who there is: principals, groups, and the very first state.
+//! Principals, their groups, and the bootstrap of a new cluster.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,9 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{GROUP_ADMINS, GROUPS_AT_START};
 
-/// The most principals.
+/// The maximum number of principals.
 pub const PRINCIPALS_MAX: usize = 100_000;
-/// The most groups of one principal.
+/// The maximum number of groups per principal.
 pub const GROUPS_OF_PRINCIPAL_MAX: usize = 256;
 
 pub(crate) fn bootstrap(
@@ -26,7 +26,7 @@ pub(crate) fn bootstrap(
     token_key: &TokenKey,
 ) -> Result<Vec<Event>, Refusal> {
     if state.last.0 != 0 {
-        return Err(Refusal::Conflict(format!("cluster {} is there already", state.cluster)));
+        return Err(Refusal::Conflict(format!("cluster {} already exists", state.cluster)));
     }
     let mut events = vec![Event::ClusterBootstrapped { cluster: cluster.to_owned() }];
     for name in GROUPS_AT_START {
@@ -42,7 +42,7 @@ pub(crate) fn bootstrap(
 fn new_groups(state: &State, groups: &BTreeSet<GroupName>) -> Result<Vec<Event>, Refusal> {
     if groups.len() > GROUPS_OF_PRINCIPAL_MAX {
         return Err(Refusal::Invalid(format!(
-            "a principal is in at most {GROUPS_OF_PRINCIPAL_MAX} groups, not {}",
+            "a principal can be in at most {GROUPS_OF_PRINCIPAL_MAX} groups, not {}",
             groups.len()
         )));
     }
@@ -61,18 +61,18 @@ pub(crate) fn add_principal(state: &State, new: &Principal) -> Result<Vec<Event>
             return Ok(Vec::new());
         }
         return Err(Refusal::Conflict(format!(
-            "{} is there already; change its groups with `writ identities groups {}`",
+            "{} already exists; change its groups with `writ identities groups {}`",
             new.id, new.id
         )));
     }
     names::is_distinct(new.id.name(), state.principals.keys().map(PrincipalId::name))?;
     if state.principals.len() >= PRINCIPALS_MAX {
-        return Err(Refusal::Conflict(format!("there are {PRINCIPALS_MAX} principals, the most")));
+        return Err(Refusal::Conflict(format!("the limit of {PRINCIPALS_MAX} principals is reached")));
     }
     match (&new.on_behalf_of, new.id.kind()) {
         (Some(_), PrincipalKind::User | PrincipalKind::Service) => {
             return Err(Refusal::Invalid(format!(
-                "only an agent acts on behalf of another principal; {} is none",
+                "only an agent can act on behalf of another principal, and {} is not an agent",
                 new.id
             )));
         }
@@ -81,7 +81,7 @@ pub(crate) fn add_principal(state: &State, new: &Principal) -> Result<Vec<Event>
         }
         _ => {}
     }
-    // The chain must hold with the new one in it; a disabled one behind it is for later.
+    // Check that the delegation chain resolves with the new principal in it.
     let mut with_new = state.principals.clone();
     let enabled = Principal { disabled: false, ..new.clone() };
     with_new.insert(new.id.clone(), enabled);
@@ -98,7 +98,7 @@ pub(crate) fn disable(state: &State, id: &PrincipalId) -> Result<Vec<Event>, Ref
     }
     keeps_an_admin(state, id)?;
     let mut events = vec![Event::PrincipalDisabled { id: id.clone() }];
-    // C4: what a disabled principal, or anyone acting for it, asked for must not go on.
+    // C4: cancel the open requests of the disabled principal and of anyone acting for it.
     let involved = state
         .approvals
         .values()
@@ -133,7 +133,7 @@ pub(crate) fn set_groups(
     }
     let mut events = new_groups(state, groups)?;
     events.push(Event::PrincipalGroupsSet { id: id.clone(), groups: groups.clone() });
-    // C6: whoever is logged in by one administrator's word alone does not become an approver with that session.
+    // C6: a user with an unconfirmed invitation must not become an approver in an existing session.
     let decides = administrators::are_deciding(groups.iter().map(GroupName::as_str));
     if decides && state.confirmed(id, at).is_err() {
         events.push(Event::TokensEnded { id: id.clone() });
@@ -141,7 +141,7 @@ pub(crate) fn set_groups(
     Ok(events)
 }
 
-/// Somebody must be able to administer after `leaving` cannot any more.
+/// Returns an error if no administrator would remain without `leaving`.
 fn keeps_an_admin(state: &State, leaving: &PrincipalId) -> Result<(), Refusal> {
     if !state.is_member(leaving, &[GROUP_ADMINS]) {
         return Ok(());
@@ -154,7 +154,7 @@ fn keeps_an_admin(state: &State, leaving: &PrincipalId) -> Result<(), Refusal> {
     if state.principals.keys().any(stays) {
         return Ok(());
     }
-    Err(Refusal::Conflict(format!("{leaving} is the last of {GROUP_ADMINS}; add another first")))
+    Err(Refusal::Conflict(format!("{leaving} is the last member of {GROUP_ADMINS}; add another first")))
 }
 
 pub(crate) fn principal<'s>(state: &'s State, id: &PrincipalId) -> Result<&'s Principal, Refusal> {
@@ -165,7 +165,7 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
     Refusal::NotFound { what: "principal", name: id.to_string(), list: "writ identities list" }
 }
 
-/// Somebody is new.
+/// Applies a `PrincipalAdded` event.
 pub(crate) fn added(state: &mut State, envelope: &EventEnvelope, principal: &Principal) {
     // The first administrator begins with a token and has no key.
     if envelope.actor == ActorName::System {
@@ -177,7 +177,7 @@ pub(crate) fn added(state: &mut State, envelope: &EventEnvelope, principal: &Pri
 pub(crate) fn disabled(state: &mut State, at: Timestamp, id: &PrincipalId) {
     administrators::remember(state, at, id, false);
     invitation::shut_out(state, id);
-    // C6: tokens that are out end here, and do not come back when the principal does.
+    // C6: outstanding tokens are revoked for good, even if the principal is re-enabled.
     tokens_ended(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.disabled = true;

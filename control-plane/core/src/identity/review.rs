@@ -1,4 +1,5 @@
-//! Access reviews: an administrator looks at who may do what, answers for each account, and signs for the list as it was shown.
+//! Access reviews. An administrator decides for each account whether to keep it, and signs off the
+//! list as it was shown.
 
 use std::collections::BTreeSet;
 
@@ -12,28 +13,28 @@ use crate::event::Event;
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// The most accounts of one review: a longer list comes in several.
+/// The maximum number of accounts in one review. A longer list is split into several reviews.
 pub const REVIEWED_MAX: usize = 1_000;
 
-/// An account as it was shown, with the answer.
+/// An account as it was shown to the reviewer, with the reviewer's decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReviewedAccount {
-    /// Whose.
+    /// The account's principal.
     pub id: PrincipalId,
     /// Its groups.
     pub groups: BTreeSet<GroupName>,
-    /// Whom it acts for.
+    /// The principal that it acts for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_behalf_of: Option<PrincipalId>,
-    /// Whether it stays; otherwise it is disabled.
+    /// True to keep the account, false to disable it.
     pub keep: bool,
-    /// Why.
+    /// The reviewer's note.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
 }
 
-/// Signs for a list, and disables what is not to stay.
+/// Records a review, and disables the accounts that are not kept.
 pub(crate) fn review(
     state: &State,
     (actor, at): By<'_>,
@@ -44,7 +45,7 @@ pub(crate) fn review(
     if accounts.is_empty() || accounts.len() > REVIEWED_MAX {
         let count = accounts.len();
         return Err(Refusal::Invalid(format!(
-            "a review has 1 to {REVIEWED_MAX} accounts, not {count}"
+            "a review must have 1 to {REVIEWED_MAX} accounts, not {count}"
         )));
     }
     let mut seen = BTreeSet::new();
@@ -52,13 +53,13 @@ pub(crate) fn review(
         let ReviewedAccount { id, groups, on_behalf_of, keep: _, note } = account;
         short("a note", note)?;
         let known = people::principal(state, id)?;
-        // Nobody signs for themselves: not for whom they act for, and not for who acts for them.
+        // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
         let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
             || state.actor(id).is_ok_and(|account| account.involves(reviewer));
         if signs.involves(id) || is_own {
             return Err(Refusal::Forbidden {
                 actor: reviewer.to_string(),
-                needs: format!("{GROUP_ADMINS} other than who {id} is or acts for"),
+                needs: format!("{GROUP_ADMINS}, as someone other than {id} or whom it acts for"),
             });
         }
         if !seen.insert(id) {
@@ -67,12 +68,12 @@ pub(crate) fn review(
         let as_shown = known.groups == *groups && known.on_behalf_of == *on_behalf_of;
         if known.disabled || !as_shown {
             return Err(Refusal::Conflict(format!(
-                "{id} is not any more as it was shown; look at it again with `writ identities review`"
+                "{id} has changed since it was shown; review it again with `writ identities review`"
             )));
         }
     }
     let mut events = vec![Event::AccessReviewed { accounts: accounts.to_vec() }];
-    // Two of them may have a part in one request, which ends once.
+    // Two disabled accounts may be involved in the same request. Cancel it only once.
     let mut cancelled = BTreeSet::new();
     for account in accounts.iter().filter(|account| !account.keep) {
         let disabled = people::disable(state, &account.id)?;

@@ -1,5 +1,7 @@
-//! Tokens that were given to programs (C6): which are out, and how one ends before its time. People's own tokens end with their sessions,
-//! and all of somebody's at once by `tokens_ended`.
+//! Tracks and revokes the tokens issued to services and agents (C6).
+//!
+//! Users' own tokens end with their sessions. `tokens_ended` revokes all of a principal's tokens at
+//! once.
 
 use serde::{Deserialize, Serialize};
 use writ_model::ids::PrincipalKind;
@@ -16,39 +18,41 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::table::Table;
 
-/// The most tokens that are out. Each is listed until it ends: whoever could push one off the list would hide it.
+/// The maximum number of outstanding tokens. Each stays listed until it ends, because evicting a
+/// token would hide it.
 pub const TOKENS_LISTED_MAX: usize = 100_000;
-/// So many of them one principal gives at most.
+/// The maximum number of outstanding tokens that one principal may have issued.
 pub const TOKENS_GIVEN_MAX: usize = 5_000;
 
-/// A token that somebody gave to a program.
+/// A token issued to a service or agent, with its issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenToken {
     /// The token.
     pub token: IssuedToken,
-    /// Who gave it.
+    /// The issuer.
     pub by: ActorName,
-    /// When.
+    /// The time of issue.
     pub at: Timestamp,
 }
 
-/// Tokens by their ids.
+/// The outstanding and revoked tokens, by id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
-    /// Those that are out.
+    /// The outstanding tokens.
     pub given: Table<String, GivenToken>,
-    /// Those that ended before their time, and when that would have been.
+    /// The revoked tokens, with their original expiry times.
     pub revoked: Table<String, Timestamp>,
 }
 
 impl State {
-    /// Whether `id` may see this token, and end it: who gave it, whom it acts for, and itself.
+    /// Returns true if `id` may list and revoke the token: it is the issuer, the token's principal,
+    /// or a principal that the latter acts for.
     #[must_use]
     pub fn answers_for_token(&self, id: &PrincipalId, given: &GivenToken) -> bool {
         given.by == ActorName::Principal(id.clone()) || self.acts_for(&given.token.principal, id)
     }
 
-    /// Whether `id` is `behind`, or acts for it, whoever of them is disabled.
+    /// Returns true if `id` is `behind` or acts for it, even if either is disabled.
     fn acts_for(&self, id: &PrincipalId, behind: &PrincipalId) -> bool {
         let next = |id: &&PrincipalId| self.principals.get(id)?.on_behalf_of.as_ref();
         let chain = std::iter::successors(Some(id), next).take(DELEGATION_DEPTH_MAX + 1);
@@ -56,7 +60,8 @@ impl State {
     }
 }
 
-/// All that somebody has. By an administrator, for a person: their login keys, too.
+/// Revokes all tokens of `id`. If an administrator does this to another user, the user's login keys
+/// are removed too.
 pub(crate) fn end_all(
     state: &State,
     actor: &ActorName,
@@ -70,7 +75,8 @@ pub(crate) fn end_all(
     if known.disabled || id.kind() != PrincipalKind::User {
         return Ok(vec![Event::TokensEnded { id: id.clone() }]);
     }
-    // A machine that was lost has a key, too, which would log in again: all of the person's end, and the next invitation lets them in.
+    // A lost machine could log in again with its key. Disabling and re-enabling removes all keys,
+    // so the user needs a new invitation.
     let mut events = people::disable(state, id)?;
     events.push(Event::PrincipalEnabled { id: id.clone() });
     Ok(events)
@@ -98,10 +104,10 @@ pub(crate) fn revoke(
     Ok(vec![Event::TokenRevoked { id, expires_at }])
 }
 
-/// Whether `by` may give another one.
+/// Checks that `by` may issue another token within the limits.
 pub(super) fn check_room(state: &State, (by, at): By<'_>) -> Result<(), Refusal> {
     let given = &state.entrances.tokens.given;
-    // Most of the time there are few, and nobody needs to count them.
+    // Fast path: too few tokens to reach either limit.
     if given.len() < TOKENS_GIVEN_MAX {
         return Ok(());
     }
@@ -110,18 +116,18 @@ pub(super) fn check_room(state: &State, (by, at): By<'_>) -> Result<(), Refusal>
         out.fold((0, 0), |(all, own), known| (all + 1_usize, own + usize::from(known.by == *by)));
     if own >= TOKENS_GIVEN_MAX {
         return Err(Refusal::Invalid(format!(
-            "{TOKENS_GIVEN_MAX} tokens that {by} gave are out; end some (`writ token list`, `writ token revoke`), or give shorter ones"
+            "{by} has reached the limit of {TOKENS_GIVEN_MAX} outstanding tokens; revoke some (`writ token list`, `writ token revoke`), or issue shorter-lived ones"
         )));
     }
     if all >= TOKENS_LISTED_MAX {
         return Err(Refusal::Invalid(format!(
-            "{TOKENS_LISTED_MAX} tokens are out, the most there can be; an administrator can end some (`writ token list`)"
+            "the limit of {TOKENS_LISTED_MAX} outstanding tokens is reached; an administrator can revoke some (`writ token list`)"
         )));
     }
     Ok(())
 }
 
-/// A program has another one.
+/// Applies a `TokenIssued` event.
 pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope, token: &IssuedToken) {
     let (at, by) = (envelope.at, envelope.actor.clone());
     givers::gave(state, at, (&token.principal, &by), token.expires_at);
@@ -133,7 +139,7 @@ pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope, token: &Issued
     given.insert(token.id.clone(), GivenToken { token: token.clone(), by, at });
 }
 
-/// One ended before its time.
+/// Applies a `TokenRevoked` event.
 pub(crate) fn revoked(state: &mut State, at: Timestamp, id: &str, expires_at: Timestamp) {
     let Tokens { given, revoked } = &mut state.entrances.tokens;
     given.remove(&id.to_owned());
@@ -141,7 +147,8 @@ pub(crate) fn revoked(state: &mut State, at: Timestamp, id: &str, expires_at: Ti
     revoked.insert(id.to_owned(), expires_at);
 }
 
-/// All are over that `id` answers for. Before the event changes who there is.
+/// Unlists all tokens that `id` is responsible for. Call this before the event changes the
+/// principals.
 pub(crate) fn forget(state: &mut State, id: &PrincipalId) {
     let tokens = state.entrances.tokens.given.iter();
     let over = tokens.filter(|(_, known)| state.answers_for_token(id, known));

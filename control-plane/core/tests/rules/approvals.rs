@@ -283,7 +283,7 @@ fn nobody_fills_the_list_for_everyone_else() {
     }
     for command in [ask(900, "user:dana", &[]), ask(901, "agent:copilot", &["user:dana"])] {
         let refusal = world.refused(node("edge-1"), command).to_string();
-        assert!(refusal.contains("100 requests of user:dana"), "{refusal}");
+        assert!(refusal.contains("user:dana and their agents have 100 pending requests"), "{refusal}");
     }
     // Control: others still ask, and a decision makes room.
     world.ok(node("edge-1"), ask(902, "user:carol", &[]));
@@ -350,7 +350,7 @@ fn one_edge_leaves_room_for_others() {
         ask("edge-1", n).expect("there is room");
     }
     let full = ask("edge-1", PENDING_OF_EDGE_MAX);
-    assert!(full.expect_err("full").to_string().contains("the most for one edge"));
+    assert!(full.expect_err("full").to_string().contains("the limit per edge"));
     ask("edge-2", PENDING_OF_EDGE_MAX).expect("another edge");
 }
 

@@ -100,7 +100,7 @@ fn policies_that_do_not_compile_change_nothing() {
     let refusal = world.refused(person("user:admin"), apply("nonsense"));
     assert_eq!(
         refusal.to_string(),
-        "the policies are not accepted: a.cedar: line 1: nonsense; nothing changed"
+        "the policies are invalid: a.cedar: line 1: nonsense; nothing changed"
     );
     let epoch = world.state.epoch;
     world.ok(person("user:admin"), apply("permit(principal, action, resource);"));

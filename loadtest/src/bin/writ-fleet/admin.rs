@@ -1,4 +1,5 @@
-//! What an administrator asks of the control plane, whose address and token are in the environment as `dev.env` has them.
+//! An admin client for the control plane. It reads the address and the token from the environment
+//! variables that `dev.env` sets.
 
 use std::path::PathBuf;
 
@@ -36,7 +37,7 @@ impl Admin {
         request
     }
 
-    /// The epoch after it.
+    /// Submits a command and returns the resulting epoch.
     async fn submit(&mut self, command: Command) -> Result<u64> {
         let request = self.request(v1::Command { command: Some(command) });
         Ok(self.client.submit(request).await?.into_inner().epoch)
@@ -52,7 +53,7 @@ impl Admin {
         self.submit(Command::DisablePrincipal(v1::DisablePrincipal { id })).await
     }
 
-    /// What a service logs in with at the edges.
+    /// Issues a token with which a service logs in at the edges.
     pub(crate) async fn token(&mut self, principal: String) -> Result<String> {
         let audience = "edge/prod".to_owned();
         let request = self.request(v1::IssueTokenRequest { principal, valid_ms: 0, audience });
@@ -66,7 +67,8 @@ impl Admin {
         Ok(self.client.issue_join_token(request).await?.into_inner().join_token)
     }
 
-    /// How many edges are not connected or have not acknowledged the newest epoch, as the control plane has it.
+    /// Returns the number of edges that the control plane reports as disconnected or behind the
+    /// newest epoch.
     pub(crate) async fn behind(&mut self) -> Result<usize> {
         let request = self.request(v1::Empty {});
         let v1::ListEdgesReply { edges, epoch } =

@@ -1,5 +1,8 @@
-//! A simulated edge: enrolled like any, with a TLS connection of its own, heartbeats, and the waits of a real one before it connects again. It
-//! takes whatever it is sent for true, or the simulator would be what is measured.
+//! A simulated edge. Like a real one, it enrols, has its own TLS connection, sends heartbeats and
+//! backs off before reconnecting.
+//!
+//! It does not verify the configurations that it receives, or the simulator would be the
+//! bottleneck.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,32 +20,32 @@ use writ_proto::{grounds, v1};
 use crate::admin::Admin;
 use crate::line::Dialer;
 
-/// As that of a real edge.
+/// The heartbeat interval of a real edge.
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// So many people work at each.
+/// The number of users with a session at each edge.
 const PEOPLE: usize = 20;
 
-/// What all of them have counted.
+/// Counters shared by all simulated edges.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    /// Connections that were begun.
+    /// Connection attempts.
     pub(crate) attempts: AtomicU64,
-    /// Connections over which a configuration came.
+    /// Connections that delivered a configuration.
     pub(crate) served: AtomicU64,
-    /// Configurations that came whole.
+    /// Full snapshots received.
     pub(crate) snapshots: AtomicU64,
-    /// Those that were acknowledged.
+    /// Configurations acknowledged.
     pub(crate) acknowledged: AtomicU64,
 }
 
-/// A snapshot, without reading its resources.
+/// A snapshot's signature, decoded without its resources.
 #[derive(Message)]
 struct Head {
     #[prost(message, optional, tag = "1")]
     signed: Option<v1::SignedEpoch>,
 }
 
-/// A snapshot that came as one part.
+/// A message with a snapshot that arrived as a single part.
 #[derive(Message)]
 struct Whole {
     #[prost(message, optional, tag = "1")]
@@ -82,7 +85,8 @@ impl Edge {
         Ok(Self { number, dialer, held: None, epoch: 0, counts })
     }
 
-    /// Follows for ever. The first configuration comes to a few at a time: the simulator has one machine's memory for all of them.
+    /// Follows the configuration forever. `first` limits how many edges fetch their initial
+    /// configuration at once, because all share one machine's memory.
     pub(crate) async fn follow(mut self, first: Arc<Semaphore>) {
         let mut backoff = Backoff::new(&name(self.number));
         loop {
@@ -124,7 +128,7 @@ impl Edge {
         }
     }
 
-    /// The signature of the configuration that `message` brings.
+    /// Returns the signature of the configuration in `message`, if it has one.
     fn signed(&self, message: v1::ControlToEdge) -> Result<Option<v1::SignedEpoch>> {
         let signed = match message.message {
             Some(Told::Delta(delta)) => return Ok(delta.signed),

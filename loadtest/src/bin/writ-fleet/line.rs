@@ -1,5 +1,8 @@
-//! A node's subscription as it goes over the wire: mutual TLS, HTTP/2, and gRPC's frames, in the task of who has it. tonic takes four tasks for each,
-//! and ten thousand of those would have more of this machine than the node that is measured.
+//! A minimal gRPC client for an edge's subscription: mutual TLS, HTTP/2 and gRPC framing, all
+//! driven by the owning task.
+//!
+//! tonic uses four tasks per connection. With ten thousand connections, that would load the machine
+//! more than the node under test does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +23,14 @@ use writ_proto::node::NodeIdentity;
 use writ_proto::peer::{self, Role};
 use writ_proto::v1;
 
-/// What comes before a message, in bytes: whether it is compressed, and its length.
+/// The size of a gRPC frame header, in bytes: the compression flag and the length.
 const HEADER_BYTES: usize = 5;
-/// So many bytes may be on their way to it, as to a real edge.
+/// The HTTP/2 flow control window of a real edge, in bytes.
 const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// A real edge gives a handshake up after so long, and so does this.
+/// The TLS handshake timeout of a real edge.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Where a node connects to, and as whom.
+/// The control plane's address and the TLS identity that an edge connects with.
 pub(crate) struct Dialer {
     subscribe: Uri,
     tls: TlsConnector,
@@ -84,19 +87,21 @@ impl Dialer {
 }
 
 impl Line {
-    /// It goes out while the next message is waited for.
+    /// Queues a message. It is sent while `hear` waits for the next one.
     pub(crate) fn say(&mut self, said: v1::edge_to_control::Message) -> Result<()> {
         Ok(self.send.send_data(frame(said), false)?)
     }
 
-    /// The next message; `None`: the node has ended the subscription. Nothing is lost where this is given up.
+    /// Returns the next message, or `None` if the control plane ended the subscription. This method
+    /// is cancel safe.
     pub(crate) async fn hear(&mut self) -> Result<Option<v1::ControlToEdge>> {
         loop {
             let length = self.received.get(1..HEADER_BYTES).map(|mut its| its.get_u32() as usize);
             if let Some(end) =
                 length.map(|its| HEADER_BYTES + its).filter(|end| *end <= self.received.len())
             {
-                // What is left gets a buffer of its own: that of a whole configuration must go.
+                // Copy the remainder into a new buffer, so that the large buffer of a full snapshot
+                // is freed.
                 let rest = BytesMut::from(&self.received[end..]);
                 let whole = std::mem::replace(&mut self.received, rest).freeze();
                 return Ok(Some(Message::decode(whole.slice(HEADER_BYTES..end))?));

@@ -1,5 +1,6 @@
-//! One node of the control plane with thousands of simulated edges beside its real ones: its memory, how long a change and a revocation take,
-//! and how long all take to come back after it was killed. Run by `loadtest/fleet`.
+//! Measures one control plane node with thousands of simulated edges and some real ones: memory
+//! use, the latency of changes and revocations, and the time to reconnect after a crash. Run by
+//! `loadtest/fleet`.
 
 mod admin;
 mod edge;
@@ -21,19 +22,20 @@ use tokio_postgres::NoTls;
 use admin::Admin;
 use edge::{Counts, Edge};
 
-/// That of `writ`. With the system's, a quarter of the machine goes into finding room among the buffers of ten thousand connections that ended.
+/// The same allocator as `writ`. The system allocator spends a quarter of the machine's CPU
+/// searching the freed buffers of ten thousand closed connections.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// So many are added, enrolled or configured for the first time at one time.
+/// The concurrency for adding principals, enrolling edges and fetching initial configurations.
 const AT_ONCE: usize = 32;
-/// So many real edges have a session of the service that is disabled.
+/// The number of real edges at which the service to be disabled has a session.
 const SESSIONS: usize = 5;
 /// The pause between two statements of such a session.
 const STATEMENT_EVERY: Duration = Duration::from_millis(10);
-/// How long it has worked by then: more than one heartbeat of its edge.
+/// How long the sessions run before the service is disabled. This exceeds one heartbeat interval.
 const WORKS_FOR: Duration = Duration::from_millis(2_200);
-/// What takes longer has failed.
+/// The timeout for every wait.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Measures a control plane under a large fleet.
@@ -68,7 +70,8 @@ async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) -> Result<()> {
     Ok(())
 }
 
-/// Until the simulated ones have counted so far, and the control plane knows of all. Asking it is work, so that comes last.
+/// Waits until `count` reaches `goal` and the control plane reports all edges as current. The
+/// control plane is polled last, because polling adds load.
 async fn all_follow(admin: &mut Admin, count: &AtomicU64, goal: u64) -> Result<()> {
     until("the simulated edges", async || count.load(Ordering::Relaxed) >= goal).await?;
     until("all edges", async || admin.behind().await.is_ok_and(|behind| behind == 0)).await
@@ -87,7 +90,8 @@ fn print_row(what: &str, mut times: Vec<Duration>) {
     println!("| {what} | {} | {} ms | {} ms | {} ms |", times.len(), at(50), at(99), at(100));
 }
 
-/// Works at a real edge, and connects again whenever its session ends. When it was first refused after its last statement.
+/// Runs statements at a real edge, reconnecting whenever the session ends, until a login is
+/// refused. Returns the time at which the last session ended.
 async fn work(port: u16, service: String, token: String) -> Result<Instant> {
     let mut config = tokio_postgres::Config::new();
     config.host("127.0.0.1").port(port).dbname("shop").user(&service).password(token);
@@ -107,7 +111,7 @@ async fn work(port: u16, service: String, token: String) -> Result<Instant> {
     }
 }
 
-/// Disables one service after the other while it works.
+/// Disables one active service after another, and prints how long that takes to have effect.
 async fn revoke(args: &Args, admin: &mut Admin, counts: &Counts) -> Result<()> {
     let (mut changes, mut revocations) = (Vec::new(), Vec::new());
     let mut ports = args.ports.iter().cycle();
