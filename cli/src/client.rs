@@ -1,4 +1,5 @@
-//! The control plane's admin service, spoken to as a person: TLS against the CA, bearer token.
+//! gRPC clients for the control plane. They verify its certificate against the CA and authenticate
+//! with a bearer token.
 
 use std::time::Duration;
 
@@ -15,21 +16,21 @@ use writ_proto::{GRPC_MESSAGE_BYTES_MAX, reach, v1};
 use crate::failure::{Failure, Result, chain, file};
 use crate::settings::Settings;
 
-/// How long one connection attempt may take.
+/// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// So often a connection is checked while an answer is waited for, and so long that may take.
+/// Interval and timeout of HTTP/2 keep-alive pings while a response is pending.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// Puts the token into each request.
+/// An interceptor that adds the bearer token to each request.
 #[derive(Clone)]
 pub(crate) struct Bearer(MetadataValue<Ascii>);
 
 impl Bearer {
     async fn of(settings: &Settings) -> Result<Self> {
         let token = settings.session().await?;
-        let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}").parse().map_err(|_| {
-            Failure::usage("the token has characters that no Writ token has; paste it again")
-        })?;
+        let mut bearer: MetadataValue<Ascii> = format!("Bearer {token}")
+            .parse()
+            .map_err(|_| Failure::usage("the token contains invalid characters; paste it again"))?;
         bearer.set_sensitive(true);
         Ok(Self(bearer))
     }
@@ -48,7 +49,7 @@ impl tonic::service::Interceptor for Bearer {
 /// A connected admin client.
 pub(crate) type Admin = AdminServiceClient<InterceptedService<Again, Bearer>>;
 
-/// Connects as `settings` say; logs in first where this machine does so by itself.
+/// Connects to the admin service. Logs in first if this machine has a login key and no valid token.
 pub(crate) async fn connect(settings: &Settings) -> Result<Admin> {
     let bearer = Bearer::of(settings).await?;
     let channel = channel(settings).await?;
@@ -56,14 +57,14 @@ pub(crate) async fn connect(settings: &Settings) -> Result<Admin> {
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
 }
 
-/// Connects as nobody yet: for logging in.
+/// Connects to the admin service without a token, in order to log in.
 pub(crate) async fn anonymous(settings: &Settings) -> Result<AdminServiceClient<Again>> {
     Ok(AdminServiceClient::new(channel(settings).await?))
 }
 
 async fn channel(settings: &Settings) -> Result<Again> {
     let list = settings.control_plane()?;
-    let mut reached = Err(Failure::usage("the control plane has no URL; write https://HOST:PORT"));
+    let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
     for url in reach::urls(list) {
         reached = connected(url, &endpoint(settings, url)?).await;
         if reached.is_ok() {
@@ -81,13 +82,13 @@ async fn channel(settings: &Settings) -> Result<Again> {
     }))
 }
 
-/// The way to one URL of the control plane; any of its nodes may answer there.
+/// Builds the endpoint for one control plane URL. Any control plane node may answer at that URL.
 fn endpoint(settings: &Settings, url: &str) -> Result<Endpoint> {
     let ca_path = settings.ca()?;
     let ca = std::fs::read(ca_path).map_err(|error| file(ca_path, error))?;
     let endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(|_| Failure::usage(format!("{url} is not a URL; write https://HOST:PORT")))?;
-    // C6: what answers gets our token, so it has to be the control plane itself.
+        .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
+    // C6: the peer receives our token, so it must prove that it is the control plane.
     let expected = Expected::from(Role::ControlPlane).at(reach::urls(settings.control_plane()?));
     let endpoint = peer::tls(endpoint, &ca, expected, None)
         .map_err(|error| Failure::usage(format!("{}: {}", ca_path.display(), chain(&error))))?;
@@ -100,22 +101,22 @@ fn endpoint(settings: &Settings, url: &str) -> Result<Endpoint> {
 async fn connected(url: &str, endpoint: &Endpoint) -> Result<Channel> {
     endpoint.connect().await.map_err(|error| {
         Failure::no(format!(
-            "the control plane at {url} cannot be reached: {}; check that it runs and that WRIT_CA is its CA",
+            "the control plane at {url} cannot be reached: {}; check that it is running and that WRIT_CA names its CA",
             chain(&error)
         ))
     })
 }
 
-/// What the control plane's nodes are asked.
+/// A connected client of the cluster membership service.
 pub(crate) type Cluster = ClusterServiceClient<InterceptedService<Again, Bearer>>;
 
-/// Connects to that.
+/// Connects to the cluster membership service.
 pub(crate) async fn cluster(settings: &Settings) -> Result<Cluster> {
     let bearer = Bearer::of(settings).await?;
     Ok(ClusterServiceClient::with_interceptor(channel(settings).await?, bearer))
 }
 
-/// The same for a machine that is not a node yet.
+/// Connects to the cluster membership service without a token, in order to join the cluster.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn joining(settings: &Settings) -> Result<ClusterServiceClient<Again>> {
     Ok(ClusterServiceClient::new(channel(settings).await?))

@@ -1,4 +1,5 @@
-//! How a command ends: done, "the answer is no", or a failure with one line and a next step.
+//! Command outcomes and their exit codes: success, a negative answer, or a failure with a one-line
+//! message.
 
 use std::fmt;
 
@@ -7,16 +8,16 @@ use crate::output::printable;
 /// The result of a command.
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
-/// What a command that ran to its end has to say.
+/// The outcome of a command that ran to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// It is done; exit code 0.
+    /// Success. Exit code 0.
     Done,
-    /// It was asked, and the answer is no; exit code 1.
+    /// A negative answer, such as a failed check. Exit code 1.
     No,
 }
 
-/// Why a command could not do what it was asked.
+/// An error that ends a command, with its exit code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     code: u8,
@@ -24,12 +25,12 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// The answer is no: refused, not found, not reachable. Exit code 1.
+    /// Creates a failure for something that was refused, not found or unreachable. Exit code 1.
     pub(crate) fn no(message: impl Into<String>) -> Self {
         Self { code: 1, message: message.into() }
     }
 
-    /// The command was not understood or lacks something. Exit code 2.
+    /// Creates a failure for invalid or missing arguments. Exit code 2.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self { code: 2, message: message.into() }
     }
@@ -42,7 +43,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // One line, whatever a library put into its message.
+        // Keep the message on one line, even if a library's message has several.
         let message = printable(&self.message);
         let mut lines = message.lines().map(str::trim).filter(|line| !line.is_empty());
         f.write_str(lines.next().unwrap_or("failed without a message"))?;
@@ -59,7 +60,7 @@ impl From<tonic::Status> for Failure {
                 "the control plane does not accept this token: {message}; get a new one and run `writ login`"
             )),
             tonic::Code::Unavailable => Self::no(format!(
-                "the control plane cannot be reached: {}; check WRIT_CONTROL_PLANE and that it runs",
+                "the control plane cannot be reached: {}; check WRIT_CONTROL_PLANE and that the control plane is running",
                 chain(&status)
             )),
             _ if message.is_empty() => {
@@ -70,7 +71,7 @@ impl From<tonic::Status> for Failure {
     }
 }
 
-/// An error with its causes in one line, each said once.
+/// Formats an error and its sources on one line, without repetitions.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -84,7 +85,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// A failure to do something with a file.
+/// Creates a failure for an operation on the file at `path`.
 pub(crate) fn file(path: &std::path::Path, error: impl fmt::Display) -> Failure {
     Failure::no(format!("{}: {error}", path.display()))
 }

@@ -1,4 +1,4 @@
-//! PostgreSQL over TLS as a client: to the lake's SQL, and to an edge while `writ dev` waits for it.
+//! A PostgreSQL client with TLS, used to connect to the lake's SQL endpoint and to edges.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,10 @@ use writ_proto::peer::{self, Role};
 
 use crate::failure::{Failure, Result, chain, file};
 
-/// How long one connection attempt may take.
+/// Timeout for one connection attempt.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Where to connect, and as whom.
+/// The address and credentials of a PostgreSQL connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     /// Host name or address, checked against the server's certificate.
@@ -31,19 +31,19 @@ pub(crate) struct Target {
     pub(crate) password: String,
     /// Database name.
     pub(crate) dbname: String,
-    /// CA file; `None`: no TLS.
+    /// The CA file. `None` disables TLS.
     pub(crate) ca: Option<PathBuf>,
 }
 
 impl Target {
-    /// Reads a libpq URL; the parts of it that Writ writes itself.
+    /// Parses a libpq URL. Only the parameters that Writ itself writes are supported.
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let bad = |what: &str| {
             Failure::usage(format!(
-                "the URL {what}; write postgresql://USER:PASSWORD@HOST:PORT/DB?sslmode=verify-full&sslrootcert=FILE"
+                "the URL {what}; use postgresql://USER:PASSWORD@HOST:PORT/DB?sslmode=verify-full&sslrootcert=FILE"
             ))
         };
-        let url = url::Url::parse(text).map_err(|_| bad("cannot be read"))?;
+        let url = url::Url::parse(text).map_err(|_| bad("cannot be parsed"))?;
         if !matches!(url.scheme(), "postgresql" | "postgres") {
             return Err(bad("is not for PostgreSQL"));
         }
@@ -54,11 +54,11 @@ impl Target {
         Ok(Self {
             host: url.host_str().ok_or_else(|| bad("names no host"))?.to_owned(),
             port: url.port().unwrap_or(5432),
-            user: decode(url.username()).ok_or_else(|| bad("has a broken user name"))?,
+            user: decode(url.username()).ok_or_else(|| bad("has an invalid user name"))?,
             password: decode(url.password().unwrap_or_default())
-                .ok_or_else(|| bad("has a broken password"))?,
+                .ok_or_else(|| bad("has an invalid password"))?,
             dbname: decode(url.path().trim_start_matches('/'))
-                .ok_or_else(|| bad("has a broken database name"))?,
+                .ok_or_else(|| bad("has an invalid database name"))?,
             ca: if tls {
                 Some(query("sslrootcert").ok_or_else(|| bad("has no sslrootcert"))?.into())
             } else {
@@ -106,7 +106,8 @@ fn decode(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// A client of a plane, which must show a certificate of `role`. The connection ends when this is dropped.
+/// Connects to a plane, whose certificate must have `role`. The connection closes when the client
+/// is dropped.
 pub(crate) async fn connect(target: &Target, role: Role) -> Result<tokio_postgres::Client> {
     let Some(ca) = &target.ca else { return plain(target).await };
     let mut config = config(target);
@@ -117,7 +118,7 @@ pub(crate) async fn connect(target: &Target, role: Role) -> Result<tokio_postgre
     Ok(client)
 }
 
-/// The same without TLS: of a database on this machine.
+/// Connects without TLS, for a database on this machine.
 pub(crate) async fn plain(target: &Target) -> Result<tokio_postgres::Client> {
     let connected = config(target).connect(tokio_postgres::NoTls).await;
     let (client, connection) = connected.map_err(|error| failed(target, &error))?;
@@ -142,7 +143,8 @@ fn config(target: &Target) -> tokio_postgres::Config {
     config
 }
 
-/// What the server said: message, detail and hint, then SQLSTATE; or what went wrong on the way to it.
+/// Formats a server error as message, detail, hint and SQLSTATE, or any other error with its
+/// sources.
 pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
     let Some(said) = error.as_db_error() else { return chain(error) };
     let more = [said.detail(), said.hint()].into_iter().flatten();
@@ -150,7 +152,7 @@ pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
     format!("{text} ({})", said.code().code())
 }
 
-/// TLS by rustls against one CA and one role.
+/// A rustls connector that trusts one CA and requires one peer role.
 #[derive(Clone)]
 struct Rustls(Arc<rustls::ClientConfig>);
 

@@ -1,18 +1,19 @@
-//! What the processes log: one line for each event, whatever others put into it.
+//! Logging setup. Each event is exactly one line, whatever untrusted input it contains.
 
 use std::io::{self, IsTerminal, Write};
 
 use crate::failure::{Failure, Result};
 
-/// Writes an event as one line. What peers and clients say stands in events, and must not look like an event of its own.
+/// A writer that escapes control characters, so that input from peers and clients cannot forge a
+/// log line.
 struct Lines<W> {
     to: W,
-    /// The subscriber colours its own words.
+    /// True if the subscriber emits ANSI colours, whose escape sequences are then kept.
     colours: bool,
 }
 
 impl<W: Write> Write for Lines<W> {
-    /// `event` is a whole one: the subscriber formats it before it writes.
+    /// Writes one complete event. The subscriber formats each event before it writes it.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let (line, end) = match event {
             [line @ .., b'\n'] => (line, &b"\n"[..]),
@@ -32,7 +33,8 @@ impl<W: Write> Write for Lines<W> {
             }
         }
         written.extend(end);
-        // A line that finds no room is lost. The subscriber would tell of an error in the same place, and panic in whichever task logged.
+        // Drop the line if the write fails. The subscriber would report the error to the same
+        // stream, and panic in the task that logged.
         let _ = self.to.write_all(&written);
         Ok(event.len())
     }
@@ -42,16 +44,17 @@ impl<W: Write> Write for Lines<W> {
     }
 }
 
-/// Whether what follows an escape character says how letters look, and nothing else.
+/// Returns true if the bytes after an escape character form an SGR (colour or style) sequence.
 fn is_colour(rest: &[u8]) -> bool {
     let digits = |rest: &[u8]| rest.iter().position(|b| !matches!(b, b'0'..=b'9' | b';'));
     rest.strip_prefix(b"[").is_some_and(|rest| digits(rest).is_some_and(|end| rest[end] == b'm'))
 }
 
-/// What servers log where nothing else is said.
+/// The default log filter of servers.
 pub(crate) const OF_SERVERS: &str = "warn,writ=info";
 
-/// `WRIT_LOG` says what is logged, as `tracing-subscriber` has it, and `WRIT_LOG_FORMAT` how: `text` or `json`, a line each.
+/// Initializes logging. `WRIT_LOG` is a `tracing-subscriber` filter, and `WRIT_LOG_FORMAT` is
+/// `text` or `json`.
 pub(crate) fn start(is_server: bool) -> Result<()> {
     let default = if is_server { OF_SERVERS } else { "error" };
     let filter = tracing_subscriber::EnvFilter::try_from_env("WRIT_LOG")
@@ -65,7 +68,7 @@ pub(crate) fn start(is_server: bool) -> Result<()> {
         Err(_) | Ok("" | "text") => logging.with_target(false).init(),
         Ok("json") => logging.json().flatten_event(true).init(),
         Ok(other) => {
-            let text = format!("WRIT_LOG_FORMAT is `{other}`: write text or json");
+            let text = format!("invalid WRIT_LOG_FORMAT `{other}`; use text or json");
             return Err(Failure::usage(text));
         }
     }

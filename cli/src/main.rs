@@ -1,4 +1,5 @@
-//! `writ`: the one binary. It parses, builds and runs; what the planes do is in their own crates.
+//! The `writ` binary. It parses the command line and runs a client command or a plane. The planes
+//! are implemented in their own crates.
 
 mod args;
 mod client;
@@ -22,13 +23,14 @@ use crate::args::{Cli, Command};
 use crate::failure::{Answer, Failure, Result};
 use crate::settings::Settings;
 
-/// A statement that is not cached allocates its parse tree in small pieces; this allocator halves that.
+/// Parsing an uncached statement makes many small allocations. mimalloc halves their cost.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Stack of each worker thread, in bytes: deep SQL is parsed and planned on it.
+/// Stack size of each worker thread, in bytes. Parsing and planning deeply nested SQL needs a large
+/// stack.
 const WORKER_STACK_BYTES: usize = 16 * 1024 * 1024;
-/// What nobody but the owner may do with a file or directory in a data directory.
+/// The umask that makes data directories and their files private to their owner.
 const OTHERS: u32 = 0o077;
 
 fn main() -> ExitCode {
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
     if cli.command.keeps_data() {
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(OTHERS));
     }
-    // Another library may have installed the same provider already; that is what we want.
+    // An error means that another library has already installed the provider, which is fine.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let outcome = match runtime(&cli.command).build() {
         Ok(runtime) => runtime.block_on(run(cli)),
@@ -59,10 +61,11 @@ fn main() -> ExitCode {
     }
 }
 
-/// Each connection is a file, and a service begins with room for 1,024 unless it asks for more.
+/// Raises the soft limit on file descriptors to the hard limit. Each connection needs one, and a
+/// service starts with only 1,024.
 fn open_all_files_allowed() {
     let limit = getrlimit(Resource::Nofile);
-    // Where the system says no, there is the room that there was.
+    // On failure, the previous limit stays in effect.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
@@ -80,6 +83,10 @@ fn runtime(command: &Command) -> tokio::runtime::Builder {
 }
 
 async fn run(cli: Cli) -> Result<Answer> {
+    // Shells run this at startup, so a broken login or token file must not make it fail.
+    if let Command::Completions { shell } = cli.command {
+        return Ok(commands::completions::run(shell));
+    }
     let settings = Settings::resolve(&cli.connection)?;
     match cli.command {
         Command::ControlPlane(server) => planes::run_control_plane(&server.config).await,
@@ -101,5 +108,6 @@ async fn run(cli: Cli) -> Result<Answer> {
         Command::Cluster { command } => commands::cluster::run(&settings, command).await,
         Command::Audit { command } => commands::audit::run(&settings, command).await,
         Command::Evidence { command } => commands::evidence::run(&settings, command).await,
+        Command::Completions { shell } => Ok(commands::completions::run(shell)),
     }
 }

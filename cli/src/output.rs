@@ -1,4 +1,5 @@
-//! What people read (short tables) and what programs read (JSON): both from the same rows.
+//! Prints command output as tables for people or as JSON for programs. Both come from the same
+//! rows.
 
 use std::io::{self, ErrorKind, Write};
 
@@ -6,31 +7,31 @@ use comfy_table::{ContentArrangement, Table, presets};
 use serde_json::Value;
 use time::OffsetDateTime;
 
-/// Prints a line on standard output, as `println!` does, but see [`line`].
+/// Prints a line on standard output like `println!`, but through [`line`].
 macro_rules! say {
     ($($text:tt)*) => { $crate::output::line(&format!($($text)*)) };
 }
 pub(crate) use say;
 
-/// Prints a line on standard output, as [`printable`] has it. Where nobody reads on (`… | head`), the command is over, as its user wants
-/// it; where it cannot be written, it has failed.
+/// Prints a line on standard output, escaped by [`printable`]. Exits with 0 if the reader has
+/// closed the pipe (`… | head`), and with 1 on any other write error.
 pub(crate) fn line(text: &str) {
     match writeln!(io::stdout(), "{}", printable(text)) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         Err(error) => {
-            eprintln!("standard output cannot be written: {error}");
+            eprintln!("could not write to standard output: {error}");
             std::process::exit(1);
         }
     }
 }
 
-/// Prints a line on standard error: what there is to know beside the answer.
+/// Prints a note on standard error.
 pub(crate) fn note(text: &str) {
     eprintln!("{}", printable(text));
 }
 
-/// Says now and then how far long work is.
+/// A progress reporter that prints at most one line every five seconds.
 #[cfg(feature = "lake")]
 pub(crate) struct Progress(std::cell::Cell<std::time::Instant>);
 
@@ -50,19 +51,20 @@ impl Progress {
     }
 }
 
-/// How to print.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// For people.
+    /// Tables and sentences, for people.
     Table,
-    /// For programs: one JSON document.
+    /// One JSON document, for programs.
     Json,
 }
 
 /// The longest cell of a table, in characters; longer ones end in an ellipsis.
 pub(crate) const CELL_CHARS_MAX: usize = 72;
 
-/// Prints `rows` (JSON objects): all of them as JSON, or the `columns` (title, key) of each as a table.
+/// Prints `rows` (JSON objects) as JSON, or as a table of `columns` (title, key). An empty table is
+/// replaced by the message `none`.
 pub(crate) fn rows(format: Format, columns: &[(&str, &str)], rows: &[Value], none: &str) {
     match format {
         Format::Json => document(&Value::Array(rows.to_vec())),
@@ -98,7 +100,7 @@ pub(crate) fn document_line(value: &Value) {
     line(&plain_json(&value.to_string()));
 }
 
-/// The same JSON with JSON's own escapes for what a terminal might not show as it is.
+/// Replaces characters that a terminal might hide or interpret with JSON `\u` escapes.
 fn plain_json(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
@@ -111,7 +113,8 @@ fn plain_json(text: &str) -> String {
     plain
 }
 
-/// A table with thin lines, as wide as the terminal at most. A row is one row, whatever is in it.
+/// Renders a table that is no wider than the terminal. Line breaks in cells are removed, so that a
+/// cell cannot forge a row.
 pub(crate) fn grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table
@@ -121,7 +124,7 @@ pub(crate) fn grid(titles: &[&str], cells: Vec<Vec<String>>) -> String {
     for row in cells {
         table.add_row(row.iter().map(|cell| one_line(cell)));
     }
-    // Rows are told apart by their first column; a rule between all of them would only be noise.
+    // The first column is enough to tell rows apart, so omit the lines between them.
     table.remove_style(comfy_table::TableComponent::HorizontalLines);
     table.remove_style(comfy_table::TableComponent::MiddleIntersections);
     table.to_string()
@@ -159,7 +162,7 @@ fn cell(value: Option<&Value>) -> String {
     short
 }
 
-/// A JSON value as people write it.
+/// Formats a JSON value for people.
 pub(crate) fn text(value: Option<&Value>) -> String {
     match value {
         None | Some(Value::Null) => String::new(),
@@ -169,7 +172,7 @@ pub(crate) fn text(value: Option<&Value>) -> String {
         Some(Value::Array(items)) => {
             items.iter().map(|item| text(Some(item))).collect::<Vec<_>>().join(", ")
         }
-        // An estimate of 4001 rows is no `4001.0`.
+        // Print an estimate of 4001 rows as `4001`, not `4001.0`.
         Some(Value::Number(number)) => match number.as_f64() {
             Some(float) if number.is_f64() => float.to_string(),
             _ => number.to_string(),
@@ -178,7 +181,8 @@ pub(crate) fn text(value: Option<&Value>) -> String {
     }
 }
 
-/// A JSON value in one line, with one space for many: nobody writes with blanks what looks like another line.
+/// Formats a JSON value on one line. Runs of whitespace are collapsed, so that padding cannot
+/// imitate a new line.
 pub(crate) fn word(value: Option<&Value>) -> String {
     one_line(&text(value))
 }
@@ -187,7 +191,8 @@ fn one_line(text: &str) -> String {
     printable(text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// The text up to the terminal's right edge, where there is a terminal: its next line would look like a record of its own.
+/// Truncates `text` to the terminal's width, if there is a terminal. A wrapped line could be
+/// mistaken for a separate record.
 pub(crate) fn cut(text: &str) -> String {
     let width = Table::new().width().map_or(usize::MAX, usize::from);
     cut_to(text, width)
@@ -195,7 +200,7 @@ pub(crate) fn cut(text: &str) -> String {
 
 fn cut_to(text: &str, width: usize) -> String {
     let mut left = width;
-    // Some letters are two columns wide, and all of those are beyond ASCII.
+    // Assume that every non-ASCII character is two columns wide, as some are.
     let fits = |c: &char| {
         let columns = if c.is_ascii() { 1 } else { 2 };
         left = left.saturating_sub(columns);
@@ -208,8 +213,8 @@ fn cut_to(text: &str, width: usize) -> String {
     short
 }
 
-/// `text` with escapes in the place of everything that is not harmless: what an approver or an auditor reads must be what is there.
-/// All that is printed comes through here.
+/// Escapes control and invisible characters, so that approvers and auditors see exactly what the
+/// text contains. All output passes through this function.
 pub(crate) fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -222,18 +227,19 @@ pub(crate) fn printable(text: &str) -> String {
     out
 }
 
-/// Whether a terminal shows a character as it is, where it is: ASCII that is printed, and letters, marks, numbers, punctuation and symbols of
-/// other scripts as far as they can be seen.
+/// Returns true if a terminal shows `c` visibly and in place: printable ASCII, and visible letters,
+/// marks, numbers, punctuation and symbols of other scripts.
 fn is_harmless(c: char) -> bool {
     if c.is_ascii() {
         return matches!(c, ' '..='~');
     }
-    // The standard library knows what is printed: no control, no format, no space, nothing that is not assigned. Marks stand after a letter.
+    // `escape_debug` escapes control, format, space and unassigned characters. It leaves a
+    // combining mark alone only after a letter, hence the `a`.
     let is_printed = ['a', c].iter().collect::<String>().escape_debug().nth(1) == Some(c);
     is_printed && !is_blank(c)
 }
 
-/// Letters, marks and a symbol that show nothing.
+/// Returns true for the letters, marks and the one symbol that render as nothing.
 fn is_blank(c: char) -> bool {
     matches!(
         c,
@@ -242,7 +248,8 @@ fn is_blank(c: char) -> bool {
     )
 }
 
-/// Microseconds since 1970 as `2026-11-21 07:10:09Z`; empty for 0.
+/// Formats microseconds since the Unix epoch as `2026-11-21 07:10:09Z`. Returns an empty string for
+/// 0.
 pub(crate) fn moment(micros: i64) -> String {
     if micros == 0 {
         return String::new();
@@ -254,13 +261,14 @@ pub(crate) fn moment(micros: i64) -> String {
     format!("{date} {hour:02}:{minute:02}:{second:02}Z")
 }
 
-/// Microseconds of now. The command line is a composition root: it may read the clock.
+/// Returns the current time in microseconds since the Unix epoch. The CLI is a composition root, so
+/// it may read the clock.
 pub(crate) fn now_micros() -> i64 {
     let nanos = OffsetDateTime::now_utc().unix_timestamp_nanos();
     i64::try_from(nanos / 1_000).unwrap_or(i64::MAX)
 }
 
-/// How far `at` is from `now`: `in 4 min 10 s`, `now`, `12 s ago`; both in microseconds.
+/// Formats `at` relative to `now`, both in microseconds: `in 4 min 10 s`, `now` or `12 s ago`.
 pub(crate) fn distance(at: i64, now: i64) -> String {
     let seconds = at.saturating_sub(now) / 1_000_000;
     let size = length(seconds.unsigned_abs());
@@ -271,17 +279,18 @@ pub(crate) fn distance(at: i64, now: i64) -> String {
     }
 }
 
-/// When something was, whose clock may be ahead of ours: `now`, `12 s ago`; empty for 0, which is never.
+/// Formats a past time from a clock that may be ahead of ours: `now` or `12 s ago`. Returns an
+/// empty string for 0, which means never.
 pub(crate) fn ago(at: i64, now: i64) -> String {
     if at == 0 { String::new() } else { distance(at.min(now), now) }
 }
 
-/// A length of time in milliseconds: `1 h 0 min`.
+/// Formats a duration given in milliseconds, such as `1 h 0 min`.
 pub(crate) fn span(ms: u64) -> String {
     length(ms / 1_000)
 }
 
-/// How long it is since `at`; both in microseconds.
+/// Formats the time elapsed from `at` to `now`, both in microseconds.
 pub(crate) fn age(at: i64, now: i64) -> String {
     length(u64::try_from(now.saturating_sub(at) / 1_000_000).unwrap_or(0))
 }

@@ -1,5 +1,5 @@
-//! The planes as processes: a TOML file and `WRIT_*` variables become a validated configuration, which is run until
-//! somebody ends it.
+//! Runs the planes as processes. A plane's configuration comes from a TOML file and `WRIT_*`
+//! variables, and the plane runs until it receives a shutdown signal.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,28 +22,28 @@ mod notify;
 
 pub(crate) use glue::{Running, compile_policies, default_pack};
 
-/// `control-plane.toml`.
+/// The contents of `control-plane.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ControlPlaneFile {
-    /// This node's number in the cluster.
+    /// This node's ID in the cluster.
     #[serde(default = "first_node")]
     pub(crate) node_id: u64,
-    /// Keys, log and state.
+    /// The directory for keys, log and state.
     pub(crate) data_dir: PathBuf,
-    /// Where gRPC is served.
+    /// The gRPC listen address.
     pub(crate) listen: SocketAddr,
-    /// Names and addresses that it is reached under.
+    /// The host names and addresses at which the node is reached.
     pub(crate) host_names: Vec<String>,
-    /// `host:port` of the lake's ingest, for control events.
+    /// The `host:port` of the lake's ingest endpoint, which receives control events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lake_ingest: Option<String>,
-    /// How long a token lasts where nobody says, in seconds.
+    /// The default token lifetime, in seconds.
     #[serde(default = "token_valid_seconds")]
     pub(crate) token_valid_seconds: u64,
 }
 
-/// `edge.toml`.
+/// The contents of `edge.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EdgeFile {
@@ -51,147 +51,148 @@ pub(crate) struct EdgeFile {
     pub(crate) name: String,
     /// The environment it serves.
     pub(crate) environment: String,
-    /// Certificate, last known good configuration and spool.
+    /// The directory for the certificate, the last known good configuration and the spool.
     pub(crate) data_dir: PathBuf,
-    /// Where PostgreSQL clients connect.
+    /// The listen address for PostgreSQL clients.
     pub(crate) listen: SocketAddr,
-    /// Names and addresses that clients reach it under.
+    /// The host names and addresses at which clients reach the edge.
     pub(crate) host_names: Vec<String>,
-    /// `https://host:port`.
+    /// The control plane's URL, as `https://host:port`.
     pub(crate) control_plane: String,
     /// The control plane's CA.
     pub(crate) ca_file: PathBuf,
-    /// Needed once.
+    /// The join token. Only needed for enrollment, at the first start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) join_token: Option<String>,
-    /// `host:port` of the lake's ingest.
+    /// The `host:port` of the lake's ingest endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lake_ingest: Option<String>,
-    /// How much may wait for the lake, in bytes.
+    /// Maximum size of the spool, which holds records until the lake has them, in bytes.
     #[serde(default = "spool_bytes_max")]
     pub(crate) spool_bytes_max: u64,
-    /// Where /metrics, /livez and /readyz are served.
+    /// The listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metrics_listen: Option<SocketAddr>,
-    /// Whether clients may come without TLS: for measurements on loopback.
+    /// Allows clients to connect without TLS. Intended for benchmarks on loopback.
     #[serde(default)]
     pub(crate) plaintext: bool,
-    /// The most sessions at once.
+    /// Maximum number of concurrent sessions.
     #[serde(default = "sessions_max")]
     pub(crate) sessions_max: usize,
-    /// How long sessions may finish what they do when the process is told to end, in seconds.
+    /// The grace period for sessions at shutdown, in seconds.
     #[serde(default = "drain_seconds")]
     pub(crate) drain_seconds: u64,
-    /// How often each database's server is asked how many sessions it counted, in seconds.
+    /// Interval at which each database server's session counter is read, in seconds.
     #[serde(default = "census_seconds")]
     pub(crate) census_seconds: u64,
-    /// Whether to take over from the process that serves with the same `data_dir`, where there is one.
+    /// Takes over from the running process with the same `data_dir`, if there is one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) take_over: bool,
-    /// The most sessions of one user or service at once; 0: no limit. Default: three quarters of what each database allows.
+    /// Maximum number of concurrent sessions per user or service; 0 means no limit. The default is
+    /// three quarters of what each database allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sessions_per_principal_max: Option<usize>,
-    /// The most sessions of one agent at once; 0: no limit.
+    /// Maximum number of concurrent sessions per agent; 0 means no limit.
     #[serde(default = "sessions_per_agent_max")]
     pub(crate) sessions_per_agent_max: usize,
-    /// The most statements of one user or service a second; 0: no limit.
+    /// Maximum statements per second for each user or service; 0 means no limit.
     #[serde(default)]
     pub(crate) statements_per_second: u32,
-    /// The most statements of one agent a second; 0: no limit.
+    /// Maximum statements per second for each agent; 0 means no limit.
     #[serde(default = "statements_per_second_of_agents")]
     pub(crate) statements_per_second_of_agents: u32,
-    /// What the buffers of all sessions may take together, in bytes; 0: no limit.
+    /// Maximum total size of all sessions' buffers, in bytes; 0 means no limit.
     #[serde(default = "buffer_bytes_max")]
     pub(crate) buffer_bytes_max: usize,
-    /// The directory that credentials of databases are read below.
+    /// The directory that database credential files must be in.
     #[serde(default = "credentials_dir")]
     pub(crate) credentials_dir: PathBuf,
-    /// The Vault with databases' passwords: https://host:port.
+    /// The address of the Vault server that holds database passwords, as `https://host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault_address: Option<String>,
-    /// A file with the token for it.
+    /// The file that contains the Vault token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault_token_file: Option<PathBuf>,
-    /// Whom to trust as the Vault, instead of the system's certificates.
+    /// The CA to trust for Vault instead of the system's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault_ca_file: Option<PathBuf>,
-    /// The Vault's namespace.
+    /// The Vault namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) vault_namespace: Option<String>,
-    /// The secret that masks hash with, the same for every edge.
+    /// The file with the secret key for hash masks. It must be the same on every edge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mask_key_file: Option<PathBuf>,
-    /// `http://host:port` or `https://host:port` of a collector of traces.
+    /// The OTLP trace collector, as `http://host:port` or `https://host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) otlp_endpoint: Option<String>,
-    /// Whether spans say who acted and from which address.
+    /// Includes the principal and the client's address in spans.
     #[serde(default = "otlp_people")]
     pub(crate) otlp_people: bool,
 }
 
-/// `lake.toml`.
+/// The contents of `lake.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LakeFile {
     /// The lake's name.
     pub(crate) name: String,
-    /// Tables, checkpoints and keys.
+    /// The directory for tables, checkpoints and keys.
     pub(crate) data_dir: PathBuf,
-    /// `s3://NAME/PREFIX` that the lake lies in.
+    /// The bucket that stores the lake, as `s3://NAME/PREFIX`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) bucket: Option<String>,
-    /// Where edges ship to.
+    /// The listen address for ingesting records from edges.
     pub(crate) ingest_listen: SocketAddr,
-    /// Where auditors connect.
+    /// The listen address for SQL clients.
     pub(crate) sql_listen: SocketAddr,
-    /// `/metrics`, `/livez`, `/readyz`.
+    /// The listen address for `/metrics`, `/livez` and `/readyz`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) metrics_listen: Option<SocketAddr>,
-    /// Records that it has had for so many days go.
+    /// Number of days after ingestion at which records are deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retention_days: Option<u32>,
-    /// Why nothing goes, whatever the rule says.
+    /// The reason for a legal hold, which suspends all deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) legal_hold: Option<String>,
-    /// The text of a hold that has ended.
+    /// The text of a legal hold that has been lifted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) legal_hold_lifted: Option<String>,
-    /// `host:port` of the workers that large questions are spread over.
+    /// The `host:port` of each worker that large queries are distributed to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) workers: Vec<String>,
-    /// How many bytes of files make work for one core of theirs.
+    /// The amount of file data that makes up the work of one worker core, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) worker_share_bytes: Option<usize>,
-    /// Names and addresses that it is reached under.
+    /// The host names and addresses at which the lake is reached.
     pub(crate) host_names: Vec<String>,
-    /// `https://host:port`.
+    /// The control plane's URL, as `https://host:port`.
     pub(crate) control_plane: String,
     /// The control plane's CA.
     pub(crate) ca_file: PathBuf,
-    /// Needed once.
+    /// The join token. Only needed for enrollment, at the first start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) join_token: Option<String>,
 }
 
-/// `worker.toml`.
+/// The contents of `worker.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct WorkerFile {
     /// The worker's name.
     pub(crate) name: String,
-    /// Its certificate.
+    /// The directory for the worker's certificate.
     pub(crate) data_dir: PathBuf,
-    /// Where the lake and other workers reach it.
+    /// The listen address for the lake and other workers.
     pub(crate) listen: SocketAddr,
-    /// Where the lake's directory of tables is mounted.
+    /// The mount point of the lake's table directory.
     pub(crate) tables: PathBuf,
-    /// Names and addresses that it is reached under.
+    /// The host names and addresses at which the worker is reached.
     pub(crate) host_names: Vec<String>,
-    /// `https://host:port`.
+    /// The control plane's URL, as `https://host:port`.
     pub(crate) control_plane: String,
     /// The control plane's CA.
     pub(crate) ca_file: PathBuf,
-    /// Needed once: one for a lake.
+    /// A join token for a lake. Only needed for enrollment, at the first start.
     #[serde(default)]
     pub(crate) join_token: Option<String>,
 }
@@ -220,7 +221,8 @@ fn census_seconds() -> u64 {
     60
 }
 
-/// The edge's own number, which a build without the edge does not have.
+/// Returns the default of `sessions_per_agent_max`. It duplicates the edge's constant, which a
+/// build without the edge lacks.
 pub(crate) const fn sessions_per_agent_max() -> usize {
     40
 }
@@ -244,9 +246,9 @@ fn spool_bytes_max() -> u64 {
     1024 * 1024 * 1024
 }
 
-/// A configuration file's options and the prefix of the variables that win over it.
+/// A configuration file whose options can be overridden by environment variables.
 pub(crate) trait Options: DeserializeOwned {
-    /// `WRIT_EDGE_`: `WRIT_EDGE_LISTEN` is the option `listen`.
+    /// The variables' prefix. With `WRIT_EDGE_`, `WRIT_EDGE_LISTEN` overrides the option `listen`.
     const PREFIX: &'static str;
     /// The options' names.
     const NAMES: &'static [&'static str];
@@ -328,7 +330,7 @@ impl Options for WorkerFile {
     ];
 }
 
-/// Reads a configuration file, with variables over it.
+/// Reads a configuration file and applies the overrides from environment variables.
 pub(crate) fn load<T: Options>(path: &Path) -> Result<T> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| Failure::usage(file(path, error).to_string()))?;
@@ -349,38 +351,40 @@ fn parse<T: Options>(
     table.try_into().map_err(|e: toml::de::Error| e.message().to_owned())
 }
 
-/// A variable's text as TOML where it is TOML (numbers, lists), else as the text itself.
+/// Parses a variable's value as TOML (a number or a list, for example), and falls back to a string.
 fn scalar(text: String) -> toml::Value {
     let parsed = toml::from_str::<toml::Table>(&format!("value = {text}"));
     parsed.ok().and_then(|mut table| table.remove("value")).unwrap_or(toml::Value::String(text))
 }
 
-/// Settings of who proves to be on the control plane's machine, which lets them invite `id`.
+/// Returns client settings that authenticate with a proof of access to the control plane's keys.
+/// The proof allows inviting `id`.
 pub(crate) fn on_its_machine(config: &ControlPlaneFile, id: &str) -> Result<Settings> {
     let id = id.parse::<PrincipalId>().map_err(|error| Failure::usage(error.to_string()))?;
     Ok(with_proof(config, glue::machine_proof(&config.data_dir, &id)?))
 }
 
-/// Settings that show `proof` to the control plane of `config`.
+/// Returns client settings that present `proof` to the control plane described by `config`.
 fn with_proof(config: &ControlPlaneFile, proof: String) -> Settings {
     let host = config.host_names.first().map_or("localhost", String::as_str);
     let url = format!("https://{host}:{}", config.listen.port());
     Settings::of(url, config.data_dir.join("ca.pem"), proof)
 }
 
-/// Runs a control-plane node until it is told to end.
+/// Runs a control plane node until it receives a shutdown signal.
 pub(crate) async fn run_control_plane(config: &Path) -> Result<Answer> {
     until_ended(glue::start_control_plane(load(config)?).await?).await
 }
 
-/// Runs an edge until it is told to end.
+/// Runs an edge until it receives a shutdown signal.
 pub(crate) async fn run_edge(config: &Path, take_over: bool) -> Result<Answer> {
     let mut file: EdgeFile = load(config)?;
     file.take_over |= take_over;
     until_ended(glue::start_edge(file).await?).await
 }
 
-/// Runs a lake or one of its workers until it is told to end, or erases in one that is stopped.
+/// Runs a lake or a worker until it receives a shutdown signal, or erases records in a stopped
+/// lake.
 pub(crate) async fn run_lake(
     settings: &Settings,
     Lake { config, command }: Lake,
@@ -392,7 +396,7 @@ pub(crate) async fn run_lake(
     }
 }
 
-/// Starts the plane of a configuration file in this process.
+/// Starts `plane` in this process from its configuration file.
 pub(crate) async fn start(plane: crate::args::Plane, config: &Path) -> Result<Running> {
     match plane {
         crate::args::Plane::ControlPlane => glue::start_control_plane(load(config)?).await,
@@ -411,7 +415,7 @@ async fn until_ended(mut running: Running) -> Result<Answer> {
     ended.map(|()| Answer::Done)
 }
 
-/// Returns when Ctrl-C or SIGTERM comes.
+/// Waits for SIGINT (Ctrl-C) or SIGTERM.
 pub(crate) async fn asked_to_end() -> Result<()> {
     let failed = |error: std::io::Error| Failure::no(format!("cannot wait for signals: {error}"));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;

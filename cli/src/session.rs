@@ -1,4 +1,5 @@
-//! How a person is logged in: this machine's own key brings a session whenever the last one has ended.
+//! Key-based login. This machine's login key obtains a new token whenever the previous one has
+//! expired.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use writ_model::{PrincipalId, Timestamp};
@@ -10,23 +11,23 @@ use crate::failure::{Failure, Result};
 use crate::output::now_micros;
 use crate::settings::Settings;
 
-/// The name that login keys have in proofs.
+/// The key ID in login proofs.
 const KEY_ID: &str = "login";
 const SEED_BYTES: usize = 32;
 
-/// A key that was made here, and stays.
+/// An Ed25519 login key. It is generated on this machine and never leaves it.
 pub(crate) struct LoginKey {
     seed: [u8; SEED_BYTES],
     pair: Ed25519KeyPair,
 }
 
 impl LoginKey {
-    /// A new one.
+    /// Generates a new key.
     pub(crate) fn fresh() -> Result<Self> {
         Self::of(rand::random())
     }
 
-    /// As [`LoginKey::text`] wrote it.
+    /// Parses a key serialized by [`LoginKey::text`].
     pub(crate) fn read(text: &str) -> Result<Self> {
         let mut seed = [0; SEED_BYTES];
         hex::decode_to_slice(text.trim(), &mut seed).map_err(|_| damaged())?;
@@ -38,7 +39,7 @@ impl LoginKey {
         Ok(Self { seed, pair })
     }
 
-    /// For a private file.
+    /// Serializes the secret seed as hex, for storage in a private file.
     pub(crate) fn text(&self) -> String {
         hex::encode(self.seed)
     }
@@ -59,7 +60,7 @@ fn damaged() -> Failure {
     )
 }
 
-/// Makes `key` the one that logs in whom the invitation names.
+/// Redeems an invitation, which registers `key` as the invited user's login key.
 pub(crate) async fn redeem(
     settings: &Settings,
     invitation: &str,
@@ -72,7 +73,7 @@ pub(crate) async fn redeem(
     Ok(client::anonymous(settings).await?.use_invitation(request).await?.into_inner())
 }
 
-/// A new session.
+/// Logs in with `key`, and returns a new token.
 pub(crate) async fn log_in(
     settings: &Settings,
     principal: &str,

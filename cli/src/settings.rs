@@ -1,4 +1,5 @@
-//! Where the control plane is and who asks: flags, then `WRIT_*` variables, then what `writ login` kept.
+//! Client settings: the control plane's address and the user's credentials. Flags take precedence
+//! over `WRIT_*` variables, which take precedence over the saved login.
 
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -13,10 +14,10 @@ use crate::failure::{Failure, Result, file};
 use crate::output::{Format, now_micros};
 use crate::session::{self, LoginKey};
 
-/// A session that ends sooner is not begun anything with, in microseconds.
+/// A saved token that expires sooner than this is renewed before use, in microseconds.
 const SESSION_LEFT_MICROS_MIN: i64 = 60 * 1_000_000;
 
-/// What `writ login` keeps.
+/// The login that `writ login` saves.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Stored {
     /// URL of the control plane.
@@ -25,16 +26,16 @@ pub(crate) struct Stored {
     pub(crate) ca: Option<PathBuf>,
     /// The token; the file is readable by its owner alone.
     pub(crate) token: Option<String>,
-    /// Whom this machine logs in, and with which key.
+    /// The principal that `key` logs in.
     pub(crate) principal: Option<String>,
     pub(crate) key: Option<String>,
 }
 
 impl Stored {
-    /// Writes it in one piece: another `writ` may read it now.
+    /// Saves the login atomically, because another `writ` process may be reading it.
     pub(crate) fn keep(&self) -> Result<()> {
-        let path = stored_path()
-            .ok_or_else(|| Failure::usage("set HOME, so that your login can be kept there"))?;
+        let path =
+            stored_path().ok_or_else(|| Failure::usage("could not save the login; set HOME"))?;
         let text = toml::to_string(self).map_err(|error| Failure::no(error.to_string()))?;
         let fresh = path.with_extension(std::process::id().to_string());
         write_private(&fresh, &text)?;
@@ -42,23 +43,24 @@ impl Stored {
     }
 }
 
-/// The settings of one run.
+/// The client settings of one invocation.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     control_plane: Option<String>,
     ca: Option<PathBuf>,
-    /// From a variable or a flag.
+    /// The token from a variable, a flag or a token file.
     token: Option<String>,
-    /// Where it is from, if from a file: a command that runs for long finds the next one there.
+    /// The file that the token came from. Long-running commands reread it to pick up a rotated
+    /// token.
     token_file: Option<PathBuf>,
     stored: Stored,
     /// Table or JSON.
     pub(crate) format: Format,
 }
 
-/// `~/.config/writ/login.toml`, or under `XDG_CONFIG_HOME`.
+/// Returns the path of the saved login: `~/.config/writ/login.toml`, or under `XDG_CONFIG_HOME`.
 pub(crate) fn stored_path() -> Option<PathBuf> {
-    // As the specification has it, an empty or relative one counts as none.
+    // The XDG specification says to ignore an empty or relative path.
     let base = std::env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
         .filter(|base| base.is_absolute())
@@ -75,7 +77,7 @@ pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
         let mut open = std::fs::OpenOptions::new();
         open.write(true).create(true).truncate(true).mode(0o600);
         let mut file = open.open(path)?;
-        // One that was there keeps its mode otherwise.
+        // An existing file would otherwise keep its mode.
         file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
         file.write_all(text.as_bytes())
     };
@@ -83,7 +85,7 @@ pub(crate) fn write_private(path: &Path, text: &str) -> Result<()> {
 }
 
 impl Settings {
-    /// Resolves flags, variables (clap reads those) and the kept login.
+    /// Resolves the settings from flags, variables (which clap reads) and the saved login.
     pub(crate) fn resolve(connection: &Connection) -> Result<Self> {
         let stored = stored_path().map_or_else(|| Ok(Stored::default()), |path| load(&path))?;
         let given = given_token(connection);
@@ -98,7 +100,7 @@ impl Settings {
         })
     }
 
-    /// The same settings with another control plane and token: for `writ dev`, which makes its own.
+    /// Creates settings from explicit values, ignoring the saved login.
     pub(crate) fn of(control_plane: String, ca: PathBuf, token: String) -> Self {
         Self {
             control_plane: Some(control_plane),
@@ -110,45 +112,50 @@ impl Settings {
         }
     }
 
-    /// The same place with another token.
+    /// Returns a copy of the settings with another token.
     pub(crate) fn with_token(&self, token: String) -> Self {
         Self { token: Some(token), token_file: None, ..self.clone() }
     }
 
     /// URL of the control plane.
     pub(crate) fn control_plane(&self) -> Result<&str> {
-        self.control_plane.as_deref().ok_or_else(|| {
-            missing("where the control plane is", "WRIT_CONTROL_PLANE", "--control-plane")
-        })
+        self.control_plane
+            .as_deref()
+            .ok_or_else(|| missing("control plane URL", "WRIT_CONTROL_PLANE", "--control-plane"))
     }
 
     /// The CA file.
     pub(crate) fn ca(&self) -> Result<&Path> {
-        self.ca.as_deref().ok_or_else(|| {
-            missing("which CA the control plane's certificate is from", "WRIT_CA", "--ca")
-        })
+        self.ca.as_deref().ok_or_else(|| missing("CA certificate", "WRIT_CA", "--ca"))
     }
 
-    /// The token that this run was given, where it was.
+    /// Returns the token from a variable, a flag or a token file, if there is one.
     pub(crate) fn given_token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// Whom this machine logs in, with its key.
+    /// Returns true if a control plane and credentials for it are configured.
+    pub(crate) fn has_login(&self) -> bool {
+        let has_token = self.token.is_some() || self.stored.token.is_some();
+        self.control_plane.is_some() && (has_token || self.login().is_some())
+    }
+
+    /// Returns the principal and the login key of the saved login.
     pub(crate) fn login(&self) -> Option<(&str, &str)> {
         self.stored.principal.as_deref().zip(self.stored.key.as_deref())
     }
 
-    /// A token: the one given, the one kept, or a new one where this machine logs in by itself and that has ended.
+    /// Returns the given token, or else the saved one. If the saved token is about to expire and
+    /// this machine has a login key, logs in again first.
     pub(crate) async fn session(&self) -> Result<String> {
         if let Some(token) = &self.token {
-            // A pipe gives its token once.
+            // A pipe can be read only once.
             let file = self.token_file.as_deref().filter(|path| path.is_file());
             return file.map_or_else(|| Ok(token.clone()), private_text);
         }
         let kept = self.stored.token.as_ref();
         let Some((principal, key)) = self.login() else {
-            let nobody = || missing("who you are", "WRIT_TOKEN", "--token-file");
+            let nobody = || missing("token", "WRIT_TOKEN", "--token-file");
             return kept.cloned().ok_or_else(nobody);
         };
         let lasts = |token: &&String| {
@@ -164,7 +171,8 @@ impl Settings {
     }
 }
 
-/// The token of this run where it is not from a file: best from the variable, so that no process list shows it.
+/// Returns the token from `--token` or `WRIT_TOKEN`. Warns about the flag, which is visible in the
+/// process list.
 fn given_token(connection: &Connection) -> Option<String> {
     if let Some(token) = &connection.token {
         eprintln!(
@@ -175,7 +183,7 @@ fn given_token(connection: &Connection) -> Option<String> {
     std::env::var("WRIT_TOKEN").ok().filter(|token| !token.is_empty())
 }
 
-/// The text of a file that nobody but its owner can read.
+/// Reads a file, and fails if anyone but its owner has access to it.
 fn private_text(path: &Path) -> Result<String> {
     let mode = std::fs::metadata(path).map_err(|error| file(path, error))?.permissions().mode();
     if mode & 0o077 != 0 {
@@ -187,7 +195,9 @@ fn private_text(path: &Path) -> Result<String> {
 }
 
 fn missing(what: &str, variable: &str, flag: &str) -> Failure {
-    Failure::usage(format!("I don't know {what}: set {variable}, give {flag}, or run `writ login`"))
+    Failure::usage(format!(
+        "no {what} is configured: set {variable}, pass {flag}, or run `writ login`"
+    ))
 }
 
 fn load(path: &Path) -> Result<Stored> {
@@ -198,18 +208,18 @@ fn load(path: &Path) -> Result<Stored> {
     }
 }
 
-/// What a token says of itself.
+/// The claims of a token.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Claimed {
-    /// Whose it is.
+    /// The principal.
     pub(crate) sub: String,
-    /// What it opens.
+    /// The audience.
     pub(crate) aud: Audience,
-    /// When it ends, in seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     exp: i64,
 }
 
-/// The claims of a token. Not verified: only the servers decide on them.
+/// Decodes a token's claims without verifying them. Only servers make decisions based on claims.
 pub(crate) fn claims(token: &str) -> Option<Claimed> {
     let body = token.split('.').nth(1)?;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(body).ok()?;

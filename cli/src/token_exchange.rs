@@ -1,4 +1,5 @@
-//! What `writ` gets by itself for edges and lakes: a password that ends with the session, made from the token that it has.
+//! Exchanges the user's control plane token for an edge or lake token. The new token serves as the
+//! password and expires with the login.
 
 use writ_proto::token::Audience;
 use writ_proto::v1;
@@ -7,20 +8,20 @@ use crate::client;
 use crate::failure::{Failure, Result};
 use crate::settings::{Settings, claims};
 
-/// Who connects, and with what.
+/// The credentials for an edge or the lake.
 pub(crate) struct Password {
     /// The principal.
     pub(crate) principal: String,
-    /// A token for where it connects.
+    /// A token whose audience is that edge or lake.
     pub(crate) token: String,
 }
 
-/// A password for the lake.
+/// Returns credentials for the lake.
 pub(crate) async fn for_lake(settings: &Settings) -> Result<Password> {
     exchange(settings, async |_| Ok(Audience::Lake)).await
 }
 
-/// A password for the edges in front of `database`.
+/// Returns credentials for the edges that serve `database`.
 pub(crate) async fn for_database(settings: &Settings, database: &str) -> Result<Password> {
     exchange(settings, async |admin| {
         let known = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
@@ -34,7 +35,8 @@ pub(crate) async fn for_database(settings: &Settings, database: &str) -> Result<
     .await
 }
 
-/// A token that is not for the control plane was given for where it is used now.
+/// Exchanges the current token for one with `audience`. A token that is not for the control plane
+/// is assumed to be the right one already, and is returned unchanged.
 async fn exchange(
     settings: &Settings,
     audience: impl AsyncFnOnce(&mut client::Admin) -> Result<Audience>,

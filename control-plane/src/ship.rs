@@ -156,7 +156,9 @@ impl Shipper {
             };
             if let Err(reason) = shipped {
                 tracing::warn!(%reason, lake = %self.lake, "could not ship events to the lake; will try again");
-                self.recording.send_modify(|recording| recording.trouble = reason);
+                let trouble =
+                    format!("could not ship events to the lake at {}: {reason}", self.lake);
+                self.recording.send_modify(|recording| recording.trouble = trouble);
             }
             // Progress shows that the lake was reachable, so reset the backoff.
             let progressed = self.stream.chain.seq > before;

@@ -1,4 +1,4 @@
-//! What is asked of the lake.
+//! Arguments of `writ audit`.
 
 use std::path::PathBuf;
 
@@ -6,17 +6,18 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Audit {
-    /// Ask the lake in SQL
+    /// Run a SQL query on the audit lake
     Sql {
+        /// SQL query, such as "SELECT count(*) FROM statements"
         query: String,
         #[command(flatten)]
         lake: LakeAddress,
     },
-    /// Answer one of the questions that auditors have again and again; without one, list them
+    /// Answer a predefined audit question, or list the questions
     Ask {
-        /// Its name or its number
+        /// Name or number of the question; omit it to list all questions
         question: Option<String>,
-        /// What it is narrowed by, such as `table=customers since=30d`
+        /// Filters, such as `table=customers since=30d`
         #[arg(value_name = "NAME=VALUE")]
         values: Vec<String>,
         #[command(flatten)]
@@ -27,20 +28,24 @@ pub(crate) enum Audit {
         #[command(flatten)]
         lake: LakeAddress,
     },
-    /// Send statements to a SIEM as they are recorded, as events of OCSF
+    /// Stream statements to a SIEM as OCSF events
     Stream(Stream),
-    /// Prove, without asking any server, that the record is complete and unaltered
+    /// Verify offline that the audit log is complete and unaltered
+    ///
+    /// Exits with 1 if verification fails.
     Verify {
-        /// The lake's directory, a copy of it, or its bucket as s3://NAME/PREFIX
+        /// The lake's directory, a copy of it, or its bucket (s3://NAME/PREFIX)
         #[arg(env = "WRIT_LAKE_DIR")]
         dir: PathBuf,
-        /// The public checkpoint key to trust [default: the one in DIR/keys]
+        /// Public checkpoint key to trust [default: the key in DIR/keys]
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
-        /// A file of DIR/tables/checkpoints that you kept elsewhere: only that shows a lake that was rolled back whole
+        /// Checkpoint file that you saved from DIR/tables/checkpoints; repeatable
+        ///
+        /// Only a checkpoint kept outside the lake can reveal that the whole lake was rolled back.
         #[arg(long, value_name = "FILE")]
         checkpoint: Vec<PathBuf>,
-        /// Read only the records of the last days: the lake's checkpoint of then seals those before
+        /// Verify only the last DAYS days; older records are covered by the checkpoint of that time
         #[arg(long, value_name = "DAYS")]
         days: Option<u32>,
     },
@@ -48,22 +53,23 @@ pub(crate) enum Audit {
 
 #[derive(Debug, Args)]
 pub(crate) struct Stream {
-    /// syslog+tls://HOST:PORT, or https://HOST/PATH that takes lines of JSON
+    /// Receiver: syslog+tls://HOST:PORT, or https://HOST/PATH for newline-delimited JSON
     #[arg(long, env = "WRIT_STREAM_TO", hide_env_values = true, value_name = "URL")]
     pub(crate) to: String,
-    /// The file that keeps how far the receiver is; one for each receiver
+    /// File that stores the stream position; use one file per receiver
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor: PathBuf,
-    /// Where there is no such file yet, begin with the oldest statement instead of the next
+    /// If the cursor file does not exist yet, start with the oldest statement instead of the next
+    /// one
     #[arg(long)]
     pub(crate) all: bool,
-    /// The CA that the receiver's certificate is from (PEM) [default: the system's]
+    /// CA certificate of the receiver (PEM) [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     pub(crate) receiver_ca: Option<PathBuf>,
-    /// A certificate and its key to show the receiver, in one file (PEM)
+    /// Client certificate and private key to present to the receiver, in one PEM file
     #[arg(long, value_name = "FILE")]
     pub(crate) client_certificate: Option<PathBuf>,
-    /// A file with the value of the header Authorization, such as `Bearer TOKEN`
+    /// File with the value of the Authorization header, such as `Bearer TOKEN`
     #[arg(long, value_name = "FILE")]
     pub(crate) authorization_file: Option<PathBuf>,
     #[command(flatten)]
@@ -72,10 +78,10 @@ pub(crate) struct Stream {
 
 #[derive(Debug, Args)]
 pub(crate) struct LakeAddress {
-    /// libpq URL of the lake's SQL
+    /// Connection URL of the lake's SQL endpoint (libpq format)
     #[arg(long, env = "WRIT_LAKE_URL", hide_env_values = true, value_name = "URL")]
     pub(crate) lake_url: Option<String>,
-    /// The lake, when there is no URL: used with your token and CA
+    /// Address of the lake's SQL endpoint, used with your token and CA if --lake-url is not set
     #[arg(long, env = "WRIT_LAKE", value_name = "HOST:PORT")]
     pub(crate) lake: Option<String>,
 }

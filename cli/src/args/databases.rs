@@ -1,4 +1,4 @@
-//! `writ databases`.
+//! Arguments of `writ databases`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use writ_model::config::SHARED_CONNECTIONS;
@@ -9,34 +9,45 @@ use writ_model::server::SessionAttrs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Databases {
-    /// All databases
+    /// List databases
     List,
-    /// Put a database behind the edges of an environment
+    /// Add a database to an environment, or replace an existing entry
+    ///
+    /// When replacing an entry, repeat all of its options.
+    ///
+    /// Waits up to 15 seconds for an edge of the environment to reach the database.
+    ///
+    /// Exits with 1 if edges are connected but none reaches it. The entry is saved either way.
     Add(Box<AddDatabase>),
-    /// Take it away
-    Remove { name: String },
-    /// Print the SQL for a role that can read only its unmasked columns
-    Harden(Harden),
-    /// What its columns hold; with a column, say so yourself
-    Classify {
+    /// Remove a database from Writ; the PostgreSQL database itself is not changed
+    Remove {
+        /// Name of the database
         name: String,
-        /// schema.table.column
+    },
+    /// Print SQL that creates a restricted role, which can read only unmasked columns
+    Harden(Harden),
+    /// Show or override the classification of columns
+    Classify {
+        /// Name of the database
+        name: String,
+        /// Column to show or override, as SCHEMA.TABLE.COLUMN
         column: Option<String>,
-        /// What the column holds, such as pii.email
+        /// Classify the column with this tag, such as pii.email
         #[arg(long, value_name = "TAG", requires = "column", conflicts_with = "harmless")]
         set: Option<String>,
-        /// The column holds nothing that needs a mask
+        /// Classify the column as harmless, so that it needs no mask
         #[arg(long, requires = "column")]
         harmless: bool,
-        /// Take back what people said of it: what edges detect counts again
+        /// Remove the override, and return to automatic classification
         #[arg(long, requires = "column", conflicts_with_all = ["set", "harmless"])]
         reset: bool,
-        /// The column need not be there yet, nor the tag be a known one
+        /// Accept a column or a tag that does not exist yet
         #[arg(long, requires = "column")]
         ahead: bool,
-        #[arg(long, default_value = "")]
+        /// Reason to record with the override
+        #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
-        /// Harmless columns too
+        /// Also list harmless columns
         #[arg(long)]
         all: bool,
     },
@@ -44,80 +55,90 @@ pub(crate) enum Databases {
 
 #[derive(Debug, Args)]
 pub(crate) struct Harden {
-    /// The database's name
+    /// Name of the database
     pub(crate) name: String,
-    /// Compare the role with the script instead of printing it; exits with 1 if they differ
+    /// Check the role's privileges instead of printing the script; exit with 1 if they differ
     #[arg(long)]
     pub(crate) check: bool,
-    /// The role's name [default: the one in the database's entry, or NAME_restricted]
+    /// Name of the role [default: the database's restricted role, or NAME_restricted]
     #[arg(long)]
     pub(crate) role: Option<String>,
-    /// An edge that serves the database
+    /// Address of an edge that serves the database
     #[arg(long, env = "WRIT_EDGE", value_name = "HOST:PORT")]
     pub(crate) edge: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AddDatabase {
-    /// The name that clients use
+    /// Database name that clients connect to
     pub(crate) name: String,
+    /// Environment whose edges serve the database
     #[arg(long)]
     pub(crate) environment: String,
-    /// Who answers for it
-    #[arg(long)]
+    /// Group that owns the database
+    #[arg(long, value_name = "GROUP")]
     pub(crate) owner: String,
-    /// Where it is; several, tried in their order, with commas between: HOST[:PORT],…
+    /// PostgreSQL server as HOST[:PORT]; several, separated by commas, are tried in order
     #[arg(long)]
     pub(crate) host: String,
+    /// Port for hosts that do not specify one
     #[arg(long, default_value_t = 5432)]
     pub(crate) port: u16,
-    /// Of several hosts, the first that is: any, read-write, read-only, primary, standby or prefer-standby
-    #[arg(long, value_name = "WHICH", default_value_t)]
+    /// Kind of server to choose: any, read-write, read-only, primary, standby or prefer-standby
+    #[arg(long, value_name = "KIND", default_value_t)]
     pub(crate) target_session_attrs: SessionAttrs,
-    /// Its name at the server [default: NAME]
+    /// Database name on the PostgreSQL server [default: NAME]
     #[arg(long)]
     pub(crate) dbname: Option<String>,
-    /// The role that the edge logs in with
+    /// PostgreSQL role that the edge logs in as
     #[arg(long)]
     pub(crate) username: String,
-    /// A file on the edge's machine with the password
-    #[arg(long, conflicts_with = "password_variable")]
+    /// File on the edge's machine that contains the password
+    #[arg(long, value_name = "FILE", conflicts_with = "password_variable")]
     pub(crate) password_file: Option<String>,
-    /// An environment variable of the edge with the password
-    #[arg(long)]
+    /// Environment variable of the edge that contains the password
+    #[arg(long, value_name = "VARIABLE")]
     pub(crate) password_variable: Option<String>,
-    /// A field of a secret in the edge's Vault with the password: secret/data/PATH#FIELD
+    /// Vault secret that contains the password, as secret/data/PATH#FIELD
     #[arg(long, value_name = "REFERENCE", conflicts_with_all = ["password_file", "password_variable"])]
     pub(crate) password_vault: Option<VaultRef>,
     #[command(flatten)]
     pub(crate) login: RestrictedLogin,
-    /// A PEM file on the edge's machine with the certificate that the database asks for
+    /// Client certificate to present to the server (PEM file on the edge's machine)
     #[arg(long, value_name = "FILE", requires = "client_key_file")]
     pub(crate) client_certificate_file: Option<String>,
-    /// A PEM file on the edge's machine with the certificate's key
+    /// Private key of the client certificate (PEM file on the edge's machine)
     #[arg(long, value_name = "FILE", requires = "client_certificate_file")]
     pub(crate) client_key_file: Option<String>,
+    /// TLS mode for connections from the edge to the server
+    ///
+    /// To trust a private CA, add `--tag tls_ca_file=FILE` with a PEM file on the edge's machine.
     #[arg(long, default_value = "verify-full")]
     pub(crate) tls: Tls,
-    /// How long a session keeps its connection to the database
+    /// Connection pooling mode
     #[arg(long, default_value = "session")]
     pub(crate) pooling: Pooling,
-    /// With --pooling transaction: how many connections the sessions of an edge share
+    /// Size of each edge's connection pool, with --pooling transaction
     #[arg(long, value_name = "N", default_value_t = SHARED_CONNECTIONS, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) connections_max: u16,
-    /// What application_name tells the database: none, principal or session
-    #[arg(long, value_name = "WHAT", default_value_t)]
+    /// Identity to report to the server in application_name: none, principal or session
+    #[arg(long, value_name = "LABEL", default_value_t)]
     pub(crate) label: Label,
-    /// The role of the database that somebody acts as, the first that fits: user:NAME=ROLE, group:NAME=ROLE, *=ROLE
+    /// Map principals to a PostgreSQL role; repeatable, and the first match applies
+    ///
+    /// The forms are user:NAME=ROLE, group:NAME=ROLE and *=ROLE.
     #[arg(long = "role", value_name = "WHOM=ROLE")]
     pub(crate) roles: Vec<RoleRule>,
+    /// Tag that policies can refer to; repeatable
+    ///
+    /// The tag `tls_ca_file` names the CA file for --tls verify-full.
     #[arg(long = "tag", value_name = "NAME=VALUE")]
     pub(crate) tags: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestrictedLogin {
-    /// The role for read-only sessions that may see no sensitive column; see `writ databases harden`
+    /// Role for read-only sessions that may see no sensitive column (see `writ databases harden`)
     #[arg(long, value_name = "ROLE", conflicts_with = "roles")]
     pub(crate) restricted_username: Option<String>,
     /// Like --password-file, for the restricted role
@@ -148,13 +169,18 @@ pub(crate) struct RestrictedLogin {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Tls {
+    /// Do not use TLS
     Disable,
+    /// Use TLS, but do not verify the server's certificate
     Require,
+    /// Use TLS, and verify the server's certificate and host name
     VerifyFull,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Pooling {
+    /// Each session has its own server connection
     Session,
+    /// Sessions share server connections, one transaction at a time
     Transaction,
 }

@@ -1,4 +1,4 @@
-//! The lake as a process, and what is done on its machine.
+//! Arguments of `writ lake`.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use super::Server;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct Lake {
-    /// The TOML configuration file; `WRIT_*` variables win over it
+    /// Configuration file (TOML); `WRIT_*` environment variables override it
     #[arg(long, value_name = "FILE", required = true)]
     pub(crate) config: Option<PathBuf>,
     #[command(subcommand)]
@@ -18,34 +18,38 @@ pub(crate) struct Lake {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LakeCommand {
-    /// Run a worker: takes a part of large questions off a lake
+    /// Run a worker, which executes parts of a lake's large queries
     Worker(Server),
-    /// Erase texts and values of statements from a stopped lake; who did what and when stays, and every proof holds
+    /// Erase SQL text and bind values from a stopped lake
+    ///
+    /// The records still show who did what and when, and all proofs stay valid.
+    ///
+    /// This is a dry run unless you add --yes.
     Erase(Erase),
 }
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which").required(true).multiple(true)))]
 pub(crate) struct Erase {
-    /// The lake's TOML configuration file
+    /// The lake's configuration file (TOML)
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Only this statement, by its `statement_id`
+    /// Erase only the statement with this `statement_id`
     #[arg(long, value_name = "ID", group = "which")]
     pub(crate) statement: Option<String>,
-    /// Only those of this principal and of who acted for it, such as user:dana
+    /// Erase only statements by or on behalf of this principal, such as user:dana
     #[arg(long, value_name = "ID", group = "which")]
     pub(crate) principal: Option<String>,
-    /// Only those of this environment
+    /// Erase only statements in this environment
     #[arg(long, value_name = "NAME", group = "which")]
     pub(crate) environment: Option<String>,
-    /// Only those from before this day or time (UTC)
+    /// Erase only statements before this date or time (UTC)
     #[arg(long, value_name = "TIME", group = "which")]
     pub(crate) before: Option<String>,
-    /// Why: auditors read it in the table `erasures`, for ever
+    /// Reason for the erasure, kept permanently in the `erasures` table
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
-    /// Do it; without this they are only counted
+    /// Erase the matching records instead of only counting them
     #[arg(long)]
     pub(crate) yes: bool,
 }

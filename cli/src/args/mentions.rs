@@ -1,4 +1,4 @@
-//! Every command that a hint or a page names is one that this program has, with its flags.
+//! Tests that every command and flag mentioned in a message or in the documentation exists.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use clap::{ArgAction, Command, CommandFactory};
 
 use super::Cli;
 
-/// What is read: all that people are told.
+/// The files and directories to scan, relative to the repository root.
 const READ: [&str; 10] = [
     "README.md",
     "SECURITY.md",
@@ -21,7 +21,7 @@ const READ: [&str; 10] = [
     "deploy",
 ];
 
-/// The files that tell, below `path`; tests tell nobody.
+/// Collects the Rust and Markdown files under `path`, except tests.
 fn files(path: PathBuf, found: &mut Vec<PathBuf>) {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     if ["tests", "tests.rs", "mentions.rs"].contains(&name.as_str()) {
@@ -34,9 +34,10 @@ fn files(path: PathBuf, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The commands that a text names: in backticks, as what lists the things of a kind, and as lines of a page's examples.
+/// Returns the command lines that `text` mentions: in backticks, in hints and, for a Markdown page,
+/// in examples.
 fn mentions(text: &str, is_page: bool) -> Vec<String> {
-    // A Rust string that goes on in the next line, a comment that does, and a page's paragraph.
+    // Join continued string literals, comment lines and the lines of a paragraph.
     let mut whole = String::new();
     for line in text.lines() {
         let line = line.trim().trim_start_matches("///").trim_start_matches("//!").trim_start();
@@ -63,8 +64,8 @@ fn mentions(text: &str, is_page: bool) -> Vec<String> {
     found
 }
 
-/// The words of a command line up to where it is something else's, without those that stand for others; what is in quotes is
-/// one word.
+/// Splits a command line into words, up to the first shell operator. Placeholders are dropped, and
+/// a quoted string counts as one word.
 fn words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (number, part) in line.replace("\\\"", "\"").split('"').enumerate() {
@@ -81,7 +82,7 @@ fn words(line: &str) -> Vec<String> {
     bare.filter(|word| !word.starts_with(['…', '{'])).map(str::to_owned).collect()
 }
 
-/// What is wrong with a command line after `writ`; `None`: nothing.
+/// Returns the first unknown subcommand or flag in `line`, which holds the arguments after `writ`.
 fn problem(line: &str) -> Option<String> {
     let mut cli = Cli::command();
     cli.build();

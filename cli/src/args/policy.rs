@@ -1,4 +1,4 @@
-//! `writ policy`.
+//! Arguments of `writ policy`.
 
 use std::path::PathBuf;
 
@@ -7,31 +7,34 @@ use writ_model::PrincipalId;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
-    /// Compile policies on this machine
+    /// Compile policy files locally and report errors
     Check {
-        /// Cedar files, or directories of them
+        /// Cedar files, or directories that contain them
         #[arg(required = true)]
         paths: Vec<PathBuf>,
     },
-    /// Make these files the policy set, all or nothing
+    /// Replace the active policy set with these files, atomically
     Apply {
-        /// Cedar files, or directories of them; none: the default pack alone
+        /// Cedar files, or directories that contain them; omit to use only the default pack
         paths: Vec<PathBuf>,
     },
-    /// What somebody sees of a database's columns, and would see under other policies
+    /// Show which columns a principal sees unmasked, masked or not at all
+    ///
+    /// If a column is given, exits with 1 unless the principal can read it unmasked.
     Sees {
-        /// Such as user:dana
+        /// Principal ID, such as user:dana
         who: PrincipalId,
+        /// Name of the database
         database: String,
-        /// schema.table.column: this one alone
+        /// Show only this column, as SCHEMA.TABLE.COLUMN
         column: Option<String>,
-        /// Decide by these files in the place of the set in force
+        /// Evaluate these Cedar files or directories instead of the active policy set
         #[arg(long, value_name = "PATH", num_args = 1..)]
         policies: Vec<PathBuf>,
     },
-    /// Print the policy set in force
+    /// Print the active policy set
     Show {
-        /// The default pack too
+        /// Include the built-in default policies; without a login, print only those
         #[arg(long)]
         default_pack: bool,
     },

@@ -1,4 +1,4 @@
-//! `writ token`.
+//! Arguments of `writ token`.
 
 use clap::Subcommand;
 use writ_proto::token::Audience;
@@ -7,24 +7,29 @@ use super::duration_ms;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Issue a token: for yourself, for an agent of yours, or (as an administrator) for a service
+    /// Issue a token for yourself, your agent or (as an administrator) a service
     Issue {
-        /// For whom, such as agent:copilot [default: yourself]
+        /// Principal that the token is for, such as agent:copilot [default: yourself]
         principal: Option<String>,
-        /// What it opens: edge/ENVIRONMENT, lake, or control-plane [default: the edges, where there is one environment]
-        #[arg(long = "for", value_name = "WHAT")]
+        /// Audience: edge/ENVIRONMENT, lake or control-plane [default: the edges of the only
+        /// environment]
+        #[arg(long = "for", value_name = "AUDIENCE")]
         audience: Option<Audience>,
-        /// How long it lasts, such as 30m, 8h [default: as long as the control plane says, and you are logged in]
-        #[arg(long, value_name = "TIME", value_parser = duration_ms)]
+        /// How long the token is valid, such as 30m or 8h
+        ///
+        /// By default, for the control plane's token lifetime, but no longer than your own login.
+        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
         valid: Option<u64>,
     },
-    /// Tokens of agents and services that are good: those that you gave, or all for administrators and auditors
+    /// List the valid tokens of agents and services
+    ///
+    /// Administrators and auditors see all tokens. Others see the tokens that they issued.
     List,
-    /// End one of them now, with the sessions that it opened
+    /// Revoke a token and end the sessions that it opened
     Revoke {
-        /// The token's id, as `writ token list` has it; with --all, whose tokens, such as user:dana
+        /// Token ID as shown by `writ token list`; with --all, a principal such as user:dana
         id: String,
-        /// Every token of this principal, with its sessions; it gets new ones as ever
+        /// Revoke all tokens of the principal; it can still get new ones
         #[arg(long)]
         all: bool,
     },

@@ -1,4 +1,4 @@
-//! `writ approvals`: see who wants to do what to which data, and let it go on or not.
+//! `writ approvals`: lists, shows, approves, denies and revokes approval requests.
 
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
@@ -13,12 +13,12 @@ use crate::settings::Settings;
 
 use super::changes::{self, Change};
 
-/// Gaps in a statement are shown as they are up to so many empty lines.
+/// Maximum number of consecutive empty lines in a statement that are shown verbatim.
 const GAP_LINES_MAX: usize = 3;
-/// And up to so many blanks before a line.
+/// Maximum indentation in a statement that is shown verbatim, in bytes.
 const GAP_BLANKS_MAX: usize = 200;
 
-/// Runs one of them.
+/// Runs a `writ approvals` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Approvals) -> Result<Answer> {
     let mut admin = client::connect(settings).await?;
     match command {
@@ -59,14 +59,14 @@ async fn list(settings: &Settings, admin: &mut Admin, all: bool) -> Result<Answe
         ("WAITING", "waiting"),
         ("DEADLINE", "deadline"),
     ];
-    rows(settings.format, &columns, &list, "nothing waits for a decision");
+    rows(settings.format, &columns, &list, "no pending approval requests");
     let is_cut = |value: &Value| {
         value["statement"].as_str().is_some_and(|text| text.chars().count() > CELL_CHARS_MAX)
     };
     if settings.format == Format::Table && list.iter().any(is_cut) {
-        // C4: nobody approves what they saw the beginning of.
+        // C4: an approver must know when a statement was truncated.
         crate::output::say!(
-            "a statement that ends in … is longer; all of it: writ approvals show ID"
+            "statements that end in … are truncated; to see one in full: writ approvals show ID"
         );
     }
     Ok(Answer::Done)
@@ -115,7 +115,8 @@ async fn show(settings: &Settings, admin: &mut Admin, id: String) -> Result<Answ
     Ok(Answer::Done)
 }
 
-/// A text with its gaps in words: what stands behind thousands of empty lines is read, too.
+/// Replaces long runs of whitespace with a marker, so that SQL cannot hide from an approver behind
+/// thousands of empty lines.
 fn closed_up(text: &str) -> String {
     let mut shown: Vec<String> = Vec::new();
     let mut empty = 0;
@@ -129,7 +130,7 @@ fn closed_up(text: &str) -> String {
             continue;
         }
         say_gap(std::mem::take(&mut empty), &mut shown);
-        // Nor is it pushed out of sight.
+        // Indentation must not push SQL off the screen either.
         let blanks = line.len() - line.trim_start().len();
         match blanks {
             0..=GAP_BLANKS_MAX => shown.push(line.to_owned()),
@@ -174,7 +175,7 @@ async fn vote(settings: &Settings, admin: &mut Admin, vote: v1::VoteApproval) ->
     say(settings, admin, id).await
 }
 
-/// Says what became of a request.
+/// Prints the current status of a request.
 async fn say(settings: &Settings, admin: &mut Admin, id: String) -> Result<Answer> {
     let approval = admin.show_approval(v1::ShowApprovalRequest { id }).await?.into_inner();
     let text = outcome(&approval);
@@ -191,7 +192,7 @@ fn outcome(approval: &v1::Approval) -> String {
     match status {
         v1::ApprovalStatus::Pending if votes >= quorum => {
             text.push_str(
-                ": somebody who said yes may not approve any more, so it takes another approver",
+                ": an earlier approver is no longer eligible, so another approver is needed",
             );
         }
         v1::ApprovalStatus::Pending => {
@@ -205,7 +206,7 @@ fn outcome(approval: &v1::Approval) -> String {
     if !approval.follow_up.is_empty() {
         let next = &approval.follow_up;
         text.push_str(&format!(
-            "; sessions that came after those wait in {next}: writ approvals show {next}"
+            "; sessions that arrived later wait in {next}: writ approvals show {next}"
         ));
     }
     text

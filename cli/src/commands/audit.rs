@@ -1,4 +1,4 @@
-//! `writ audit`: ask the lake in SQL, follow it, and prove it offline.
+//! `writ audit`: queries, follows and verifies the lake.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -15,29 +15,30 @@ use crate::output::{Format, grid, note};
 use crate::settings::{Settings, claims};
 use crate::token_exchange;
 
-/// The name of the lake's one database.
+/// The name of the lake's only database.
 const LAKE_DATABASE: &str = "lake";
-/// How often a cursor asks for what is new.
+/// Interval at which a cursor polls for new rows.
 const TAIL_EVERY: Duration = Duration::from_millis(500);
-/// How long it waits after the first failure, and after many.
+/// Initial retry delay. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The most statements that it asks for at once.
+/// Maximum number of rows that a cursor fetches per query.
 const TAIL_ROWS_MAX: usize = 500;
-/// What `tail` shows.
+/// The query that `writ audit tail` follows.
 const TAILED: &str = "SELECT lake_index, source, seq, time, statement_id, session_id, actor_user, on_behalf_of, client_address, database, \
     decision, effect, sqlstate, rows, statement_text FROM statements";
-/// Where the newest record is. Those of the last hour are found without reading all others, and `records` is for auditors alone.
+/// Queries for the index of the newest record, tried in order. The first avoids a full scan, but
+/// only covers the last hour, and only auditors can read `records`.
 const NEWEST: [&str; 2] = [
     "SELECT max(lake_index) FROM records WHERE received_at > now() - INTERVAL '1 hour'",
     "SELECT max(lake_index) FROM statements",
 ];
-/// What time it is at the lake, in microseconds since 1970.
+/// Query for the lake's current time, in microseconds since the Unix epoch.
 const NOW_US: &str = "SELECT (extract(epoch FROM now()) * 1000000)::bigint";
-/// Before the first place of a lake.
+/// The `lake_index` that precedes the first record.
 pub(super) const BEFORE_ALL: i64 = -1;
 
-/// Runs one of them.
+/// Runs a `writ audit` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Audit) -> Result<Answer> {
     match command {
         Audit::Sql { query, lake } => sql(settings, &query, &lake).await,
@@ -57,19 +58,21 @@ pub(crate) async fn run(settings: &Settings, command: Audit) -> Result<Answer> {
 }
 
 async fn target(settings: &Settings, lake: &LakeAddress) -> Result<Target> {
-    // An explicit token is who asks now; the URL carries whoever it was written for.
+    // A URL takes precedence, and carries its own credentials.
     if let Some(url) = lake.lake_url.as_deref().filter(|url| !url.is_empty()) {
         return Target::parse(url);
     }
     let address = lake.lake.as_deref().ok_or_else(|| {
         Failure::usage(
-            "I don't know where the lake is: set WRIT_LAKE_URL, or WRIT_LAKE and WRIT_TOKEN",
+            "the lake's address is not configured: set WRIT_LAKE_URL, or WRIT_LAKE and WRIT_TOKEN",
         )
     })?;
     let (host, port) = address
         .rsplit_once(':')
         .and_then(|(host, port)| Some((host, port.parse().ok()?)))
-        .ok_or_else(|| Failure::usage(format!("`{address}` is not HOST:PORT")))?;
+        .ok_or_else(|| {
+            Failure::usage(format!("invalid lake address `{address}`; use HOST:PORT"))
+        })?;
     let password = token_exchange::for_lake(settings).await?;
     Ok(Target {
         host: host.to_owned(),
@@ -81,20 +84,20 @@ async fn target(settings: &Settings, lake: &LakeAddress) -> Result<Target> {
     })
 }
 
-/// What the lake answered: the columns' titles, and the rows.
+/// A query result: column names and rows.
 pub(super) struct Rows {
     pub(super) titles: Vec<String>,
     pub(super) rows: Vec<Vec<Option<String>>>,
 }
 
 impl Rows {
-    /// Each row as an object.
+    /// Converts each row to a JSON object.
     fn objects(self) -> Vec<Value> {
         let Self { titles, rows } = self;
         rows.into_iter().map(|row| keyed(&titles, row)).collect()
     }
 
-    /// Prints them for people; `more`: there are others.
+    /// Prints the rows as a table. `more` is true if the result was truncated.
     fn show(self, more: bool) {
         let (titles, count) = (self.titles, self.rows.len());
         let cells = self
@@ -106,7 +109,7 @@ impl Rows {
         let rows = if count == 1 { "row" } else { "rows" };
         match more {
             true => crate::output::say!(
-                "{count} {rows}, and there are MORE: ask with a higher limit=…, or for a shorter time"
+                "{count} {rows}, and there are MORE: raise limit=… or shorten the period"
             ),
             false => crate::output::say!("{count} {rows}"),
         }
@@ -133,7 +136,7 @@ async fn ask(client: &tokio_postgres::Client, query: &str) -> Result<Rows> {
     Ok(Rows { titles, rows })
 }
 
-/// A connection to the lake, as who asks.
+/// Connects to the lake's SQL endpoint as the current principal.
 pub(super) async fn connect(
     settings: &Settings,
     lake: &LakeAddress,
@@ -141,13 +144,15 @@ pub(super) async fn connect(
     lake_client::connect(&target(settings, lake).await?, Role::Lake).await
 }
 
-/// Whose records the reader gets, such as `of user:dana`; `None`: all.
+/// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
+/// it may read all of them.
 pub(super) async fn scope(client: &tokio_postgres::Client) -> Option<String> {
-    // An earlier lake has no such function.
+    // Older lakes do not have this function.
     ask(client, "SELECT session_scope()").await.ok()?.rows.pop()?.pop()?
 }
 
-/// The same connection for somebody who is told what they do not see: no rows are no proof that there are none.
+/// Connects like [`connect`], and prints a note if the session sees only some records, so that an
+/// empty result is not mistaken for proof.
 pub(super) async fn connect_and_tell(
     settings: &Settings,
     lake: &LakeAddress,
@@ -160,12 +165,12 @@ pub(super) async fn connect_and_tell(
         && given != asks
     {
         note(&format!(
-            "note: {asks} asks, whose login is in WRIT_LAKE_URL; unset that to ask as {given}"
+            "note: querying as {asks}, whose credentials are in WRIT_LAKE_URL; unset it to query as {given}"
         ));
     }
     if let Some(scope) = scope(&client).await {
         note(&format!(
-            "note: you read only what is {scope}, and some tables not at all; members of `auditors` read everything"
+            "note: you can read only the records {scope}, and not all tables; members of `auditors` can read everything"
         ));
     }
     Ok(client)
@@ -180,7 +185,7 @@ async fn sql(settings: &Settings, query: &str, lake: &LakeAddress) -> Result<Ans
     Ok(Answer::Done)
 }
 
-/// Answers a ready question, and shows the SQL that did.
+/// Answers a predefined question, and prints the SQL that it ran.
 async fn question(
     settings: &Settings,
     name: &str,
@@ -217,26 +222,28 @@ fn keyed(titles: &[String], row: Vec<Option<String>>) -> Value {
         .into()
 }
 
-/// How far somebody has followed the lake.
+/// A reader's position in the lake.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Place {
-    /// The `lake_index` of the last row that they have.
+    /// The `lake_index` of the last row received.
     pub(super) index: i64,
-    /// By when the lake had all up to there, by its own clock, in microseconds since 1970; `None`: nobody knows.
+    /// A time by which the lake held all rows up to `index`, on the lake's clock, in microseconds
+    /// since the Unix epoch. `None` if unknown.
     pub(super) by_us: Option<i64>,
 }
 
-/// Gives each row once, in the order in which the lake has them: what comes late comes at the end too.
+/// A cursor that yields each row once, in ingestion order. Records that arrive late are not missed.
 pub(super) struct Cursor {
-    /// A query of which `lake_index` is the first column.
+    /// A query whose first column is `lake_index`.
     rows: String,
     pub(super) last: Place,
-    /// Whether there were no more when it asked last.
+    /// True if the last poll reached the end.
     has_all: bool,
 }
 
 impl Cursor {
-    /// One that begins after this place, or earlier where the lake has gone back to a copy since: that gives its places a second time.
+    /// Creates a cursor that starts after `after`. If the lake was restored from a copy since then,
+    /// it has reused indexes, and the cursor starts at the first reused one.
     pub(super) async fn new(
         rows: String,
         after: Place,
@@ -250,7 +257,7 @@ impl Cursor {
             );
             if let Some(first) = number(client, &later).await? {
                 note(&format!(
-                    "the lake has other records from {first} on than before: it has gone back to a copy, and is followed from there"
+                    "the lake's records from {first} on have changed, so it was restored from a copy; resuming from there"
                 ));
                 index = first - 1;
             }
@@ -278,7 +285,7 @@ impl Cursor {
     }
 }
 
-/// Prints each statement as it comes.
+/// Prints statements as they are recorded.
 async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
     let client = connect_and_tell(settings, lake).await?;
     let mut place = Place { index: i64::MAX, by_us: None };
@@ -305,19 +312,20 @@ async fn tail(settings: &Settings, lake: &LakeAddress) -> Result<Answer> {
     }
 }
 
-/// Between the attempts of whoever follows the lake: it is restarted, and a session ends with its token. It has the last pause, and when that was over.
+/// Exponential backoff for reconnecting to the lake, which is needed when the lake restarts or the
+/// session's token expires. Holds the last delay and the time at which it ended.
 #[derive(Default)]
 pub(super) struct Pauses(Option<(Duration, Instant)>);
 
 impl Pauses {
-    /// Says what has failed, and waits: the longer, the more attempts got no further.
+    /// Prints the failure and sleeps. The delay grows with each attempt that made no progress.
     pub(super) async fn wait(&mut self, failure: &Failure, got_further: bool) {
         let pause = self.next(got_further, Instant::now());
-        note(&format!("{failure}; nothing is lost, it is tried again in {} s", pause.as_secs()));
+        note(&format!("{failure}; no records are lost, retrying in {} s", pause.as_secs()));
         tokio::time::sleep(pause).await;
     }
 
-    /// An attempt that lasted was a good one, also where nothing was new.
+    /// Returns the next delay. An attempt that lasted `PAUSE_MAX` resets it, even without new rows.
     fn next(&mut self, got_further: bool, now: Instant) -> Duration {
         let last = self.0.filter(|(_, over)| !got_further && now < *over + PAUSE_MAX);
         let pause = last.map_or(PAUSE_MIN, |(pause, _)| (pause * 2).min(PAUSE_MAX));
@@ -326,7 +334,7 @@ impl Pauses {
     }
 }
 
-/// The place of the newest record that this reader sees; `None`: there is none.
+/// Returns the `lake_index` of the newest record that the session can see, if there is one.
 pub(super) async fn newest(client: &tokio_postgres::Client) -> Result<Option<i64>> {
     for query in NEWEST {
         if let Some(place) = number(client, query).await? {
@@ -336,7 +344,7 @@ pub(super) async fn newest(client: &tokio_postgres::Client) -> Result<Option<i64
     Ok(None)
 }
 
-/// The answer of a query that is one number, or NULL.
+/// Runs a query that returns a single number or NULL.
 async fn number(client: &tokio_postgres::Client, query: &str) -> Result<Option<i64>> {
     Ok(ask(client, query).await?.rows.first().and_then(|row| first_number(row)))
 }

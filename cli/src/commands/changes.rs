@@ -1,4 +1,4 @@
-//! `writ approvals request`: a whole change is shown to its approvers before it runs.
+//! `writ approvals request`: requests approval for a whole SQL script before it runs.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,20 +16,20 @@ use crate::lake_client;
 use crate::output::sentence;
 use crate::settings::Settings;
 
-/// How often it is asked whether a request is decided.
+/// Interval at which `--wait` polls for the decision.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// What is asked for.
+/// A script to request approval for.
 pub(super) struct Change {
-    /// The SQL.
+    /// The file that contains the SQL.
     pub(super) file: PathBuf,
-    /// Where it will run.
+    /// The database that the script will run on.
     pub(super) database: String,
-    /// `HOST:PORT`.
+    /// The edge's address, as `HOST:PORT`.
     pub(super) edge: String,
 }
 
-/// Asks for it, and may wait until it is decided.
+/// Submits the request through the edge. If `wait` is set, waits for the decision.
 pub(super) async fn request(
     settings: &Settings,
     admin: &mut Admin,
@@ -41,13 +41,13 @@ pub(super) async fn request(
     let asked = format!("{REQUEST_START}{}{REQUEST_END}", text.replace('\'', "''"));
     let Err(answer) = session.simple_query(&asked).await else {
         return Err(Failure::no(
-            "the edge does not know of requests for changes; bring it up to date",
+            "the edge does not support approval requests for scripts; upgrade it",
         ));
     };
     let said = answer.as_db_error();
     let path = change.file.display();
     if said.is_some_and(|said| said.code().code() == sqlstate::NO_DATA.0) {
-        let what = format!("nothing in {path} needs an approval: run it");
+        let what = format!("nothing in {path} needs approval; you can run it now");
         sentence(settings.format, &what, &json!({ "id": null, "status": "not needed" }));
         return Ok(Answer::Done);
     }
@@ -57,16 +57,14 @@ pub(super) async fn request(
     };
     if !wait {
         let what = format!(
-            "{id} is asked for. Once it is approved, run {path} as it is, within 8 hours: writ approvals show {id}"
+            "{id} is requested. Once it is approved, run {path} unchanged within 8 hours: writ approvals show {id}"
         );
         sentence(settings.format, &what, &json!({ "id": id, "status": "pending" }));
         return Ok(Answer::Done);
     }
-    eprintln!("{id} waits for its approvers; Ctrl-C stops waiting, and leaves it asked for");
+    eprintln!("{id} is waiting for approval; Ctrl-C stops waiting and leaves the request open");
     let approval = decided(admin, id).await.map_err(|error| {
-        Failure::usage(format!(
-            "{id} is asked for, and --wait cannot say what becomes of it: {error}"
-        ))
+        Failure::usage(format!("{id} is requested, but --wait could not get its status: {error}"))
     })?;
     let word = status_word(approval.status());
     let approved = approval.status() == v1::ApprovalStatus::Granted;

@@ -1,4 +1,4 @@
-//! `writ cluster`: the control plane's nodes and its event log.
+//! `writ cluster`: manages the control plane's nodes, backups and event log.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::output::{Format, moment, object, rows};
 use crate::planes::{self, ControlPlaneFile, backups, members};
 use crate::settings::Settings;
 
-/// Runs one of them.
+/// Runs a `writ cluster` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Cluster) -> Result<Answer> {
     match command {
         Cluster::Status => status(settings).await,
@@ -22,26 +22,26 @@ pub(crate) async fn run(settings: &Settings, command: Cluster) -> Result<Answer>
         Cluster::Join { config } => members::join(settings, &planes::load(&config)?).await,
         Cluster::Promote { node: id } => {
             client::cluster(settings).await?.promote_node(v1::NodeRequest { id }).await?;
-            done(settings, id, "votes")
+            done(settings, id, "is now a voter")
         }
         Cluster::Transfer { node: id } => {
             client::cluster(settings).await?.lead_by_node(v1::NodeRequest { id }).await?;
-            done(settings, id, "leads")
+            done(settings, id, "is now the leader")
         }
         Cluster::Remove { node: id } => {
             client::cluster(settings).await?.remove_node(v1::NodeRequest { id }).await?;
-            done(settings, id, "is out, and its number is not given again")
+            done(settings, id, "is removed; its ID will not be reused")
         }
         Cluster::Finalize => {
             match client::cluster(settings).await?.finalize_upgrade(v1::Empty {}).await {
                 Err(status) if status.code() == tonic::Code::Unimplemented => {
                     return Err(Failure::no(
-                        "the node that leads is of an earlier version; upgrade all nodes first",
+                        "the leader runs an older version; upgrade all nodes first",
                     ));
                 }
                 finalized => drop(finalized?),
             }
-            let said = "the upgrade is final: all of this version can be used, and an earlier one may not start on this log";
+            let said = "the upgrade is finalized: all features of this version are enabled, and older versions may no longer start on this log";
             crate::output::sentence(settings.format, said, &json!({ "final": true }));
             Ok(Answer::Done)
         }
@@ -63,7 +63,8 @@ fn done(settings: &Settings, node: u64, what: &str) -> Result<Answer> {
     Ok(Answer::Done)
 }
 
-/// Whoever reads the control plane's keys could sign anything; this way it is in the log.
+/// Invites a user on the strength of access to the control plane's keys. Anyone who can read the
+/// keys could sign anything anyway; this way, the recovery is recorded in the event log.
 async fn recover(settings: &Settings, config: &Path, id: &str) -> Result<Answer> {
     let config: ControlPlaneFile = planes::load(config)?;
     let machine = planes::on_its_machine(&config, id)?;
@@ -82,7 +83,7 @@ fn member(member: &v1::Member, is_led: bool) -> Value {
         _ if *clock_ahead_ms != 0 => {
             let way = if *clock_ahead_ms > 0 { "ahead" } else { "behind" };
             let minutes = (clock_ahead_ms.unsigned_abs() + 30_000) / 60_000;
-            format!("its clock is {minutes} min {way}; set it right")
+            format!("its clock is {minutes} min {way}; synchronize it")
         }
         (false, 0) => "up to date".to_owned(),
         (false, _) => "catching up".to_owned(),
@@ -93,16 +94,16 @@ fn member(member: &v1::Member, is_led: bool) -> Value {
     })
 }
 
-/// How far an upgrade of several nodes is; empty: none is under way.
+/// Describes the state of a rolling upgrade. Returns an empty string if none is in progress.
 fn upgrade(status: &v1::ClusterStatusReply) -> &'static str {
     let newer = status.members.iter().filter(|member| member.level > status.level).count();
     match newer {
         _ if newer == 0 || status.members.len() == 1 => "",
         _ if newer == status.members.len() => {
-            "all nodes know a higher level than the log has; `writ cluster finalize` switches on what is new, with no way back"
+            "all nodes support a higher level than the log uses; `writ cluster finalize` enables the new features irreversibly"
         }
         _ => {
-            "some nodes know a higher level than the log has; upgrade the others, or take these back"
+            "some nodes support a higher level than the log uses; upgrade the other nodes, or downgrade these"
         }
     }
 }
@@ -112,7 +113,7 @@ async fn status(settings: &Settings) -> Result<Answer> {
     let is_led = reply.leader != 0;
     let needed = reply.members.iter().filter(|member| member.voter).count() / 2 + 1;
     let unled = format!(
-        "nothing can change until {needed} voters reach each other; start those that are missing"
+        "no changes are possible until a quorum of {needed} voters is connected; start the missing nodes"
     );
     let upgrade = if is_led { upgrade(&reply) } else { "" };
     let members: Vec<Value> = reply.members.iter().map(|m| member(m, is_led)).collect();
@@ -126,18 +127,18 @@ async fn status(settings: &Settings) -> Result<Answer> {
     let fields = [
         ("Node", "node"),
         ("Leader", "leader"),
-        ("Nobody leads", "unled"),
+        ("No leader", "unled"),
         ("Term", "term"),
         ("Epoch", "epoch"),
         ("Last event", "last_event"),
         ("Its hash", "last_event_hash"),
         ("Log's level", "level"),
         ("In the lake", "recorded"),
-        ("Not recorded", "unrecorded"),
+        ("Lake error", "unrecorded"),
         ("Replaced log", "diverged"),
         ("Upgrade", "upgrade"),
     ];
-    // What is wrong is only shown where something is.
+    // Omit problem fields that are empty.
     let shown = |(_, key): &&(&str, &str)| value[*key].as_str() != Some("");
     let fields: Vec<_> = fields.iter().filter(shown).copied().collect();
     object(settings.format, &fields, &value);
@@ -156,12 +157,12 @@ async fn status(settings: &Settings) -> Result<Answer> {
             "no members",
         );
     }
-    // A cluster without a leader can do nothing, and one whose acts are not recorded should do nothing: the answer is no.
+    // Exit with 1 if the cluster has no leader, or if its events do not reach the lake.
     let is_well = is_led && reply.unrecorded.is_empty();
     Ok(if is_well { Answer::Done } else { Answer::No })
 }
 
-/// One line each, so that following and piping work; `--json` gives one JSON object a line.
+/// Prints one event per line, also with `--json`, so that the output can be followed and piped.
 async fn events(settings: &Settings, from: u64, follow: bool) -> Result<Answer> {
     let request = v1::ListEventsRequest { from, follow };
     let mut events = client::connect(settings).await?.list_events(request).await?.into_inner();

@@ -1,4 +1,4 @@
-//! `writ databases`: targets and their classification.
+//! `writ databases`: manages databases and the classification of their columns.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,12 +15,14 @@ use crate::failure::{Answer, Failure, Result};
 use crate::output::{rows, sentence};
 use crate::settings::Settings;
 
-/// How long an edge may take to reach a new database: it says every two seconds which it has not.
-const REACH_WITHIN: Duration = Duration::from_secs(6);
-/// How often it is looked whether one has.
+/// How long to wait for an edge to reach a new database. This includes reading the catalog, and the
+/// edge's next heartbeat, which it sends every two seconds.
+const REACH_WITHIN: Duration = Duration::from_secs(15);
+/// Interval at which the edges' status is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Says what happened, and under which epoch it holds.
+/// Prints the result of a submitted command, the epoch in which it takes effect, and any follow-up
+/// steps.
 pub(crate) fn done(settings: &Settings, what: &str, reply: v1::SubmitReply) -> Result<Answer> {
     let v1::SubmitReply { first_event, last_event, epoch, waiting: _, left_to_do } = reply;
     let value = json!({
@@ -63,10 +65,10 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
             sentence(settings.format, &text, &value);
             if let Some(other) = another_entry(&mut admin, &name).await? {
                 crate::output::note(&format!(
-                    "note: {name} is the same database as {other}. What was said of {other}'s columns does not hold for {name}, nor do rules that name {other}"
+                    "note: {name} is the same database as {other}. Classification overrides and policies for {other} do not apply to {name}"
                 ));
             }
-            Ok(Answer::Done)
+            Ok(reach.answer())
         }
         Databases::Harden(harden) => super::harden::run(settings, harden).await,
         Databases::Remove { name } => {
@@ -82,7 +84,7 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
             let [schema, relation, column_name] = parts(&column)?;
             let reset =
                 v1::ResetClassification { database: name, schema, relation, column: column_name };
-            let what = format!("{column} is again what edges find in it");
+            let what = format!("{column} is classified automatically again");
             let mut admin = client::connect(settings).await?;
             let command = Command::ResetClassification(reset);
             done(settings, &what, client::submit(&mut admin, command).await?)
@@ -103,7 +105,7 @@ pub(crate) async fn run(settings: &Settings, command: Databases) -> Result<Answe
     }
 }
 
-/// The name of another entry for the same database of the same server.
+/// Returns the name of another entry with the same host, port and database name.
 async fn another_entry(admin: &mut Admin, name: &str) -> Result<Option<String>> {
     let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let place = |d: &v1::Database| (d.host.clone(), d.port, d.dbname.clone());
@@ -112,21 +114,21 @@ async fn another_entry(admin: &mut Admin, name: &str) -> Result<Option<String>> 
     Ok(all.iter().find(same).map(|database| database.name.clone()))
 }
 
-/// Whether an edge got to a database.
+/// The result of the edges' attempts to connect to a database.
 #[derive(Debug, PartialEq, Eq)]
 enum Reach {
-    /// This edge read its catalog.
+    /// This edge has read the database's catalog.
     By(String),
-    /// None of these did, in [`REACH_WITHIN`].
+    /// None of these connected edges has read the catalog yet.
     Not(Vec<String>),
-    /// Its address is a connection pooler.
+    /// The database's address is a connection pooler.
     Pooler,
     /// No edge of the environment is connected.
     NoEdge,
 }
 
 impl Reach {
-    /// Who reached it.
+    /// Returns the edge that reached the database.
     fn by(&self) -> Option<&str> {
         match self {
             Self::By(edge) => Some(edge),
@@ -134,21 +136,30 @@ impl Reach {
         }
     }
 
+    /// Returns the outcome of `writ databases add`. Adding a database before the environment has an
+    /// edge is a success.
+    fn answer(&self) -> Answer {
+        match self {
+            Self::By(_) | Self::NoEdge => Answer::Done,
+            Self::Not(_) | Self::Pooler => Answer::No,
+        }
+    }
+
     fn say(&self, environment: &str) -> String {
         match self {
-            Self::By(edge) => format!("{edge} has reached it and looks at its columns"),
+            Self::By(edge) => format!("{edge} has reached it and is classifying its columns"),
             Self::Not(edges) => format!(
-                "NOT reached yet by {}: a very large catalog takes a few more seconds to read. Otherwise the edge's log says why; check host, port, role, password and --tls, and add it again",
+                "it was NOT reached by {}. The edge's log has the cause: check --host, --port, --username, the password and --tls, then add the database again. A very large catalog may still be loading; `writ edges list` shows when it is done",
                 edges.join(", ")
             ),
             Self::Pooler => BEHIND_POOLER.to_owned(),
             Self::NoEdge => format!(
-                "nobody has tried to reach it: no edge of {environment} is connected (`writ edges list`)"
+                "the connection was not tested: no edge of {environment} is connected (`writ edges list`)"
             ),
         }
     }
 
-    /// What the edges say of a database that is there since `epoch`.
+    /// Derives the result from the edges' status, for a database that was added in `epoch`.
     fn of(edges: Vec<v1::EdgeStatus>, name: &str, environment: &str, epoch: u64) -> Self {
         let serves = |edge: &v1::EdgeStatus| {
             edge.kind() == v1::NodeKind::Edge && edge.connected && edge.environment == environment
@@ -169,7 +180,7 @@ impl Reach {
     }
 }
 
-/// Asks until an edge has reached the database, or it took too long.
+/// Polls until an edge has reached the database, for at most [`REACH_WITHIN`].
 async fn reach(admin: &mut Admin, name: &str, environment: &str, epoch: u64) -> Result<Reach> {
     let began = Instant::now();
     loop {
@@ -202,7 +213,7 @@ fn row(database: v1::Database) -> Value {
         v1::UpstreamTls::Disable => "disable",
         v1::UpstreamTls::Require => "require",
         v1::UpstreamTls::VerifyFull => "verify-full",
-        // Like the place, only administrators are told.
+        // Only administrators receive the TLS mode.
         v1::UpstreamTls::Unspecified => "",
     };
     let v1::Database {
@@ -230,7 +241,7 @@ fn row(database: v1::Database) -> Value {
         "pooling": pooling, "shared_connections": shared_connections,
         "target_session_attrs": target_session_attrs, "label": label, "roles": roles,
         "restricted_username": restricted.map(|login| login.username),
-        // Only administrators are told where.
+        // Only administrators receive the address.
         "at": if host.is_empty() { String::new() } else if host.contains([',', ':']) { format!("{host}/{dbname}") } else { format!("{host}:{port}/{dbname}") },
     })
 }
@@ -294,7 +305,7 @@ fn tags(texts: &[String]) -> Result<BTreeMap<String, String>> {
     let pair = |text: &String| {
         let (name, value) = text
             .split_once('=')
-            .ok_or_else(|| Failure::usage(format!("`{text}` is not a tag; write NAME=VALUE")))?;
+            .ok_or_else(|| Failure::usage(format!("invalid tag `{text}`; use NAME=VALUE")))?;
         Ok((name.to_owned(), value.to_owned()))
     };
     texts.iter().map(pair).collect()
@@ -324,7 +335,7 @@ async fn show(
     let none = match known {
         true => "no such columns",
         false => {
-            "nothing is known of it yet: edges look at a database within a minute after it was added, and all of it is masked until then"
+            "not classified yet: edges classify a database within a minute after it is added, and all columns are masked until then"
         }
     };
     rows(settings.format, &columns, &list, none);
@@ -355,13 +366,11 @@ fn column_row(column: v1::ColumnClassification) -> Value {
     })
 }
 
-/// Schema, table and column.
+/// Splits `schema.table.column` into its three parts.
 fn parts(column: &str) -> Result<[String; 3]> {
     let parts: Vec<&str> = column.splitn(3, '.').collect();
     let [schema, relation, column] = parts[..] else {
-        return Err(Failure::usage(format!(
-            "`{column}` is not a column; write schema.table.column"
-        )));
+        return Err(Failure::usage(format!("invalid column `{column}`; use schema.table.column")));
     };
     Ok([schema, relation, column].map(str::to_owned))
 }
@@ -407,6 +416,13 @@ mod tests {
         let not = of(&[elsewhere, cannot.clone(), old]);
         assert_eq!(not, Reach::Not(vec!["e-1".into(), "e-2".into()]), "one has not heard of it");
         assert_eq!(of(&[cannot, edge("e-3", "prod", 8, &["other"])]), Reach::By("e-3".into()));
+    }
+
+    #[test]
+    fn adding_fails_only_if_a_connected_edge_does_not_reach_the_database() {
+        assert_eq!(Reach::Not(vec!["e-1".into()]).answer(), Answer::No);
+        assert_eq!(Reach::By("e-1".into()).answer(), Answer::Done);
+        assert_eq!(Reach::NoEdge.answer(), Answer::Done);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `writ edges` and `writ join-token`: the nodes beside the control plane.
+//! `writ edges` and `writ join-token`: manages edges and lakes.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ async fn list(settings: &Settings) -> Result<Answer> {
         ("EPOCH", "epoch_acknowledged"),
         ("SESSIONS", "sessions"),
         ("HELD", "held"),
-        ("SPOOL BYTES", "spool_bytes"),
+        ("SPOOL BYTES ALLOCATED", "spool_bytes"),
         ("SEEN", "seen"),
         ("VERSION", "software_version"),
     ];
@@ -53,7 +53,7 @@ async fn list(settings: &Settings) -> Result<Answer> {
     Ok(Answer::Done)
 }
 
-/// How often it is looked whether sessions are left; edges tell every two seconds.
+/// Interval at which the nodes' status is polled. Edges send a heartbeat every two seconds.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 async fn drain(
@@ -67,26 +67,27 @@ async fn drain(
     let drain = v1::DrainEdge { id: edge.clone(), deadline_ms: deadline.unwrap_or(0), reason };
     let reply = client::submit(&mut admin, Command::DrainEdge(drain)).await?;
     if wait {
-        // What it said before this drain may be of the one before, or from before the newest session.
+        // An earlier heartbeat may describe a previous drain, or miss the newest session.
         let said_before = drained(&mut admin, &edge).await?.last_seen_micros;
         while !is_drained(&mut admin, &edge, said_before).await? {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
-    let done = if wait { "has no sessions left, and takes none" } else { "takes no new sessions" };
+    let done = if wait { "is drained and has no sessions" } else { "accepts no new sessions" };
     let text = format!("{edge} {done} (event {})", reply.last_event);
     sentence(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
     Ok(Answer::Done)
 }
 
-/// Whether the edge itself says, and said it after `said_before`, that it takes no sessions and has none.
+/// Returns true if a heartbeat after `said_before` reports that the edge is draining and has no
+/// sessions.
 async fn is_drained(admin: &mut client::Admin, edge: &str, said_before: i64) -> Result<bool> {
     let status = drained(admin, edge).await?;
     let news = status.last_seen_micros > said_before;
     Ok(news && status.connected && status.draining && status.sessions == 0)
 }
 
-/// An edge that is to be drained.
+/// Returns the status of an edge that is being drained. Fails if it was removed or resumed.
 async fn drained(admin: &mut client::Admin, edge: &str) -> Result<v1::EdgeStatus> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.into_iter().find(|status| status.id == edge);
@@ -103,7 +104,7 @@ async fn resume(settings: &Settings, edge: String) -> Result<Answer> {
     let reply = client::submit(&mut admin, command).await?;
     let text = match reply.last_event {
         0 => format!("{edge} was not drained"),
-        event => format!("{edge} takes sessions again (event {event})"),
+        event => format!("{edge} accepts sessions again (event {event})"),
     };
     sentence(settings.format, &text, &json!({"edge": edge, "event": reply.last_event}));
     Ok(Answer::Done)
@@ -114,15 +115,16 @@ async fn remove(settings: &Settings, node: String) -> Result<Answer> {
     let command = Command::RemoveEdge(v1::RemoveEdge { id: node.clone() });
     let reply = client::submit(&mut admin, command).await?;
     let text =
-        format!("{node} was removed, and serves nobody from now on (event {})", reply.last_event);
+        format!("{node} was removed and no longer serves clients (event {})", reply.last_event);
     sentence(settings.format, &text, &json!({"node": node, "event": reply.last_event}));
     Ok(Answer::Done)
 }
 
-/// How long nodes have to take a new epoch before they are named.
+/// How long nodes have to apply a new epoch before they are reported.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Nodes that do not obey `epoch` in [`TAKEN_WITHIN`], each with its state: what was ended goes on there.
+/// Returns the name and state of each node that has not applied `epoch` within [`TAKEN_WITHIN`].
+/// Revoked access may still work on those nodes.
 pub(crate) async fn not_obeying(admin: &mut client::Admin, epoch: u64) -> Result<Vec<String>> {
     let until = tokio::time::Instant::now() + TAKEN_WITHIN;
     loop {
@@ -142,16 +144,17 @@ pub(crate) async fn not_obeying(admin: &mut client::Admin, epoch: u64) -> Result
     }
 }
 
-/// Whether it took this epoch or a later one, and refused none since.
+/// Returns true if the node is connected, has applied `epoch` or a later one, and has rejected none
+/// since.
 fn obeys(edge: &v1::EdgeStatus, epoch: u64) -> bool {
     edge.connected && edge.epoch_rejected == 0 && edge.epoch_acknowledged >= epoch
 }
 
-/// How far a drain is.
+/// Describes the progress of a drain.
 fn drain_state(edge: &v1::EdgeStatus) -> String {
     let left = edge.sessions;
     match (edge.drained_by.as_str(), edge.draining, left) {
-        ("", _, _) => format!("shuts down, {left} sessions left"),
+        ("", _, _) => format!("shutting down, {left} sessions left"),
         (_, false, _) => "to be drained".to_owned(),
         (by, true, 0) => format!("drained by {by}"),
         (by, true, _) => format!("being drained by {by}, {left} sessions left"),
@@ -175,11 +178,9 @@ fn row(edge: v1::EdgeStatus, epoch: u64, now: i64) -> Value {
     } else if edge.epoch_acknowledged < epoch {
         format!("behind (newest epoch: {epoch})")
     } else if edge.epoch_acknowledged > epoch {
-        format!(
-            "obeys nothing: it holds a later epoch than the control plane's, {epoch}; its log says why"
-        )
+        format!("ignores updates: its epoch is ahead of the control plane's ({epoch}); see its log")
     } else if !edge.unreached.is_empty() {
-        format!("has not reached {}; its log says why", edge.unreached.join(", "))
+        format!("has not reached {}; see its log", edge.unreached.join(", "))
     } else {
         "up to date".to_owned()
     };

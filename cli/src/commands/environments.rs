@@ -1,4 +1,5 @@
-//! `writ environments`: where databases live, and how clients prove who they are there.
+//! `writ environments`: manages environments, their staleness rules and their client
+//! authentication.
 
 use std::path::Path;
 
@@ -14,13 +15,13 @@ use crate::settings::Settings;
 
 use super::databases::done;
 
-/// Runs one of them.
+/// Runs a `writ environments` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Environments) -> Result<Answer> {
     match command {
         Environments::List => list(settings).await,
         Environments::Add(add) => set(settings, add).await,
         Environments::Confirm { change } => {
-            let what = format!("clients log in as {change} says");
+            let what = format!("client authentication change {change} is confirmed");
             let confirm = Command::ConfirmLogins(v1::ConfirmLogins { change });
             let mut admin = client::connect(settings).await?;
             done(settings, &what, client::submit(&mut admin, confirm).await?)
@@ -54,7 +55,8 @@ async fn list(settings: &Settings) -> Result<Answer> {
     Ok(Answer::Done)
 }
 
-/// How clients will log in, for who has to answer for it.
+/// Converts a pending change of client authentication to JSON, for the administrator who confirms
+/// it.
 fn change(waiting: &v1::WaitingLogins) -> Value {
     let v1::Logins { certificates, oauth } = waiting.logins.clone().unwrap_or_default();
     json!({
@@ -68,7 +70,7 @@ fn change(waiting: &v1::WaitingLogins) -> Value {
 fn explained(waiting: &v1::WaitingLogins) -> String {
     let v1::WaitingLogins { change, environment, by, .. } = waiting;
     format!(
-        "{by} wants clients of {environment} to log in another way; look at it with `writ environments list --json`. It holds once another administrator runs `writ environments confirm {change}`."
+        "{by} has requested a change to client authentication in {environment}; review it with `writ environments list --json`. It takes effect when another administrator runs `writ environments confirm {change}`."
     )
 }
 
@@ -119,10 +121,10 @@ async fn set(settings: &Settings, add: AddEnvironment) -> Result<Answer> {
         return done(settings, &what, reply);
     }
     eprintln!(
-        "How clients log in stays as it is until another administrator runs `writ environments confirm {}`.",
+        "Client authentication is unchanged until another administrator runs `writ environments confirm {}`.",
         reply.waiting
     );
-    done(settings, "the other rules are set, and how clients log in waits", reply)
+    done(settings, "the other settings are applied; the authentication change is pending", reply)
 }
 
 fn certificates(path: &Path, names: ClientNames) -> Result<v1::ClientCertificates> {
@@ -134,7 +136,7 @@ fn certificates(path: &Path, names: ClientNames) -> Result<v1::ClientCertificate
     Ok(v1::ClientCertificates { ca_pem, names: names.into() })
 }
 
-/// The command that adds an environment.
+/// Builds the command that adds or replaces an environment.
 pub(crate) fn environment(
     name: String,
     staleness_max_ms: u64,

@@ -20,7 +20,7 @@ pub(crate) async fn run(settings: &Settings, harden: Harden) -> Result<Answer> {
     let entry = entry.ok_or_else(|| {
         Failure::no(format!("there is no database {name}; `writ databases list` shows them"))
     })?;
-    // Only administrators are told the logins of an entry.
+    // Only administrators receive an entry's login roles.
     let in_use = entry.restricted.map(|login| login.username);
     let role = role.or_else(|| in_use.clone()).unwrap_or_else(|| format!("{name}_restricted"));
     if role == entry.username {
@@ -29,7 +29,7 @@ pub(crate) async fn run(settings: &Settings, harden: Harden) -> Result<Answer> {
         )));
     }
     if !role.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.@".contains(&byte)) {
-        return Err(Failure::usage("--role takes letters, digits and _ - . @"));
+        return Err(Failure::usage("--role may contain only letters, digits and _ - . @"));
     }
     let session = connect_to_edge(settings, &edge, &name).await?;
     let answer = if check {

@@ -13,23 +13,24 @@ use crate::settings::Settings;
 use super::databases::done;
 use super::{edges, passwords};
 
-/// Prints the invitation alone on its line, so that it can be captured; what there is to know goes to standard error.
+/// Prints the invitation alone on standard output, so that a script can capture it. The
+/// instructions go to standard error.
 pub(crate) fn invited(settings: &Settings, reply: &v1::InviteReply) {
     let v1::InviteReply { invitation, name, expires_at_micros, confirmed } = reply;
     let ends = moment(*expires_at_micros);
     let value = json!({ "invitation": invitation, "name": name, "expires_at": ends, "confirmed": confirmed });
     sentence(settings.format, invitation, &value);
     eprintln!(
-        "It works once, until {ends}. Give it to that person alone, who runs `writ login --invitation` and pastes it."
+        "The invitation works once, until {ends}. Share it only with the invited user, who runs `writ login --invitation` and pastes it."
     );
     if !confirmed {
         eprintln!(
-            "For an approver, and for who has logged in before, another administrator has to stand for it first: `writ identities confirm {name}`."
+            "If the user is an approver or has logged in before, another administrator must confirm it first: `writ identities confirm {name}`."
         );
     }
 }
 
-/// Runs one of them.
+/// Runs a `writ identities` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answer> {
     let mut admin = client::connect(settings).await?;
     let (what, command) = match command {
@@ -43,7 +44,7 @@ pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answ
                 ("ON BEHALF OF", "on_behalf_of"),
                 ("DISABLED", "disabled"),
             ];
-            rows(settings.format, &columns, &list, "nobody yet");
+            rows(settings.format, &columns, &list, "no identities yet");
             return Ok(Answer::Done);
         }
         Identities::Add { id, name, groups, on_behalf_of } => {
@@ -73,7 +74,7 @@ pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answ
             return Ok(Answer::Done);
         }
         Identities::Confirm { invitation } => (
-            format!("you stand for {invitation} too"),
+            format!("{invitation} is confirmed"),
             Command::ConfirmInvitation(v1::ConfirmInvitation { invitation }),
         ),
         Identities::Review { answers } => {
@@ -84,14 +85,15 @@ pub(crate) async fn run(settings: &Settings, command: Identities) -> Result<Answ
     done(settings, &what, client::submit(&mut admin, command).await?)
 }
 
-/// Says where it did not take effect: whoever disables somebody has a reason to hurry.
+/// Disables a principal, and reports the nodes that have not applied the change, because disabling
+/// is usually urgent.
 async fn disable(settings: &Settings, admin: &mut client::Admin, id: String) -> Result<Answer> {
-    let what = format!("{id} is disabled; what it and its agents were doing ends");
+    let what = format!("{id} is disabled; its sessions and those of its agents are ended");
     let command = Command::DisablePrincipal(v1::DisablePrincipal { id: id.clone() });
     let mut reply = client::submit(admin, command).await?;
     let late = edges::not_obeying(admin, reply.epoch).await?.into_iter();
     reply.left_to_do.extend(late.map(|late| {
-        format!("{id} may go on at a node that has not heard of it ({late}): stop it, or mend it and look at `writ edges list`")
+        format!("{id} may still have access on a node that has not applied the change ({late}): stop that node, or repair it and check `writ edges list`")
     }));
     done(settings, &what, reply)
 }

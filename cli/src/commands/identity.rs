@@ -1,4 +1,4 @@
-//! Who I am: login, whoami, connect, token issue.
+//! `writ login`, `writ whoami`, `writ connect` and `writ token`.
 
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
@@ -17,7 +17,8 @@ use crate::token_exchange;
 
 use super::databases::done;
 
-/// Lets this machine in by an invitation, begins a new session, or keeps a token that the control plane accepts.
+/// Logs in with an invitation, with this machine's login key, or with a token that the control
+/// plane accepts, and saves the result.
 pub(crate) async fn login(settings: &Settings, login: &Login) -> Result<Answer> {
     if login.forget {
         return forget();
@@ -48,7 +49,7 @@ pub(crate) async fn login(settings: &Settings, login: &Login) -> Result<Answer> 
         (Stored { token: Some(token), ..place }, name, me.token_expires_at_micros)
     };
     stored.keep()?;
-    crate::output::say!("You are {name}. The token lasts until {}.", moment(ends));
+    crate::output::say!("You are {name}. The token is valid until {}.", moment(ends));
     Ok(Answer::Done)
 }
 
@@ -61,7 +62,7 @@ fn by_key(place: Stored, key: String, reply: v1::LogInReply) -> (Stored, String,
 
 fn forget() -> Result<Answer> {
     let path = stored_path()
-        .ok_or_else(|| Failure::usage("set HOME, so that what is kept there can be found"))?;
+        .ok_or_else(|| Failure::usage("could not locate the saved login; set HOME"))?;
     match std::fs::remove_file(&path) {
         Ok(()) => Ok(Answer::Done),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Answer::Done),
@@ -77,7 +78,7 @@ pub(crate) fn paste(what: &str) -> Result<String> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).map_err(|error| Failure::usage(error.to_string()))?;
     match line.trim() {
-        "" => Err(Failure::usage(format!("no {what} came on standard input"))),
+        "" => Err(Failure::usage(format!("no {what} was given on standard input"))),
         text => Ok(text.to_owned()),
     }
 }
@@ -103,13 +104,13 @@ pub(crate) async fn whoami(settings: &Settings) -> Result<Answer> {
         ("Name", "display_name"),
         ("On behalf of", "on_behalf_of"),
         ("Groups", "groups"),
-        ("Token ends", "token_expires_at"),
+        ("Token expires", "token_expires_at"),
     ];
     object(settings.format, &fields, &value);
     Ok(Answer::Done)
 }
 
-/// Becomes psql.
+/// Replaces this process with psql, connected through the edge.
 pub(crate) async fn connect(settings: &Settings, connect: &Connect) -> Result<Answer> {
     let (host, port) = edge_address(&connect.edge)?;
     let password = token_exchange::for_database(settings, &connect.database).await?;
@@ -123,7 +124,7 @@ pub(crate) async fn connect(settings: &Settings, connect: &Connect) -> Result<An
         .env("PGSSLROOTCERT", settings.ca()?)
         .args(&connect.psql)
         .exec();
-    Err(Failure::no(format!("psql cannot be run: {error}; install it (Debian: postgresql-client)")))
+    Err(Failure::no(format!("could not run psql: {error}; install it (Debian: postgresql-client)")))
 }
 
 /// Opens a session of the logged-in principal on `database`, through the edge at `HOST:PORT`.
@@ -145,18 +146,20 @@ pub(super) async fn connect_to_edge(
     crate::lake_client::connect(&target, writ_proto::peer::Role::Edge).await
 }
 
-/// The host and the port of an edge.
+/// Splits an edge's address into host and port.
 pub(super) fn edge_address(edge: &str) -> Result<(&str, u16)> {
     let parts = edge.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    parts.ok_or_else(|| Failure::usage("the edge is HOST:PORT, such as edge.example.org:5432"))
+    parts.ok_or_else(|| {
+        Failure::usage("invalid edge address; use HOST:PORT, such as edge.example.org:5432")
+    })
 }
 
-/// A principal's name without its kind: so it is asked for its token.
+/// Returns a principal's name without its kind, which is the user name that goes with its token.
 pub(super) fn name(principal: &str) -> &str {
     principal.split_once(':').map_or(principal, |(_, name)| name)
 }
 
-/// Runs one of them.
+/// Runs a `writ token` subcommand.
 pub(crate) async fn token(settings: &Settings, command: Token) -> Result<Answer> {
     match command {
         Token::Issue { principal, audience, valid } => {
@@ -190,18 +193,18 @@ async fn list(settings: &Settings) -> Result<Answer> {
         ("GIVEN BY", "by"),
         ("ENDS", "expires_at"),
     ];
-    rows(settings.format, &columns, &list, "no token is out; `writ token issue` gives one");
+    rows(settings.format, &columns, &list, "no valid tokens; issue one with `writ token issue`");
     Ok(Answer::Done)
 }
 
 async fn revoke(settings: &Settings, id: String, all: bool) -> Result<Answer> {
     let (what, command) = match all {
         true => (
-            format!("every token of {id} has ended, with its sessions"),
+            format!("all tokens of {id} are revoked, and their sessions ended"),
             Command::EndTokens(v1::EndTokens { principal: id }),
         ),
         false => (
-            format!("token {id} has ended, with the sessions that it opened"),
+            format!("token {id} is revoked, and its sessions ended"),
             Command::RevokeToken(v1::RevokeToken { id }),
         ),
     };

@@ -1,9 +1,10 @@
-//! User commands: each asks a server one thing and prints the answer.
+//! The client commands. Most send a request to a server and print the response.
 
 pub(crate) mod approvals;
 pub(crate) mod audit;
 mod changes;
 pub(crate) mod cluster;
+pub(crate) mod completions;
 pub(crate) mod databases;
 pub(crate) mod edges;
 pub(crate) mod environments;

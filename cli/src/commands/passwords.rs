@@ -1,5 +1,7 @@
-//! `writ identities password`: passwords of services. A password is made or read here, and goes nowhere: the control
-//! plane is sent what it is checked against.
+//! `writ identities password`: manages the passwords of services.
+//!
+//! A password is generated or read locally and never leaves this machine. The control plane
+//! receives only its SCRAM verifier.
 
 use std::io::IsTerminal;
 use std::num::NonZeroU32;
@@ -21,14 +23,14 @@ use crate::settings::Settings;
 
 use super::databases::done;
 
-/// How much chance is in a password that is made here, in bytes.
+/// Number of random bytes in a generated password.
 const MADE_BYTES: usize = 24;
-/// The shortest password that is taken from people, in characters.
+/// Minimum length of a user-supplied password, in characters.
 const CHARS_MIN: usize = 16;
-/// The longest, in bytes: a message that carries more is refused by servers.
+/// Maximum length of a password, in bytes. Servers reject longer password messages.
 const BYTES_MAX: usize = 900;
 
-/// Runs one of them.
+/// Runs a `writ identities password` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Password) -> Result<Answer> {
     match command {
         Password::List { id } => list(settings, id).await,
@@ -36,7 +38,7 @@ pub(crate) async fn run(settings: &Settings, command: Password) -> Result<Answer
         Password::Remove { id, number } => {
             let mut admin = client::connect(settings).await?;
             let what =
-                format!("password {number} of {id} is removed; sessions that it opened go on");
+                format!("password {number} of {id} is removed; sessions that it opened continue");
             let command = Command::RemovePassword(v1::RemovePassword { id, number });
             done(settings, &what, client::submit(&mut admin, command).await?)
         }
@@ -49,7 +51,7 @@ async fn list(settings: &Settings, id: String) -> Result<Answer> {
     let reply = admin.list_passwords(request).await?.into_inner();
     let row = |p: v1::PasswordStatus| {
         let v1::PasswordStatus { number, set_at_micros, environments } = p;
-        // Set before passwords had environments.
+        // A password from before passwords had environments is valid in all of them.
         let all = || vec!["all".to_owned()];
         let environments = if environments.is_empty() { all() } else { environments };
         json!({ "number": number, "set_at": moment(set_at_micros), "environments": environments })
@@ -74,10 +76,13 @@ async fn set(
     let mut admin = client::connect(settings).await?;
     let request = v1::ListPasswordsRequest { id: id.clone() };
     let known = admin.list_passwords(request).await?.into_inner();
-    // Two passwords at once have one salt: a client is told it before it proves that it knows either.
+    // A service's passwords share one salt, because SCRAM sends the salt before the client proves
+    // which password it knows.
     let salt = match known.salt.as_slice() {
         [] => random::<SALT_BYTES>(),
-        salt => salt.try_into().map_err(|_| Failure::no("the salt is none; use a newer `writ`"))?,
+        salt => {
+            salt.try_into().map_err(|_| Failure::no("unsupported salt length; upgrade `writ`"))?
+        }
     };
     let (password, made) = if stdin { (read()?, false) } else { (make(), true) };
     let keys = keys(password.expose(), &salt);
@@ -91,7 +96,8 @@ async fn set(
         environments,
     };
     let reply = client::submit(&mut admin, Command::SetPassword(wire)).await?;
-    let how = format!("{id} has the password now (epoch {}); connect with user={id}", reply.epoch);
+    let how =
+        format!("the password of {id} is set (epoch {}); connect with user={id}", reply.epoch);
     let mut value = json!({ "id": id, "epoch": reply.epoch });
     if !made {
         sentence(settings.format, &how, &value);
@@ -101,8 +107,8 @@ async fn set(
     if settings.format == Format::Json {
         sentence(settings.format, &how, &value);
     } else {
-        // What is asked for stands alone on standard output: a script may keep it in a file.
-        eprintln!("{how}\nIt is not shown again:");
+        // Print only the password on standard output, so that a script can redirect it.
+        eprintln!("{how}\nThe password will not be shown again:");
         crate::output::say!("{}", password.expose());
     }
     Ok(Answer::Done)
@@ -130,14 +136,14 @@ fn read() -> Result<Secret<String>> {
 fn accepted(password: &str) -> Result<Secret<String>> {
     if password.chars().count() < CHARS_MIN || password.len() > BYTES_MAX {
         return Err(Failure::usage(format!(
-            "a password has at least {CHARS_MIN} characters and at most {BYTES_MAX} bytes; leave out --stdin, and one is made"
+            "a password must have at least {CHARS_MIN} characters and at most {BYTES_MAX} bytes; omit --stdin to generate one"
         )));
     }
     Ok(Secret::new(password.to_owned()))
 }
 
-/// The keys of SCRAM-SHA-256 (RFC 5802). What SASLprep (RFC 4013) does not take is taken as it is, as every client of
-/// PostgreSQL does.
+/// Derives the SCRAM-SHA-256 keys (RFC 5802). A password that SASLprep (RFC 4013) rejects is used
+/// unchanged, as in every PostgreSQL client.
 fn keys(password: &str, salt: &[u8; SALT_BYTES]) -> PasswordKeys {
     let prepared = stringprep::saslprep(password).unwrap_or(password.into());
     let mut salted = [0; KEY_BYTES];

@@ -1,4 +1,4 @@
-//! `writ policy`: check files here, make them the set in force, and show what is.
+//! `writ policy`: checks policy files locally, applies them, and shows the active policy set.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use crate::settings::Settings;
 use super::databases::done;
 use super::{policy_names, sees};
 
-/// Runs one of them.
+/// Runs a `writ policy` subcommand.
 pub(crate) async fn run(settings: &Settings, command: Policy) -> Result<Answer> {
     match command {
         Policy::Check { paths } => check(settings, &read(&paths)?),
@@ -43,7 +43,7 @@ pub(crate) async fn run(settings: &Settings, command: Policy) -> Result<Answer> 
     }
 }
 
-/// Reads files, and the `.cedar` files of directories in the order of their names.
+/// Reads the given files, and the `.cedar` files of the given directories in name order.
 fn read(paths: &[PathBuf]) -> Result<Vec<v1::PolicyFile>> {
     let mut found = Vec::new();
     for path in paths {
@@ -70,7 +70,8 @@ fn read_one(path: &Path) -> Result<v1::PolicyFile> {
     Ok(v1::PolicyFile { name: name_of(path), text })
 }
 
-/// What a file is called in the set: by its last name, and below `pack/` where it takes the place of one of the default pack's.
+/// Returns a file's name in the policy set. This is its base name, prefixed with `pack/` if it
+/// replaces a file of the default pack.
 fn name_of(path: &Path) -> String {
     let last = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
     let name = last(path).unwrap_or_default();
@@ -79,7 +80,7 @@ fn name_of(path: &Path) -> String {
     below.filter(of_pack).unwrap_or(name)
 }
 
-/// Compiles as an edge would; how many files there are, the default pack's included.
+/// Compiles the files as an edge would. Returns the number of files, including the default pack.
 fn compile(files: &[v1::PolicyFile]) -> Result<usize> {
     let files: Vec<_> = files
         .iter()
@@ -91,7 +92,7 @@ fn compile(files: &[v1::PolicyFile]) -> Result<usize> {
 fn check(settings: &Settings, files: &[v1::PolicyFile]) -> Result<Answer> {
     match compile(files) {
         Ok(count) => {
-            let text = format!("{count} policy files compile, the default pack's included");
+            let text = format!("{count} policy files compile, including the default pack");
             sentence(settings.format, &text, &json!({ "ok": true, "files": count }));
             Ok(Answer::Done)
         }
@@ -104,8 +105,12 @@ fn check(settings: &Settings, files: &[v1::PolicyFile]) -> Result<Answer> {
 }
 
 async fn show(settings: &Settings, default_pack: bool) -> Result<Answer> {
-    let reply = client::connect(settings).await?.show_policies(v1::Empty {}).await?.into_inner();
-    let mut files = reply.files;
+    let mut files = if default_pack && !settings.has_login() {
+        crate::output::note("note: you are not logged in, so only the default pack is shown");
+        Vec::new()
+    } else {
+        client::connect(settings).await?.show_policies(v1::Empty {}).await?.into_inner().files
+    };
     if default_pack || files.is_empty() {
         // A file of the set replaces the pack's file of its name.
         let pack = crate::planes::default_pack().into_iter();

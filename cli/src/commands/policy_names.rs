@@ -1,5 +1,7 @@
-//! Names in policies that nothing has. A rule for `Table::"shop/public/custmers"` compiles, and never holds: so whoever applies it is
-//! told. It stays a note, because a table may be made later.
+//! Finds references to unknown databases, schemas and tables in policies.
+//!
+//! A rule for `Table::"shop/public/custmers"` compiles but never matches. This is only a warning,
+//! because the table may be created later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,14 +10,15 @@ use writ_proto::v1;
 use crate::client::Admin;
 use crate::failure::Result;
 
-/// What is named by where it is, and with how many parts.
+/// The entity types that are named by a path, with the number of path segments.
 const KINDS: [(&str, usize); 3] = [("Database", 1), ("Schema", 2), ("Table", 3)];
-/// Schemas that each database has.
+/// The system schemas, which every database has.
 const OF_SERVER: [&str; 2] = ["pg_catalog", "information_schema"];
-/// Names that are as like as this, from 0 to 1, are taken for a slip.
+/// Minimum Jaro-Winkler similarity (0 to 1) for suggesting a known name.
 const SLIP_LIKENESS_MIN: f64 = 0.85;
 
-/// The names of things in a text, `Table::"…"` and the like. Comments count: what stands there is meant, too.
+/// Returns the entity references, such as `Table::"…"`, in a policy file, including those in
+/// comments.
 fn named(text: &str) -> BTreeSet<(&'static str, usize, String)> {
     let of_kind = |(kind, parts): &(&'static str, usize)| {
         let (kind, parts, begin) = (*kind, *parts, format!("{kind}::\""));
@@ -25,7 +28,7 @@ fn named(text: &str) -> BTreeSet<(&'static str, usize, String)> {
     KINDS.iter().flat_map(of_kind).collect()
 }
 
-/// What there is: the tables of each database that edges have looked at, by `schema/table`.
+/// The classified tables of each database, as `schema/table`.
 type There = BTreeMap<String, BTreeSet<String>>;
 
 fn slip(there: &There, (kind, parts, name): &(&str, usize, String)) -> Option<String> {
@@ -35,7 +38,7 @@ fn slip(there: &There, (kind, parts, name): &(&str, usize, String)) -> Option<St
         return None;
     }
     let known: BTreeSet<String> = match (there.get(database), parts) {
-        // Nothing is known of its tables yet.
+        // The database has not been classified yet.
         (Some(tables), 2 | 3) if tables.is_empty() => return None,
         (Some(tables), 2 | 3) => tables
             .iter()
@@ -52,10 +55,10 @@ fn slip(there: &There, (kind, parts, name): &(&str, usize, String)) -> Option<St
     let near = like.max_by(|(a, _), (b, _)| a.total_cmp(b));
     let near = near.filter(|(likeness, _)| *likeness >= SLIP_LIKENESS_MIN);
     let near = near.map(|(_, near)| format!("; did you mean {near}?")).unwrap_or_default();
-    Some(format!("{kind}::\"{name}\" is nothing that is there{near}"))
+    Some(format!("{kind}::\"{name}\" does not exist{near}"))
 }
 
-/// What to tell whoever applies `files`.
+/// Returns a warning for each unknown name in `files`.
 pub(super) async fn slips(admin: &mut Admin, files: &[v1::PolicyFile]) -> Result<Vec<String>> {
     let named: BTreeSet<_> = files.iter().flat_map(|file| named(&file.text)).collect();
     if named.is_empty() {
@@ -97,7 +100,7 @@ mod tests {
             (r#"resource in Schema::"shop/pubic""#, "did you mean shop/public?"),
             (r#"resource in Database::"shp""#, "did you mean shop?"),
             (r#"resource == Table::"shp/public/orders""#, "did you mean shop?"),
-            (r#"resource == Table::"shop/zz/qqq""#, "is nothing that is there"),
+            (r#"resource == Table::"shop/zz/qqq""#, "does not exist"),
         ] {
             let told = told(text);
             assert!(matches!(&told[..], [one] if one.ends_with(near)), "{text}: {told:?}");

@@ -1,4 +1,4 @@
-//! `writ audit ask`: the questions that it knows.
+//! `writ audit ask`: the predefined audit questions.
 
 use serde_json::{Value, json};
 use writ_audit::questions::{self, LIMIT, Parameter, QUESTIONS, Question};
@@ -6,26 +6,26 @@ use writ_audit::questions::{self, LIMIT, Parameter, QUESTIONS, Question};
 use crate::failure::{Failure, Result};
 use crate::output::{Format, document, say};
 
-/// What narrows nearly every question; the list says it once.
+/// Parameters that nearly every question takes. The list mentions them only once.
 const COMMON: [&str; 3] = ["since", "until", "limit"];
-/// Before all records.
+/// A date before all records.
 const EVER: &str = "1970-01-01";
-/// What is looked for by its name.
+/// Parameters that filter by an exact name.
 const NAMES: [&str; 6] = ["table", "schema", "column", "person", "database", "environment"];
 
-/// A question that can be asked.
+/// A question with its parameters filled in.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) question: &'static Question,
-    /// Its SQL, as it is shown.
+    /// The SQL shown to the user.
     pub(super) query: String,
-    /// The same for one row more, which says whether there are others.
+    /// The same SQL with the limit raised by one, to detect truncation.
     pub(super) one_more: String,
-    /// How many rows are wanted.
+    /// Maximum number of rows to show.
     pub(super) limit: usize,
 }
 
-/// The question of this name or number with these values (`name=value`).
+/// Looks up a question by name or number, and fills in `values` (`name=value`).
 pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
     let usage = |error: questions::Unanswerable| Failure::usage(error.to_string());
     let question = questions::find(which).map_err(usage)?;
@@ -36,7 +36,8 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
             Failure::usage(format!("`{value}` is not NAME=VALUE, such as since=30d"))
         })?);
     }
-    // The last 30 days may have begun after it: that would be an empty answer that looks true.
+    // The default period (the last 30 days) may start after `until`, which would give a misleading
+    // empty result.
     let is_said = |name: &str| pairs.iter().any(|(said, _)| *said == name);
     if is_said("until") && !is_said("since") && question.sql(&pairs).is_ok() {
         pairs.push(("since", EVER));
@@ -51,17 +52,18 @@ pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
     Ok(Asked { question, query, one_more, limit: usize::try_from(limit).unwrap_or(usize::MAX) })
 }
 
-/// What is said below an answer without rows, where it was narrowed by names: one that is misspelt would pass for "nobody did".
+/// Returns a hint for an empty result that was filtered by name. Without it, a misspelled name
+/// would look like proof that nothing happened.
 pub(super) fn of_no_rows(values: &[String]) -> Option<String> {
     let is_name = |value: &&str| value.split_once('=').is_some_and(|(of, _)| NAMES.contains(&of));
     let names: Vec<&str> = values.iter().map(String::as_str).filter(is_name).collect();
     (!names.is_empty()).then(|| {
         let names = names.join(" ");
-        format!("Names are looked for as written, capitals and `agent:` too, in the records that you may read: check {names}, and the period in the SQL below.")
+        format!("Names must match exactly, including case and prefixes such as `agent:`, and only records that you may read are searched: check {names}, and the period in the SQL below.")
     })
 }
 
-/// Prints all of them.
+/// Prints the list of questions.
 pub(super) fn list(format: Format) {
     match format {
         Format::Json => {
@@ -98,13 +100,13 @@ fn text() -> String {
     }
     lines.push(
         "\nAsk by name or number:  writ audit ask readers table=customers column=ssn since=90d\n\
-         since, until and limit narrow nearly all of them; what is in brackets may be left out."
+         Nearly all questions accept since, until and limit. Parameters in brackets are optional."
             .to_owned(),
     );
     lines.join("\n").trim_start().to_owned()
 }
 
-/// What a question can be narrowed by beside the usual: `table=… [column, schema, database]`.
+/// Formats a question's parameters, except the common ones: `table=… [column, schema, database]`.
 fn written(parameters: &[Parameter]) -> String {
     let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
     let (needed, others): (Vec<&Parameter>, Vec<&Parameter>) = own.partition(|one| one.is_needed);

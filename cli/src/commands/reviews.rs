@@ -1,4 +1,5 @@
-//! `writ identities review`: an administrator looks at every account, answers for each, and signs for the list as it was shown.
+//! `writ identities review`: an access review, in which an administrator keeps or disables each
+//! account and signs off on the list as it was shown.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -13,20 +14,21 @@ use crate::failure::{Answer, Failure, Result, file};
 use crate::output::{note, say};
 use crate::settings::Settings;
 
-/// So many accounts are signed for at once.
+/// Maximum number of accounts in one review command.
 const AT_ONCE: usize = 1_000;
 
-/// The first line of the list to fill in. The groups are there to be read.
+/// The header of the CSV template. The `groups` column is informational.
 const TITLE: &str = "who,answer,why,groups";
 
-/// What somebody says of an account.
+/// The reviewer's decision on one account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Said {
     keep: bool,
     note: String,
 }
 
-/// Reads answers: who, `keep` or `disable`, and why; one a line. Lines without an answer are left out, and so is a title.
+/// Parses answers, one per line: principal, `keep` or `disable`, and a reason. Skips the header and
+/// lines without an answer.
 fn answers(text: &str) -> Result<BTreeMap<String, Said>> {
     let mut answers = BTreeMap::new();
     let text = text.trim_start_matches('\u{feff}');
@@ -43,7 +45,7 @@ fn answers(text: &str) -> Result<BTreeMap<String, Said>> {
             "" | "answer" => continue,
             other => {
                 return Err(Failure::usage(format!(
-                    "`{other}` in line {number} is no answer; write keep or disable"
+                    "invalid answer `{other}` in line {number}; use keep or disable"
                 )));
             }
         };
@@ -55,7 +57,7 @@ fn answers(text: &str) -> Result<BTreeMap<String, Said>> {
 }
 
 fn ask(question: &str) -> Result<String> {
-    let failed = |error: io::Error| Failure::no(format!("no answer could be read: {error}"));
+    let failed = |error: io::Error| Failure::no(format!("could not read the answer: {error}"));
     eprint!("{question} ");
     io::stderr().flush().map_err(failed)?;
     let mut line = String::new();
@@ -74,7 +76,7 @@ fn shown(account: &v1::Principal) -> String {
     }
 }
 
-/// An account, whom it acts for, and so on.
+/// Returns the delegation chain of `id`: the account itself, the principal it acts for, and so on.
 fn chain<'a>(everyone: &'a [v1::Principal], id: &'a str) -> impl Iterator<Item = &'a str> {
     let behind = move |id: &&'a str| {
         let account = everyone.iter().find(|account| account.id == *id)?;
@@ -83,7 +85,8 @@ fn chain<'a>(everyone: &'a [v1::Principal], id: &'a str) -> impl Iterator<Item =
     std::iter::successors(Some(id), behind).take(everyone.len())
 }
 
-/// The accounts that `me` may sign for: nobody signs for themselves, whom they act for, or who acts for them.
+/// Returns the enabled accounts that `me` may review. This excludes `me`, the principals it acts
+/// for, and those that act for it.
 fn of_others(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principal> {
     let is_others = |account: &&v1::Principal| {
         !chain(everyone, &account.id).any(|id| id == me)
@@ -92,7 +95,7 @@ fn of_others(everyone: &[v1::Principal], me: &str) -> Vec<v1::Principal> {
     everyone.iter().filter(|account| !account.disabled).filter(is_others).cloned().collect()
 }
 
-/// Asks for each account: an empty answer leaves it for another time.
+/// Prompts for a decision on each account. An empty answer skips the account.
 fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Said>> {
     let mut answers = BTreeMap::new();
     for account in accounts {
@@ -110,7 +113,7 @@ fn asked(accounts: &[v1::Principal]) -> Result<BTreeMap<String, Said>> {
         }
     }
     let gone = answers.values().filter(|said| !said.keep).count();
-    let sure = format!("Sign for {} accounts, {gone} of them disabled? [yes/no]", answers.len());
+    let sure = format!("Sign off on {} accounts, {gone} of them disabled? [yes/no]", answers.len());
     if answers.is_empty() || ask(&sure)? != "yes" {
         return Err(Failure::no("nothing was signed"));
     }
@@ -144,7 +147,7 @@ pub(crate) async fn run(settings: &Settings, given: Option<&Path>) -> Result<Ans
     }
     if let Some(id) = answers.keys().next() {
         return Err(Failure::usage(format!(
-            "{id} is not for you to review: it is not there, is disabled, or is you"
+            "you cannot review {id}: it does not exist, is disabled, or is you or in your delegation chain"
         )));
     }
     let count = reviewed.len();
@@ -154,8 +157,10 @@ pub(crate) async fn run(settings: &Settings, given: Option<&Path>) -> Result<Ans
         last = Some(client::submit(&mut admin, Command::ReviewAccess(review)).await?);
     }
     match last {
-        Some(reply) => done(settings, &format!("you signed for {count} accounts"), reply),
-        None => Err(Failure::usage("there is no answer in it; write keep or disable after who")),
+        Some(reply) => done(settings, &format!("you signed off on {count} accounts"), reply),
+        None => Err(Failure::usage(
+            "the file contains no answers; write keep or disable after each principal",
+        )),
     }
 }
 

@@ -1,4 +1,5 @@
-//! `writ policy sees`: what somebody may read of a database, and how it is shown, decided as edges do, before anybody tries.
+//! `writ policy sees`: shows which columns a principal can read and how they are masked. It
+//! evaluates the policies as an edge would, without running a statement.
 
 use std::collections::BTreeMap;
 
@@ -20,19 +21,21 @@ use crate::settings::Settings;
 
 const AS_IT_IS: &str = "as it is";
 
-/// Whom and what it is asked about.
+/// The arguments of `writ policy sees`.
 pub(crate) struct Asked {
-    /// Who reads.
+    /// The principal whose access is evaluated.
     pub(crate) who: PrincipalId,
-    /// Where.
+    /// The database's name.
     pub(crate) database: String,
-    /// `schema.table.column`; `None`: all that hold something.
+    /// A single column, as `schema.table.column`. `None` selects all sensitive or restricted
+    /// columns.
     pub(crate) column: Option<String>,
-    /// The policy set to ask, in the place of the one in force.
+    /// The policy files to evaluate instead of the active policy set.
     pub(crate) policies: Option<Vec<v1::PolicyFile>>,
 }
 
-/// Prints it. The answer is no where one column is asked about that is not shown as it is.
+/// Prints the principal's view of the columns. Returns `Answer::No` if a single column was
+/// requested and it is not readable unmasked.
 pub(crate) async fn run(settings: &Settings, asked: Asked) -> Result<Answer> {
     let mut admin = client::connect(settings).await?;
     let Asked { who, database, column, policies } = asked;
@@ -63,7 +66,7 @@ pub(crate) async fn run(settings: &Settings, asked: Asked) -> Result<Answer> {
 }
 
 fn unread(error: impl std::fmt::Display) -> Failure {
-    Failure::no(format!("the control plane's answer cannot be read: {error}"))
+    Failure::no(format!("could not decode the control plane's response: {error}"))
 }
 
 async fn actor(admin: &mut Admin, who: &PrincipalId) -> Result<Actor> {
@@ -77,12 +80,12 @@ async fn database_of(admin: &mut Admin, name: &str) -> Result<Database> {
     let all = admin.list_databases(v1::Empty {}).await?.into_inner().databases;
     let found = all.into_iter().find(|database| database.name == name);
     let found = found.ok_or_else(|| {
-        Failure::no(format!("there is no database {name}; `writ databases list` names all"))
+        Failure::no(format!("there is no database {name}; see `writ databases list`"))
     })?;
     Database::try_from(found).map_err(unread)
 }
 
-/// Who reads what, by which rules.
+/// Evaluates one principal's read access to one database under a policy set.
 struct Reader {
     policies: Policies,
     actor: Actor,
@@ -90,7 +93,8 @@ struct Reader {
 }
 
 impl Reader {
-    /// One row for each column. An error: the reader does not get as far.
+    /// Returns one row per column. Fails if the principal may not connect, or if its masks cannot
+    /// be determined.
     fn all(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
         let subject =
             Subject { actor: &self.actor, database: &self.database, epoch: writ_model::Epoch(0) };
@@ -129,7 +133,7 @@ fn sensitivity(found: &ColumnClassification) -> Option<ColumnSensitivity> {
     Some(ColumnSensitivity { column: found.column.clone(), tag: found.tag.clone()? })
 }
 
-/// What a plain SELECT from a table does.
+/// Returns the facts of a plain SELECT from the table.
 fn reading((schema, name): (&str, &str)) -> StatementFacts {
     let table = RelationUse {
         oid: 0,

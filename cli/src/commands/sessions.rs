@@ -1,4 +1,4 @@
-//! `writ edges top` and `writ edges kill`: the sessions that are open now.
+//! `writ edges top` and `writ edges kill`: lists and terminates open sessions.
 
 use serde_json::{Value, json};
 use writ_proto::v1;
@@ -43,12 +43,12 @@ pub(crate) async fn top(settings: &Settings, edge: Option<String>) -> Result<Ans
             object(settings.format, &[], &all);
         }
     }
-    // Of the one that was asked for, nothing is known.
+    // Exit with 1 if the requested edge did not answer.
     let silent = edge.is_some() && reply.edges.iter().any(|of| !of.problem.is_empty());
     Ok(if silent { Answer::No } else { Answer::Done })
 }
 
-/// Ends one session.
+/// Terminates one session.
 pub(crate) async fn kill(settings: &Settings, session: &str, reason: &str) -> Result<Answer> {
     let request = v1::KillSessionRequest { session: session.to_owned(), reason: reason.to_owned() };
     let reply = client::connect(settings).await?.kill_session(request).await?.into_inner();
@@ -68,13 +68,14 @@ pub(crate) async fn kill(settings: &Settings, session: &str, reason: &str) -> Re
     Ok(Answer::Done)
 }
 
-/// What is missing of an edge.
+/// Returns a note if the edge's list of sessions is incomplete.
 fn note(of: &v1::EdgeSessions) -> Option<String> {
     match (of.problem.as_str(), of.left_off) {
         ("", 0) => None,
-        ("", more) => {
-            Some(format!("{}: {more} more sessions, which do less, are left off", of.edge))
-        }
+        ("", more) => Some(format!(
+            "{}: {more} more sessions are not shown (the most active are listed first)",
+            of.edge
+        )),
         (problem, _) => Some(format!("{} {problem}: its sessions are not all listed", of.edge)),
     }
 }

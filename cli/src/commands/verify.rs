@@ -1,4 +1,4 @@
-//! `writ audit verify`: proves a lake's files offline, trusting the checkpoint key alone.
+//! `writ audit verify`: verifies a lake's files offline, trusting only the checkpoint key.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,8 @@ use crate::settings::Settings;
 #[cfg(feature = "lake")]
 const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
-/// Verifies the lake in `dir` against `key`, and against checkpoints that were `kept` elsewhere; of the last `days`, or all.
+/// Verifies the lake in `dir` against `key` and the externally `kept` checkpoints. If `days` is
+/// set, reads only the records of that many days.
 #[cfg(feature = "lake")]
 pub(crate) fn run(
     settings: &Settings,
@@ -57,14 +58,15 @@ pub(crate) fn run(
     let mut text = report.to_string();
     if own_key {
         text.push_str(
-            "\nThe key is the one that lies in the lake; with --key FILE it is one that you trust.",
+            "\nThe key was read from the lake itself; use --key FILE to verify against a key that you trust.",
         );
     }
     sentence(settings.format, &text, &json);
     Ok(if report.is_intact() { Answer::Done } else { Answer::No })
 }
 
-/// Where `dir` is the address of a bucket: what that has, in a directory that goes with the result, and what is not signed there.
+/// If `dir` is a bucket URL, downloads the bucket into a temporary directory. Returns that
+/// directory and the findings about unsigned content.
 #[cfg(feature = "lake")]
 fn copy_of_bucket(
     dir: &Path,
@@ -76,12 +78,14 @@ fn copy_of_bucket(
     let bucket = Bucket::at(address).map_err(|error| Failure::usage(error.to_string()))?;
     let private = std::fs::Permissions::from_mode(0o700);
     let copy = tempfile::Builder::new().prefix("writ-verify-").permissions(private).tempdir();
-    let copy = copy.map_err(|e| Failure::no(format!("no room for a copy: {e}; set TMPDIR")))?;
+    let copy = copy.map_err(|e| {
+        Failure::no(format!("could not create a temporary directory: {e}; set TMPDIR"))
+    })?;
     let unsigned = fetch(&bucket, copy.path(), progress).map_err(|e| Failure::no(e.to_string()))?;
     Ok(Some((copy, unsigned)))
 }
 
-/// Verifies the lake in `dir` against `key`, and against checkpoints that were `kept` elsewhere.
+/// Fails, because this build does not include the lake.
 #[cfg(not(feature = "lake"))]
 pub(crate) fn run(
     _settings: &Settings,

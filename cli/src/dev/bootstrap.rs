@@ -1,5 +1,5 @@
-//! What a fresh control plane is told: the environment, the sample people and the database. Saying it again changes
-//! nothing.
+//! Registers the environment, the sample principals and the database with the control plane. Every
+//! step is idempotent.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,25 +16,25 @@ use crate::failure::{Failure, Result};
 use crate::lake_client::Target;
 use crate::settings::write_private;
 
-/// The environment of everything in `writ dev`: the one where the default guardrails are strictest.
+/// The environment of `writ dev`. The default guardrails are strictest in `prod`.
 pub(super) const ENVIRONMENT: &str = "prod";
-/// How old the edge's configuration may get, in milliseconds.
+/// Maximum age of the edge's configuration, in milliseconds.
 const STALENESS_MAX_MS: u64 = 3_600 * 1_000;
-/// How long a join token is good for, in milliseconds.
+/// Lifetime of a join token, in milliseconds.
 const JOIN_VALID_MS: u64 = 10 * 60 * 1_000;
 
 /// A sample principal.
 pub(super) struct Sample {
-    /// Its name in `dev.env`.
+    /// The suffix of its variables in `dev.env`.
     pub(super) role: &'static str,
     pub(super) id: &'static str,
     display_name: &'static str,
     groups: &'static [&'static str],
-    /// Whom an agent acts for; else empty.
+    /// The principal that an agent acts for. Empty for others.
     pub(super) on_behalf_of: &'static str,
 }
 
-/// The sample principals, in the order they are added: an agent after the person behind it.
+/// The sample principals in creation order. An agent comes after the user that it acts for.
 pub(super) const SAMPLES: [Sample; 7] = [
     sample("DEVELOPER", "user:dana", "Dana (developer)", &["developers"], ""),
     sample("ADMIN", "user:ada", "Ada (administrator)", &["admins"], ""),
@@ -55,7 +55,7 @@ const fn sample(
     Sample { role, id, display_name, groups, on_behalf_of }
 }
 
-/// Adds what is missing; gives the database's name.
+/// Registers whatever is missing, and returns the database's name.
 pub(super) async fn run(admin: &mut Admin, dir: &Path, choices: &Choices) -> Result<String> {
     let database = database(dir, choices)?;
     let name = database.name.clone();
@@ -71,10 +71,10 @@ pub(super) async fn run(admin: &mut Admin, dir: &Path, choices: &Choices) -> Res
             submit(admin, add(sample)).await?;
         }
     }
-    // With another --port-base it is at another place than the last time.
+    // A different --port-base changes the database's address.
     let wanted = match known.into_iter().find(|known| known.name == name) {
         Some(known) if (&known.host, known.port) == (&database.host, database.port) => {
-            // A directory of an earlier version has no restricted role yet.
+            // A directory created by an older version has no restricted role yet.
             let lacks = known.restricted.is_none() && known.roles.is_empty();
             let restricted = database.restricted.filter(|_| lacks);
             restricted.is_some().then_some(v1::Database { restricted, ..known })
@@ -92,7 +92,8 @@ pub(super) async fn run(admin: &mut Admin, dir: &Path, choices: &Choices) -> Res
     Ok(name)
 }
 
-/// Submits what may have been said before a kill: that it is there already is fine.
+/// Submits a command that an interrupted run may have submitted already, and ignores the resulting
+/// conflict.
 async fn ensure(admin: &mut Admin, command: Command) -> Result<()> {
     match admin.submit(v1::Command { command: Some(command) }).await {
         Ok(_) => Ok(()),
@@ -161,12 +162,10 @@ fn database(dir: &Path, choices: &Choices) -> Result<v1::Database> {
     })
 }
 
-/// Somebody's own database: its URL as libpq reads it, with the TLS that it asks for.
+/// Parses the libpq URL of an external database into a target and a TLS mode.
 fn theirs(url: &str) -> Result<(Target, v1::UpstreamTls)> {
     let parsed = url::Url::parse(url).map_err(|_| {
-        Failure::usage(
-            "--database-url cannot be read; write postgresql://USER:PASSWORD@HOST:PORT/DB",
-        )
+        Failure::usage("invalid --database-url; use postgresql://USER:PASSWORD@HOST:PORT/DB")
     })?;
     let mode = parsed.query_pairs().find(|(key, _)| key == "sslmode").map(|(_, v)| v.into_owned());
     let tls = match mode.as_deref() {
@@ -179,8 +178,8 @@ fn theirs(url: &str) -> Result<(Target, v1::UpstreamTls)> {
     Ok((Target::parse(plain.as_str())?, tls))
 }
 
-/// A join token for one node that has no certificate, or was removed; `None`: it needs none. Where its directory was deleted, it
-/// comes with another key and replaces itself.
+/// Returns a join token if the node has no certificate or was removed, and `None` otherwise. If the
+/// directory of an enrolled node was deleted, the token lets it re-enroll with a new key.
 pub(super) async fn join_token(
     admin: &mut Admin,
     kind: v1::NodeKind,

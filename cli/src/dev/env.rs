@@ -1,4 +1,5 @@
-//! `dev.env`: everything that a shell, a test or a check needs to use what runs. Part of the outside interface.
+//! Writes `dev.env`, which holds the variables that shells and tests need to use a running `writ
+//! dev`. The file is part of the public interface.
 
 use std::path::Path;
 
@@ -7,7 +8,7 @@ use crate::failure::{Result, file};
 use crate::lake_client::Target;
 use crate::settings::write_private;
 
-/// The variable with a plane's process id.
+/// Returns the name of the variable that holds a plane's process ID.
 pub(super) fn pid_name(plane: Plane) -> &'static str {
     match plane {
         Plane::ControlPlane => "WRIT_PID_CONTROL_PLANE",
@@ -28,7 +29,7 @@ impl EnvFile {
         self.lines.push((name.into(), value.to_string()));
     }
 
-    /// Writes the file at once, so that whoever sees it sees all of it.
+    /// Writes the file atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
         let line = |(name, value): &(String, String)| format!("{name}={}\n", quote(value));
         replace(dir, &self.lines.iter().map(line).collect::<String>())
@@ -42,8 +43,8 @@ fn replace(dir: &Path, text: &str) -> Result<()> {
     std::fs::rename(&fresh, &path).map_err(|error| file(&path, error))
 }
 
-/// The file that `PGSERVICEFILE` names: `psql service=developer` finds host, name and password there, and no process list
-/// shows them.
+/// Writes the file that `PGSERVICEFILE` names. `psql service=developer` reads its host, user and
+/// password there, which keeps them out of the process list.
 pub(super) fn write_services(path: &Path, services: &[(String, Target)]) -> Result<()> {
     write_private(path, &services.iter().map(service).collect::<String>())
 }
@@ -73,7 +74,7 @@ fn updated(text: &str, name: &str, value: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// `value` in single quotes, as a shell reads it.
+/// Quotes `value` for a POSIX shell.
 fn quote(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }

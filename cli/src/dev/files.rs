@@ -1,4 +1,4 @@
-//! What `writ dev` keeps in its directory: the ports and passwords it chose once, and what runs now.
+//! The state files of `writ dev`: its ports, its passwords and the IDs of its running processes.
 
 use std::fs::Permissions;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -11,19 +11,19 @@ use crate::args::Plane;
 use crate::failure::{Failure, Result, file};
 use crate::settings::write_private;
 
-/// Where passwords are, below the directory of `writ dev`.
+/// The subdirectory that holds passwords.
 pub(super) const SECRETS: &str = "secrets";
-/// The first port where nobody says otherwise.
+/// The default first port.
 pub(super) const PORT_BASE: u16 = 7400;
-/// How many ports in a row are used.
+/// Number of consecutive ports used.
 const PORTS: u16 = 6;
 
-/// `dev.toml`: chosen at the first start, the same ever after.
+/// The contents of `dev.toml`: settings that are chosen at the first start and reused afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Choices {
     /// The first port.
     pub(super) port_base: u16,
-    /// Somebody else's PostgreSQL; `None`: a private one with the sample shop.
+    /// The URL of an external database. `None` selects a private PostgreSQL with the sample shop.
     pub(super) database_url: Option<String>,
     /// Where the private PostgreSQL keeps its data.
     pub(super) postgres_dir: PathBuf,
@@ -52,7 +52,7 @@ impl Choices {
         self.port(5)
     }
 
-    /// The planes' ports must be free; names the first that is not.
+    /// Fails if one of the planes' ports is in use, and names the first such port.
     pub(super) fn check_ports(&self) -> Result<()> {
         let planes = [
             self.control_plane(),
@@ -65,8 +65,8 @@ impl Choices {
     }
 }
 
-/// Makes the directory of `writ dev`, or closes one that others could look into. Where `passable`, another user's process
-/// may still go through it to what it has of its own in there.
+/// Creates the `writ dev` directory if needed, and restricts it to its owner. If `passable` is set,
+/// other users may traverse it to reach their own subdirectories.
 pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
     let mode = if passable { 0o711 } else { 0o700 };
     let made = std::fs::create_dir_all(dir)
@@ -74,17 +74,18 @@ pub(super) fn make_directory(dir: &Path, passable: bool) -> Result<()> {
     made.map_err(|error| file(dir, error))
 }
 
-/// Errors where `address` is taken.
+/// Fails if `address` is in use.
 pub(super) fn check_port(address: SocketAddr) -> Result<()> {
     TcpListener::bind(address).map(drop).map_err(|error| {
         Failure::no(format!(
-            "port {} is taken ({error}); stop what uses it, or give another --port-base ({PORTS} ports from there on are used)",
+            "port {} is taken ({error}); stop the process that uses it, or choose another --port-base ({PORTS} consecutive ports are needed)",
             address.port()
         ))
     })
 }
 
-/// The choices for this run: what is kept, or new ones. Changing the ports of kept ones is allowed.
+/// Loads or creates the settings for this run, and saves them. The ports of an existing directory
+/// may change, but its database may not.
 pub(super) fn choose(
     dir: &Path,
     port_base: Option<u16>,
@@ -96,7 +97,7 @@ pub(super) fn choose(
         && kept.database_url.as_deref() != Some(url)
     {
         return Err(Failure::usage(format!(
-            "{} was made for another database; give another --data-dir",
+            "{} was created for another database; use another --data-dir",
             dir.display()
         )));
     }
@@ -110,21 +111,21 @@ pub(super) fn choose(
     };
     choices.port_base = port_base.unwrap_or(choices.port_base);
     if choices.port_base > u16::MAX - PORTS {
-        return Err(Failure::usage(format!("--port-base is at most {}", u16::MAX - PORTS)));
+        return Err(Failure::usage(format!("--port-base must be at most {}", u16::MAX - PORTS)));
     }
     write(&path, &choices)?;
     Ok(choices)
 }
 
-/// The kept choices of a directory that was started before.
+/// Loads the settings of a directory that was started before.
 pub(super) fn choices(dir: &Path) -> Result<Choices> {
     read(&dir.join("dev.toml"))?.ok_or_else(|| super::not_running(dir))
 }
 
-/// `run.toml`: what runs now.
+/// The contents of `run.toml`: the IDs of the running processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RunFile {
-    /// The process that holds all planes, or that waits for Ctrl-C.
+    /// The process that runs all planes, or that waits for Ctrl-C.
     pub(super) supervisor: Option<u32>,
     /// With `--separate`, each plane's process.
     pub(super) control_plane: Option<u32>,
@@ -146,7 +147,8 @@ impl RunFile {
             Plane::Lake => &mut self.lake,
         }
     }
-    /// All processes, the ones to end first first: the edge before what it needs.
+    /// Returns all process IDs in shutdown order, with the edge before the planes that it depends
+    /// on.
     pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
         [self.supervisor, self.edge, self.lake, self.control_plane].into_iter().flatten()
     }
@@ -166,7 +168,7 @@ pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<()> {
     write_private(path, &text)
 }
 
-/// Reads a file made by [`secret`], or makes it with a new random password.
+/// Reads the password in `path`, or creates the file with a random password.
 pub(super) fn secret(path: &Path) -> Result<String> {
     if let Ok(text) = std::fs::read_to_string(path) {
         return Ok(text.trim().to_owned());

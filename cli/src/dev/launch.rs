@@ -1,4 +1,4 @@
-//! The planes of `writ dev`: in this process, or each in its own.
+//! Starts and stops the planes of `writ dev`, either in this process or as separate processes.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
@@ -12,7 +12,7 @@ use crate::args::Plane;
 use crate::failure::{Answer, Failure, Result, file};
 use crate::planes::{self, Running};
 
-/// The name of a plane, of its subcommand and of its files.
+/// Returns a plane's name, which is also the name of its subcommand and its files.
 pub(super) fn name(plane: Plane) -> &'static str {
     match plane {
         Plane::ControlPlane => "control-plane",
@@ -30,11 +30,11 @@ fn log_path(dir: &Path, plane: Plane) -> PathBuf {
     dir.join("log").join(format!("{}.log", name(plane)))
 }
 
-/// What was started.
+/// The planes that have been started.
 pub(super) enum Planes {
-    /// All in this process, in the order of their start.
+    /// All planes run in this process, listed in start order.
     InProcess(Vec<Running>),
-    /// Each in its own.
+    /// Each plane runs in a child process.
     Separate(Vec<(Plane, Child)>),
 }
 
@@ -43,7 +43,7 @@ impl Planes {
         if separate { Self::Separate(Vec::new()) } else { Self::InProcess(Vec::new()) }
     }
 
-    /// Starts one from its configuration file.
+    /// Starts a plane from its configuration file.
     pub(super) async fn start(&mut self, dir: &Path, plane: Plane) -> Result<()> {
         progress(&format!("{}: starting", name(plane)));
         match self {
@@ -55,13 +55,13 @@ impl Planes {
         Ok(())
     }
 
-    /// Errors where a process has ended that should run.
+    /// Fails if a child process has exited.
     pub(super) fn check(&mut self, dir: &Path) -> Result<()> {
         let Self::Separate(children) = self else { return Ok(()) };
         children.iter_mut().try_for_each(|(plane, child)| check_child(dir, *plane, child))
     }
 
-    /// The processes, for `run.toml`.
+    /// Returns the process IDs to store in `run.toml`.
     pub(super) fn run_file(&self, detach: bool) -> RunFile {
         let mut run = RunFile::default();
         match self {
@@ -76,7 +76,8 @@ impl Planes {
         run
     }
 
-    /// Ends them, the last first: the edge ships what it has while the lake still runs.
+    /// Stops the planes in reverse order, so that the edge can ship its records while the lake
+    /// still runs.
     pub(super) async fn stop(self, dir: &Path) {
         match self {
             Self::InProcess(running) => {
@@ -94,7 +95,7 @@ impl Planes {
     }
 }
 
-/// Starts a plane as a process of its own, apart from our terminal.
+/// Starts a plane as a child process that is detached from the terminal.
 fn spawn(dir: &Path, plane: Plane) -> Result<Child> {
     let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
     let mut command = Command::new(program);
@@ -102,10 +103,11 @@ fn spawn(dir: &Path, plane: Plane) -> Result<Child> {
     detached(&mut command, &log_path(dir, plane))?;
     command
         .spawn()
-        .map_err(|error| Failure::no(format!("{} cannot be started: {error}", name(plane))))
+        .map_err(|error| Failure::no(format!("could not start {}: {error}", name(plane))))
 }
 
-/// Takes a command out of our terminal: its own process group, no input, output to `log`.
+/// Detaches a command from the terminal: it gets its own process group, no input, and writes its
+/// output to `log`.
 pub(super) fn detached(command: &mut Command, log: &Path) -> Result<()> {
     let open = || -> std::io::Result<(File, File)> {
         if let Some(parent) = log.parent() {
@@ -126,14 +128,14 @@ fn check_child(dir: &Path, plane: Plane, child: &mut Child) -> Result<()> {
     }
 }
 
-/// The failure of a process that ended while it was waited for.
+/// Returns the error for a process that exited during startup, with the last line of its log.
 pub(super) fn ended(what: &str, log: &Path) -> Failure {
     let text = std::fs::read_to_string(log).unwrap_or_default();
-    let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+    let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no output");
     Failure::no(format!("{what} ended: {}; its log is {}", last.trim(), log.display()))
 }
 
-/// `writ dev stop`.
+/// Runs `writ dev stop`.
 pub(super) fn stop(dir: &Path) -> Result<Answer> {
     let choices = choices(dir)?;
     let run = RunFile::load(dir)?.unwrap_or_default();
@@ -151,18 +153,18 @@ pub(super) fn stop(dir: &Path) -> Result<Answer> {
     Ok(Answer::Done)
 }
 
-/// `writ dev start PLANE`: brings back one that was killed.
+/// Runs `writ dev start PLANE`, which restarts a plane that has exited.
 pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<Answer> {
     let choices = files::choices(dir)?;
     let mut run = RunFile::load(dir)?.ok_or_else(|| super::not_running(dir))?;
     let Some(old) = *run.plane(plane) else {
         return Err(Failure::usage(format!(
-            "{} is not a process of its own here; start with `writ dev --separate`",
+            "{} is not running as a separate process; start with `writ dev --separate`",
             name(plane)
         )));
     };
     if process::alive(old, dir) {
-        println!("{} runs already, as process {old}", name(plane));
+        println!("{} is already running as process {old}", name(plane));
         return Ok(Answer::Done);
     }
     let mut child = spawn(dir, plane)?;
@@ -171,6 +173,6 @@ pub(super) async fn restart(dir: &Path, plane: Plane) -> Result<Answer> {
     env::update(dir, env::pid_name(plane), &child.id().to_string())?;
     let check = || check_child(dir, plane, &mut child);
     super::ready::restarted(dir, &choices, plane, check).await?;
-    println!("{} runs again, as process {}", name(plane), child.id());
+    println!("{} was restarted as process {}", name(plane), child.id());
     Ok(Answer::Done)
 }

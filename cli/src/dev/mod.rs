@@ -1,4 +1,5 @@
-//! `writ dev`: all of Writ on this machine, with a sample database; for trying, testing and developing.
+//! `writ dev`: runs all of Writ on this machine with a sample database, for evaluation, tests and
+//! development.
 
 mod bootstrap;
 mod env;
@@ -30,15 +31,15 @@ fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|error| file(path, error))
 }
 
-/// A step that people can watch.
+/// Prints a progress line on standard error.
 fn progress(text: &str) {
     eprintln!("  · {text}");
 }
 
-/// What to say when nothing runs in a directory.
+/// Returns the error for a directory in which `writ dev` is not running.
 fn not_running(dir: &Path) -> Failure {
     Failure::no(format!(
-        "nothing runs in {}; start it with `writ dev --data-dir {}`",
+        "nothing is running in {}; start it with `writ dev --data-dir {}`",
         dir.display(),
         dir.display()
     ))

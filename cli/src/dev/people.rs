@@ -1,5 +1,6 @@
-//! The sample people log in as people do: each by a key of its own, which came by an invitation. The invitations are the
-//! control plane's own machine's, and the log says so.
+//! Logs in the sample users the same way as real users: each redeems an invitation and gets a login
+//! key. The invitations are issued with the control plane's own keys, and the event log records
+//! that.
 
 use std::path::Path;
 
@@ -15,25 +16,25 @@ use crate::planes::{self, ControlPlaneFile};
 use crate::session::{self, LoginKey};
 use crate::settings::{Settings, write_private};
 
-/// The administrator that every control plane has.
+/// The built-in administrator.
 const ADMIN: &str = "user:admin";
 
-/// What a sample principal proves itself with.
+/// The tokens of one sample principal.
 pub(super) struct Tokens {
-    /// To the control plane.
+    /// The token for the control plane.
     pub(super) control_plane: String,
-    /// To the edge, as a password.
+    /// The token for the edge, used as a password.
     pub(super) edge: String,
-    /// To the lake, as a password; of those who read it.
+    /// The token for the lake, used as a password. Only the auditor has one.
     pub(super) lake: Option<String>,
 }
 
-/// The administrator's client.
+/// Returns a client that is logged in as the built-in administrator.
 pub(super) async fn admin(dir: &Path) -> Result<Admin> {
     Ok(log_in(dir, ADMIN).await?.0)
 }
 
-/// A client that acts as this person, and its token.
+/// Logs in as `id`, and returns the client and its token.
 async fn log_in(dir: &Path, id: &str) -> Result<(Admin, String)> {
     let config: ControlPlaneFile = planes::load(&config_path(dir, Plane::ControlPlane))?;
     let machine = planes::on_its_machine(&config, id)?;
@@ -45,7 +46,7 @@ async fn log_in(dir: &Path, id: &str) -> Result<(Admin, String)> {
     };
     let token = match session {
         Some(session) => session.token,
-        // The first time, or the person was disabled since.
+        // This is the first login, or the user was disabled since the last one.
         None => invited(&machine, id, &path).await?,
     };
     Ok((client::connect(&machine.with_token(token.clone())).await?, token))
@@ -59,7 +60,7 @@ async fn invited(machine: &Settings, id: &str, path: &Path) -> Result<String> {
     Ok(session::redeem(machine, &invitation, &key).await?.token)
 }
 
-/// Tokens of each sample principal, in the order of [`SAMPLES`].
+/// Issues the tokens of each sample principal, in the order of [`SAMPLES`].
 pub(super) async fn tokens(dir: &Path) -> Result<Vec<Tokens>> {
     let mut tokens = Vec::new();
     for sample in &SAMPLES {
@@ -69,7 +70,7 @@ pub(super) async fn tokens(dir: &Path) -> Result<Vec<Tokens>> {
 }
 
 async fn tokens_of(dir: &Path, sample: &Sample) -> Result<Tokens> {
-    // An agent's are given to it by whom it acts for.
+    // An agent's tokens are issued by the user that it acts for.
     let person = if sample.on_behalf_of.is_empty() { sample.id } else { sample.on_behalf_of };
     let (mut client, session) = log_in(dir, person).await?;
     let control_plane = match person == sample.id {

@@ -1,4 +1,4 @@
-//! A private PostgreSQL with the sample shop: made once, started and stopped by its own tools.
+//! A private PostgreSQL server with the sample shop, managed with `initdb` and `pg_ctl`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -21,17 +21,18 @@ pub(super) const RESTRICTED_ROLE: &str = "shop_restricted";
 const SHOP: &str = "shop";
 /// The sample's tables and rows.
 const SHOP_SQL: &str = include_str!("../../assets/shop.sql");
-/// Users that PostgreSQL may run as where we are root, which it refuses to run as.
+/// The users to run PostgreSQL as if this process is root, because PostgreSQL refuses to run as
+/// root.
 const UNPRIVILEGED: [&str; 2] = ["postgres", "nobody"];
 
-/// A user of this machine.
+/// An operating system user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Account {
     uid: u32,
     gid: u32,
 }
 
-/// The account to run PostgreSQL as; `None`: our own.
+/// Returns the user to run PostgreSQL as, or `None` for the current user.
 fn account() -> Result<Option<Account>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
@@ -39,11 +40,11 @@ fn account() -> Result<Option<Account>> {
     let users =
         std::fs::read_to_string("/etc/passwd").map_err(|e| file(Path::new("/etc/passwd"), e))?;
     UNPRIVILEGED.iter().find_map(|name| find_account(&users, name)).map(Some).ok_or_else(|| {
-        Failure::no("PostgreSQL does not run as root, and there is neither a user postgres nor nobody; run as another user")
+        Failure::no("PostgreSQL cannot run as root, and neither the user postgres nor the user nobody exists; run as another user")
     })
 }
 
-/// Whether the private PostgreSQL runs as another user than we.
+/// Returns true if the private PostgreSQL runs as a different user than this process.
 pub(super) fn runs_as_another() -> Result<bool> {
     Ok(account()?.is_some())
 }
@@ -54,7 +55,8 @@ fn find_account(users: &str, name: &str) -> Option<Account> {
     Some(Account { uid: numbers.next()?.parse().ok()?, gid: numbers.next()?.parse().ok()? })
 }
 
-/// Where PostgreSQL's data goes: in `dir`, unless its account cannot get there (root's home is closed to others).
+/// Returns PostgreSQL's data directory. It is inside `dir`, unless PostgreSQL's user cannot
+/// traverse that path (as with root's home directory).
 pub(super) fn data_dir(dir: &Path) -> Result<PathBuf> {
     let Some(account) = account()? else { return Ok(dir.join("postgres")) };
     if dir.ancestors().all(|d| passable(d, account)) {
@@ -69,7 +71,7 @@ pub(super) fn data_dir(dir: &Path) -> Result<PathBuf> {
 }
 
 fn passable(dir: &Path, account: Account) -> bool {
-    // What does not exist yet will be made by us, and open.
+    // A directory that does not exist yet will be created with traverse permission.
     let Ok(meta) = std::fs::metadata(dir) else { return true };
     let needed = if meta.uid() == account.uid {
         0o100
@@ -81,7 +83,7 @@ fn passable(dir: &Path, account: Account) -> bool {
     meta.mode() & needed != 0
 }
 
-/// The directory of PostgreSQL's newest installed programs.
+/// Returns the `bin` directory of the newest installed PostgreSQL version.
 fn programs() -> Result<PathBuf> {
     let mut found: Vec<(u32, PathBuf)> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -121,7 +123,7 @@ fn run(mut command: Command, what: &str) -> Result<()> {
     Err(Failure::no(format!("{what} failed: {}", String::from_utf8_lossy(&said).trim())))
 }
 
-/// The private PostgreSQL of one directory.
+/// The private PostgreSQL server of one `writ dev` directory.
 pub(super) struct Postgres<'a> {
     dir: &'a Path,
     choices: &'a Choices,
@@ -154,7 +156,7 @@ impl<'a> Postgres<'a> {
         shop.batch_execute(&script).await.map_err(|e| sql(&e))
     }
 
-    /// The shop without the proxy, as the role that the edge uses too.
+    /// Returns the target for a direct connection to the shop, as the edge's login role.
     pub(super) fn direct(&self) -> Result<Target> {
         self.target(APP_ROLE, &secret(&self.password_file())?, SHOP)
     }
@@ -175,10 +177,11 @@ impl<'a> Postgres<'a> {
         self.target(SUPERUSER, &secret(&self.dir.join(SECRETS).join("postgres.password"))?, dbname)
     }
 
-    /// Makes it where it is not there, starts it where it does not run, and fills the shop where it is empty.
+    /// Initializes the server, starts it and loads the sample data, skipping steps that are already
+    /// done.
     pub(super) async fn start(&self) -> Result<()> {
         if !self.data().join("PG_VERSION").exists() {
-            progress("PostgreSQL: making a private one");
+            progress("PostgreSQL: initializing a private server");
             self.init()?;
         }
         if !self.runs()? {
@@ -189,7 +192,8 @@ impl<'a> Postgres<'a> {
         self.fill().await
     }
 
-    /// Makes the cluster aside and moves it into place, so that a half-made one is never taken for a whole one.
+    /// Runs `initdb` in a temporary directory and renames it, so that a partial cluster is never
+    /// mistaken for a complete one.
     fn init(&self) -> Result<()> {
         let home = &self.choices.postgres_dir;
         let fresh = home.join("new");
@@ -241,7 +245,7 @@ impl<'a> Postgres<'a> {
         );
         let log = self.choices.postgres_dir.join("postgres.log");
         let mut command = self.pg_ctl()?;
-        // The server inherits its output from pg_ctl; a pipe would keep us waiting for ever.
+        // The server inherits pg_ctl's output, so reading it through a pipe would block forever.
         command.args(["--wait", "--options", &options]).arg("--log").arg(&log).arg("start");
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let status = command.status().map_err(|error| Failure::no(format!("pg_ctl: {error}")))?;
@@ -259,7 +263,7 @@ impl<'a> Postgres<'a> {
         Ok(command.status().is_ok_and(|status| status.success()))
     }
 
-    /// Stops it where it runs.
+    /// Stops the server if it is running.
     pub(super) fn stop(&self) -> Result<()> {
         if self.choices.database_url.is_some() || !self.data().exists() || !self.runs()? {
             return Ok(());
@@ -293,7 +297,7 @@ impl<'a> Postgres<'a> {
         let shop = lake_client::plain(&self.direct()?).await?;
         let there = shop.query("SELECT 1 FROM pg_tables WHERE tablename = 'customers'", &[]).await;
         if there.map_err(|e| sql(&e))?.is_empty() {
-            progress("PostgreSQL: filling the sample shop");
+            progress("PostgreSQL: loading the sample shop");
             shop.batch_execute(SHOP_SQL).await.map_err(|e| sql(&e))?;
             shop.batch_execute("ANALYZE").await.map_err(|e| sql(&e))?;
         }

@@ -1,16 +1,22 @@
-//! Processes by id: alive, and really ours; ending them.
+//! Identifies and stops the processes of `writ dev` by process ID.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long a process may take to end before it is killed.
+/// How long a process may take to exit before it is killed.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often to look.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Whether `pid` is a living `writ` process that was started with `dir`: ids are reused, so a number alone is no proof.
+/// Returns true if `pid` is a running `writ` process that belongs to `dir`. Process IDs are reused,
+/// so the ID alone proves nothing.
+///
+/// A background process has a path in `dir` among its arguments. A foreground `writ dev` may have
+/// been given a relative path or none, so it holds `dir` open instead.
 pub(super) fn alive(pid: u32, dir: &Path) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
     // The state follows the command's name, which is in parentheses and may hold anything.
@@ -18,17 +24,37 @@ pub(super) fn alive(pid: u32, dir: &Path) -> bool {
     if matches!(state, None | Some('Z' | 'X')) {
         return false;
     }
+    // The directory may have been deleted while its processes still run.
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let line = String::from_utf8_lossy(&line);
-    let inside = || {
-        std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| {
-            exe.file_name().is_some_and(|name| name.to_string_lossy().starts_with("writ"))
-        })
-    };
-    line.contains(&*dir.to_string_lossy()) || inside()
+    let mut arguments = line.split(|byte| *byte == 0).map(|arg| Path::new(OsStr::from_bytes(arg)));
+    arguments.next().is_some_and(is_writ)
+        && (arguments.any(|argument| is_inside(argument, &dir)) || holds_open(pid, &dir))
 }
 
-/// Asks `pid` to end, waits, and kills it where it does not.
+/// Returns true if `program` is named like `writ`, or like this binary.
+fn is_writ(program: &Path) -> bool {
+    let Some(name) = program.file_name() else { return false };
+    name.as_bytes().starts_with(b"writ")
+        || std::env::current_exe().is_ok_and(|own| own.file_name() == Some(name))
+}
+
+/// Returns true if `path` is absolute and leads to or through `dir`, which must be canonical.
+fn is_inside(path: &Path, dir: &Path) -> bool {
+    let is_dir = |ancestor: &Path| ancestor.canonicalize().is_ok_and(|real| real.as_path() == dir);
+    path.starts_with(dir) || (path.is_absolute() && path.ancestors().any(is_dir))
+}
+
+/// Returns true if `pid` has a file descriptor for `dir`, which must be canonical.
+fn holds_open(pid: u32, dir: &Path) -> bool {
+    let Ok(descriptors) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
+    descriptors
+        .flatten()
+        .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|target| target.as_path() == dir))
+}
+
+/// Sends SIGTERM to `pid`, and SIGKILL if it has not exited within [`END_TIMEOUT`]. Does nothing if
+/// the process does not belong to `dir`.
 pub(super) fn end(pid: u32, dir: &Path) {
     let id = i32::try_from(pid).ok().and_then(Pid::from_raw);
     let Some(id) = id.filter(|_| alive(pid, dir)) else { return };
@@ -45,16 +71,48 @@ pub(super) fn end(pid: u32, dir: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
+
     use super::*;
 
     #[test]
     fn another_process_is_not_ours() {
         let dir = Path::new("/no/such/directory");
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("started");
+        let mut child = Command::new("sleep").arg("60").spawn().expect("started");
         assert!(!alive(child.id(), dir));
         end(child.id(), dir);
         assert!(child.try_wait().expect("asked").is_none(), "a stranger was ended");
         child.kill().expect("ended");
         child.wait().expect("gone");
+    }
+
+    /// Starts a process called `name` and returns true if it counts as one of `dir`.
+    fn counts(name: &str, argument: &Path, stdout: Stdio, dir: &Path) -> bool {
+        let mut command = Command::new("bash");
+        command.arg0(name).args(["-c", "read line"]).arg(argument);
+        let mut child = command.stdin(Stdio::piped()).stdout(stdout).spawn().expect("started");
+        // The command line appears shortly after `spawn` returns.
+        let cmdline = format!("/proc/{}/cmdline", child.id());
+        while !std::fs::read_to_string(&cmdline).expect("running").contains("read line") {
+            assert!(child.try_wait().expect("asked").is_none(), "bash exited");
+            std::thread::sleep(LOOK_EVERY);
+        }
+        let counts = alive(child.id(), dir);
+        child.kill().expect("ended");
+        child.wait().expect("gone");
+        counts
+    }
+
+    #[test]
+    fn only_a_writ_process_that_uses_the_directory_is_ours() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let dir = temporary.path();
+        let (inside, elsewhere) = (dir.join("edge.toml"), Path::new("/etc/writ/edge.toml"));
+        assert!(counts("writ", &inside, Stdio::null(), dir));
+        assert!(!counts("writ", elsewhere, Stdio::null(), dir), "another instance");
+        assert!(!counts("editor", &inside, Stdio::null(), dir), "another program");
+        let open = std::fs::File::open(dir).expect("opened");
+        assert!(counts("writ", elsewhere, open.into(), dir), "a foreground supervisor");
     }
 }

@@ -1,4 +1,4 @@
-//! Waiting until everything answers: conditions that are asked again, never a sleep and a hope.
+//! Readiness checks for `writ dev`. Each is polled until it succeeds; there are no fixed delays.
 
 use std::future::Future;
 use std::path::Path;
@@ -16,10 +16,11 @@ use crate::lake_client::{self, Target};
 
 /// How long a plane may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often to ask.
+/// The polling interval.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// Asks until `ask` gives something; fails where `alive` does, or with what `ask` last said.
+/// Polls `ask` until it succeeds. Fails as soon as `alive` fails, or with the last error from `ask`
+/// after the timeout.
 pub(super) async fn until<T, F>(
     what: &str,
     mut alive: impl FnMut() -> Result<()>,
@@ -44,20 +45,20 @@ where
     }
 }
 
-/// Whether the node of this kind is connected and has acknowledged the newest epoch.
+/// Succeeds if the node of this kind is connected and has acknowledged the newest epoch.
 pub(super) async fn node(mut admin: Admin, kind: v1::NodeKind) -> Result<()> {
     let reply = admin.list_edges(v1::Empty {}).await?.into_inner();
     let found = reply.edges.iter().find(|edge| edge.kind() == kind);
     match found {
         Some(edge) if edge.connected && edge.epoch_acknowledged >= reply.epoch => Ok(()),
         Some(edge) if !edge.reject_reason.is_empty() => {
-            Err(Failure::no(format!("it rejects its configuration: {}", edge.reject_reason)))
+            Err(Failure::no(format!("it rejected its configuration: {}", edge.reject_reason)))
         }
-        _ => Err(Failure::no("it has not taken its configuration yet")),
+        _ => Err(Failure::no("it has not applied its configuration yet")),
     }
 }
 
-/// Whether the edge has looked at the database's columns.
+/// Succeeds if the edge has classified the database's columns.
 pub(super) async fn classified(mut admin: Admin, database: String) -> Result<()> {
     let request = v1::ShowClassificationRequest { database };
     match admin.show_classification(request).await?.into_inner().columns.is_empty() {
@@ -68,25 +69,29 @@ pub(super) async fn classified(mut admin: Admin, database: String) -> Result<()>
     }
 }
 
-/// Whether a statement comes through.
+/// Succeeds if `target` executes a statement.
 pub(super) async fn answers(target: &Target, role: Role) -> Result<()> {
     let client = lake_client::connect(target, role).await?;
     client.simple_query("SELECT 1").await.map_err(|e| Failure::no(lake_client::explain(&e)))?;
     Ok(())
 }
 
-/// Whether the edge has seen the restricted role's grants. Until then it masks every column for that role, even keys.
+/// Succeeds if the edge has loaded the restricted role's grants. Until then, it masks every column
+/// for that role, even keys.
 pub(super) async fn reads_keys(analyst: &Target) -> Result<()> {
-    // The sample may have been changed since it was made, and then there is nothing to wait for.
+    // If the sample was modified and this fails, there is nothing to wait for.
     let Ok(client) = lake_client::connect(analyst, Role::Edge).await else { return Ok(()) };
     let masked = "SELECT 1 FROM products HAVING count(DISTINCT id) < count(*)";
     match client.query(masked, &[]).await {
-        Ok(rows) if !rows.is_empty() => Err(Failure::no("the edge has not seen its grants yet")),
+        Ok(rows) if !rows.is_empty() => {
+            Err(Failure::no("the edge has not loaded the role's grants yet"))
+        }
         _ => Ok(()),
     }
 }
 
-/// Waits for a plane that was started again: the control plane answers, a node is connected and listens.
+/// Waits until a restarted plane is ready: the control plane answers, or the node listens and is
+/// connected.
 pub(super) async fn restarted(
     dir: &Path,
     choices: &Choices,
@@ -105,7 +110,7 @@ pub(super) async fn restarted(
     until(super::launch::name(plane), &mut alive, listens).await?;
     match kind {
         None => until("the control plane", &mut alive, || people::admin(dir)).await.map(drop),
-        // An edge serves without its control plane; so being away is no reason to wait for it.
+        // An edge serves without its control plane, so do not wait if the control plane is down.
         Some(kind) => match people::admin(dir).await {
             Ok(admin) => {
                 until(super::launch::name(plane), &mut alive, || node(admin.clone(), kind)).await

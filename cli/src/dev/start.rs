@@ -1,4 +1,4 @@
-//! `writ dev`: brings everything up in order, writes `dev.env`, and says how to begin.
+//! Starts the components of `writ dev` in order, writes `dev.env`, and prints a short guide.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,16 +20,16 @@ use crate::lake_client::{self, Target};
 use crate::planes::{self, ControlPlaneFile, EdgeFile, LakeFile};
 use crate::{commands, logging};
 
-/// Names and addresses that every plane of `writ dev` serves under.
+/// The host names and addresses in each plane's certificate.
 const HOST_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
-/// The name that clients use; `dev.env` holds it.
+/// The host name that clients use, as written to `dev.env`.
 const HOST: &str = "localhost";
 /// The names of the nodes.
 const EDGE: &str = "edge-1";
 const LAKE: &str = "lake-1";
-/// The lake's one database.
+/// The name of the lake's only database.
 const LAKE_DATABASE: &str = "lake";
-/// How long a detached start may take in all.
+/// Timeout for a detached start as a whole.
 const DETACHED_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(180);
 
 /// Runs `writ dev`.
@@ -39,7 +39,7 @@ pub(super) async fn run(args: &DevStart) -> Result<Answer> {
     let running = RunFile::load(&dir)?.unwrap_or_default();
     if let Some(pid) = running.pids().find(|pid| process::alive(*pid, &dir)) {
         return Err(Failure::no(format!(
-            "writ dev runs in {} already (process {pid}); end it with `writ dev stop --data-dir {}`",
+            "writ dev is already running in {} (process {pid}); stop it with `writ dev stop --data-dir {}`",
             dir.display(),
             dir.display()
         )));
@@ -50,11 +50,13 @@ pub(super) async fn run(args: &DevStart) -> Result<Answer> {
     if args.detach && !args.separate {
         return detach(&dir).await;
     }
+    // `process::alive` recognizes this process by the open directory.
+    let _held_open = std::fs::File::open(&dir).map_err(|error| file(&dir, error))?;
     eprintln!("Starting Writ in {}", dir.display());
     let mut planes = Planes::new(args.separate);
     let up = tokio::select! {
         up = bring_up(&mut planes, &dir, &choices, args.detach) => up,
-        ended = planes::asked_to_end() => ended.and(Err(Failure::no("ended before everything was ready"))),
+        ended = planes::asked_to_end() => ended.and(Err(Failure::no("interrupted before everything was ready"))),
     };
     if let Err(failure) = up {
         planes.stop(&dir).await;
@@ -65,7 +67,7 @@ pub(super) async fn run(args: &DevStart) -> Result<Answer> {
     if args.detach {
         return Ok(Answer::Done);
     }
-    println!("\nCtrl-C ends it.");
+    println!("\nPress Ctrl-C to stop.");
     planes::asked_to_end().await?;
     eprintln!("\nStopping");
     planes.stop(&dir).await;
@@ -75,17 +77,17 @@ pub(super) async fn run(args: &DevStart) -> Result<Answer> {
     Ok(Answer::Done)
 }
 
-/// Runs the same again without us, and waits until it is ready.
+/// Runs `writ dev` again as a background process, and waits until it is ready.
 async fn detach(dir: &Path) -> Result<Answer> {
     let log = dir.join("log/dev.log");
     let program = std::env::current_exe().map_err(|e| file(Path::new("writ"), e))?;
     let mut command = Command::new(program);
     command.arg("dev").arg("--data-dir").arg(dir);
     if std::env::var_os("WRIT_LOG").is_none() {
-        // There is a file for it, and what the planes have to say is looked for there.
+        // The output goes to a log file, so use the servers' log level.
         command.env("WRIT_LOG", logging::OF_SERVERS);
     }
-    // The database's URL and the ports are in `dev.toml` by now, and a URL may hold a password.
+    // The database URL, which may contain a password, and the ports are passed in `dev.toml`.
     launch::detached(&mut command, &log)?;
     let mut child = command.spawn().map_err(|error| file(Path::new("writ"), error))?;
     let deadline = std::time::Instant::now() + DETACHED_TIMEOUT;
@@ -95,7 +97,7 @@ async fn detach(dir: &Path) -> Result<Answer> {
         }
         if std::time::Instant::now() >= deadline {
             process::end(child.id(), dir);
-            return Err(launch::ended("writ dev was too slow and", &log));
+            return Err(launch::ended("writ dev timed out and", &log));
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
@@ -108,7 +110,7 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
         Postgres::new(dir, choices).start().await?;
     }
     let mut admin = start_control_plane(planes, dir, choices).await?;
-    progress("people, environment and database: adding");
+    progress("control plane: adding users, environment and database");
     let database = bootstrap::run(&mut admin, dir, choices).await?;
     let tokens = people::tokens(dir).await?;
 
@@ -127,7 +129,7 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
     let edge = edge_file(dir, choices, join(&mut admin, dir, Plane::Edge).await?);
     files::write(&config_path(dir, Plane::Edge), &edge)?;
     planes.start(dir, Plane::Edge).await?;
-    progress(&format!("edge: looking at the columns of {database}"));
+    progress(&format!("edge: classifying the columns of {database}"));
     ready::until(
         "the edge",
         || planes.check(dir),
@@ -178,7 +180,7 @@ async fn start_control_plane(planes: &mut Planes, dir: &Path, choices: &Choices)
     ready::until("the control plane", || planes.check(dir), || people::admin(dir)).await
 }
 
-/// A join token where the node needs one.
+/// Returns a join token if the node needs one.
 async fn join(admin: &mut Admin, dir: &Path, plane: Plane) -> Result<Option<String>> {
     let (kind, name) = match plane {
         Plane::Edge => (v1::NodeKind::Edge, EDGE),
@@ -196,7 +198,7 @@ fn control_plane_url(choices: &Choices) -> String {
     format!("https://{HOST}:{}", choices.control_plane().port())
 }
 
-/// What `psql service=NAME` reads.
+/// Returns the path of the connection service file that `psql service=NAME` reads.
 fn services_file(dir: &Path) -> PathBuf {
     dir.join("pg_service.conf")
 }
@@ -259,7 +261,7 @@ fn edge_file(dir: &Path, choices: &Choices, join_token: Option<String>) -> EdgeF
     }
 }
 
-/// Who can connect where.
+/// Builds the connection targets of the sample principals.
 struct Targets<'a> {
     dir: &'a Path,
     choices: &'a Choices,
@@ -292,11 +294,13 @@ impl Targets<'_> {
     fn lake(&self, role: &str) -> Result<Target> {
         let (sample, tokens) = self.sample(role)?;
         let password = tokens.lake.as_deref();
-        let password = password.ok_or_else(|| Failure::no(format!("{role} reads no lake")))?;
+        let password =
+            password.ok_or_else(|| Failure::no(format!("{role} has no token for the lake")))?;
         Ok(self.target(sample, password, self.choices.lake_sql().port(), LAKE_DATABASE))
     }
 
-    /// Each sample principal at the edge under its role's name, and the auditor at the lake.
+    /// Returns the connection services: one per sample principal for the edge, named after its
+    /// role, and one for the auditor at the lake.
     fn services(&self) -> Result<Vec<(String, Target)>> {
         let edge = |sample: &Sample| Ok((sample.role.to_lowercase(), self.edge(sample.role)?));
         let mut services = SAMPLES.iter().map(edge).collect::<Result<Vec<_>>>()?;
@@ -361,7 +365,7 @@ In another terminal:
     psql service=admin -c 'SELECT id, full_name, ssn, email, loyalty_tier FROM customers LIMIT 3'
     # An analyst only reads, as a database role that has no privilege on the masked columns.
     psql service=analyst -c 'SELECT current_user, id, ssn, loyalty_tier FROM customers LIMIT 3'
-    # An agent drops a table: refused, and the session goes on.
+    # An agent drops a table: refused, and the session continues.
     psql service=agent -c 'DROP TABLE orders' -c 'SELECT count(*) FROM orders'
     # A developer deletes everything: it waits for a DBA ...
     psql service=developer -c 'DELETE FROM order_items'

@@ -1,4 +1,4 @@
-//! `writ cluster backup | restore`: both work on the control plane's own machine.
+//! `writ cluster backup` and `writ cluster restore`. Both run on a control plane node's machine.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::settings::Settings;
 
 use super::ControlPlaneFile;
 
-/// Makes a backup of the control plane that runs here.
+/// Backs up the control plane that runs on this machine.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn make(
     settings: &Settings,
@@ -33,25 +33,25 @@ pub(crate) async fn make(
     let key = backup.finish(writ_model::EventSeq(last)).map_err(|e| failed(&e))?;
     let shown = key.as_ref().map(|key| key.expose());
     let value = serde_json::json!({ "file": file, "last_event": last, "recovery_key": shown });
-    let text = format!("{} has the keys, and the log up to event {last}", file.display());
+    let text = format!("{} contains the keys and the log up to event {last}", file.display());
     match &key {
         Some(key) if settings.format == Format::Table => {
             crate::output::note(&text);
             crate::output::note(
-                "Only this recovery key opens it, and those that you make from now on. It is not shown again: keep it where no backup is",
+                "This recovery key is needed to restore this backup and all later ones. It will not be shown again: store it separately from the backups",
             );
             crate::output::say!("{}", key.expose());
         }
         _ => crate::output::sentence(settings.format, &text, &value),
     }
-    // Somebody has seen it now.
+    // Store the key only after it has been shown.
     if let Some(key) = key {
         keep_recovery_key(&config.data_dir, &key).map_err(|e| failed(&e))?;
     }
     Ok(Answer::Done)
 }
 
-/// Makes `file` the data of the control plane of `config`.
+/// Restores the backup `file` into the data directory of `config`.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn restore(
     settings: &Settings,
@@ -83,25 +83,26 @@ pub(crate) async fn restore(
     });
     let came = match (&lake, &unproven) {
         (None, _) => format!(
-            "What came after event {last} is not in it: edges bring back who was disabled since. Approvals, invitations and join tokens from before ended"
+            "Events after {last} are lost; edges will report the principals that were disabled since. Earlier approvals, invitations and join tokens are no longer valid"
         ),
         (Some(_), None) => {
-            format!("{later} events of it came from the lake: nothing that was recorded is missing")
+            format!(
+                "{later} events were recovered from the lake: nothing that was recorded is missing"
+            )
         }
         (Some(_), Some(Unproven { source, first, last })) => format!(
-            "{later} events of it came from the lake. It has {first} to {last} of {source} too, and nothing proves that this control plane \
-             made them: look through them (`writ audit sql`), and do again what is right"
+            "{later} events were recovered from the lake. The lake also has events {first} to {last} of {source}, but nothing proves that this control plane made them: review them with `writ audit sql`, and repeat the legitimate changes"
         ),
     };
     let text = format!(
-        "{dir} has {cluster} up to event {last}, of {at}.\n{came}.\n\
-         Start the control plane. Edges and lake find it where it was reached before, and go on by themselves"
+        "Restored {cluster} into {dir}, up to event {last} of {at}.\n{came}.\n\
+         Start the control plane. Edges and the lake reconnect automatically at its previous address"
     );
     crate::output::sentence(settings.format, &text, &value);
     Ok(Answer::Done)
 }
 
-/// Makes a backup of the control plane that runs here.
+/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(crate) async fn make(
     _settings: &Settings,
@@ -112,7 +113,7 @@ pub(crate) async fn make(
     Err(super::glue::absent("control-plane"))
 }
 
-/// Makes `file` the data of the control plane of `config`.
+/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(crate) async fn restore(
     _settings: &Settings,

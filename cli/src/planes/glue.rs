@@ -1,4 +1,5 @@
-//! The one place that knows the planes' own configuration types and composition roots.
+//! Converts configuration files to the planes' own configuration types, and calls their composition
+//! roots.
 
 use std::path::Path;
 #[cfg(any(feature = "edge", feature = "lake"))]
@@ -22,7 +23,8 @@ pub(crate) enum Running {
 }
 
 impl Running {
-    /// Returns when another process has taken this one's place and it has nothing left to do. An error: nobody asked for that.
+    /// Waits until another process has replaced this one and no work is left. Fails if the
+    /// replacement was not requested.
     pub(crate) async fn retired(&mut self) -> Result<()> {
         match self {
             #[cfg(feature = "edge")]
@@ -37,7 +39,8 @@ impl Running {
         }
     }
 
-    /// Ends it in order: no new work, what is under way is finished or written down, then the tasks end.
+    /// Shuts the plane down gracefully: it stops accepting work, finishes or persists the work in
+    /// progress, and ends its tasks.
     pub(crate) async fn shutdown(self) {
         match self {
             #[cfg(feature = "control-plane")]
@@ -47,7 +50,7 @@ impl Running {
             #[cfg(feature = "lake")]
             Self::Lake(running) => {
                 if let Err(error) = running.shutdown().await {
-                    tracing::error!(%error, "the lake did not end in order");
+                    tracing::error!(%error, "the lake did not shut down cleanly");
                 }
             }
         }
@@ -89,20 +92,20 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
     Ok(Running::ControlPlane(Box::new(running)))
 }
 
-/// A proof that this is the control plane's machine.
+/// Creates a proof of access to the control plane's keys, for inviting `id`.
 #[cfg(feature = "control-plane")]
 pub(super) fn machine_proof(data_dir: &Path, id: &PrincipalId) -> Result<String> {
     writ_control_plane::machine_proof(data_dir, id, now())
-        .map_err(|e| Failure::no(format!("the control plane's keys cannot be used: {e}")))
+        .map_err(|e| Failure::no(format!("could not use the control plane's keys: {e}")))
 }
 
-/// A proof that this is the control plane's machine.
+/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(super) fn machine_proof(_data_dir: &Path, _id: &PrincipalId) -> Result<String> {
     Err(absent("control-plane"))
 }
 
-/// Starts a control-plane node.
+/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Running> {
     Err(absent("control-plane"))
@@ -113,7 +116,7 @@ pub(super) async fn start_control_plane(_file: ControlPlaneFile) -> Result<Runni
 pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
     use writ_edge_proxy::app::{Config, CredentialsConfig, Ports, start};
     use writ_edge_proxy::telemetry::Settings;
-    let name = |text: &str| Failure::usage(format!("`{text}` is not a name"));
+    let name = |text: &str| Failure::usage(format!("invalid name `{text}`"));
     let variable = |name: &str| std::env::var(name).ok();
     let traces = Settings::read(file.otlp_endpoint, file.otlp_people, variable)
         .map_err(|problem| Failure::usage(format!("traces: {problem}")))?;
@@ -125,7 +128,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
             ca_file: file.vault_ca_file,
             namespace: file.vault_namespace,
         }),
-        _ => return Err(Failure::usage("vault_address and vault_token_file go together")),
+        _ => return Err(Failure::usage("vault_address and vault_token_file must be set together")),
     };
     let config = Config {
         traces,
@@ -164,7 +167,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
     Ok(Running::Edge(Box::new(running)))
 }
 
-/// Sorts by time, and is unique without asking anyone.
+/// Generates a session ID from a ULID, which sorts by time and is unique without coordination.
 #[cfg(feature = "edge")]
 fn session_id() -> writ_model::SessionId {
     loop {
@@ -175,20 +178,21 @@ fn session_id() -> writ_model::SessionId {
     }
 }
 
-/// Starts an edge.
+/// Fails, because this build does not include the edge.
 #[cfg(not(feature = "edge"))]
 pub(super) async fn start_edge(_file: EdgeFile) -> Result<Running> {
     Err(absent("edge"))
 }
 
-/// Compiles a policy set as an edge would, with the default pack beneath it, and says how many files it has then.
+/// Compiles a policy set together with the default pack, as an edge would. Returns the total number
+/// of files.
 pub(crate) fn compile_policies(files: &[PolicyFile]) -> Result<usize> {
     let all = writ_policy::with_default_pack(files);
     writ_policy::Policies::compile(&all).map_err(|e| Failure::no(e.to_string()))?;
     Ok(all.len())
 }
 
-/// The Cedar files that are in force beneath every policy set.
+/// Returns the default pack: the built-in Cedar files that underlie every policy set.
 pub(crate) fn default_pack() -> Vec<PolicyFile> {
     writ_policy::default_pack()
 }

@@ -1,4 +1,4 @@
-//! The lake, its process for SQL and its workers, from their configuration files; and what is done to a lake that is stopped.
+//! Runs the lake, its SQL process and its workers, and erases records in a stopped lake.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -26,7 +26,8 @@ use crate::failure::{Answer, Failure, Result};
 use crate::output::{Progress, sentence};
 use crate::settings::Settings;
 
-/// The longest reason for an erasure, in bytes: each commit of it has it, and every snapshot of the table from then on.
+/// Maximum length of an erasure's reason, in bytes. The reason is stored in each commit of the
+/// erasure and in every later snapshot of the table.
 const REASON_BYTES_MAX: usize = 500;
 
 fn config(file: LakeFile) -> Result<Config> {
@@ -55,7 +56,7 @@ fn config(file: LakeFile) -> Result<Config> {
 
 /// Starts a lake.
 pub(super) async fn start(file: LakeFile) -> Result<Running> {
-    // This program, also where another version has taken its place on the disk by now.
+    // `/proc/self/exe` is this binary, even if an upgrade has replaced the file on disk.
     let program =
         SqlProgram { program: "/proc/self/exe".into(), arguments: vec!["lake-sql".into()] };
     let running =
@@ -65,13 +66,13 @@ pub(super) async fn start(file: LakeFile) -> Result<Running> {
     Ok(Running::Lake(Box::new(running)))
 }
 
-/// Runs auditors' SQL for the lake that started this process.
+/// Runs the SQL process for the lake that spawned this process.
 pub(crate) async fn run_sql(tables: &Path) -> Result<Answer> {
     let served = sql_process::serve(tables).await;
-    served.map(|()| Answer::Done).map_err(|e| Failure::no(format!("auditors' SQL: {e}")))
+    served.map(|()| Answer::Done).map_err(|e| Failure::no(format!("lake SQL process: {e}")))
 }
 
-/// Runs a worker until it is told to end.
+/// Runs a worker until it receives a shutdown signal.
 pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
     let WorkerFile {
         name,
@@ -100,20 +101,20 @@ pub(super) async fn run_worker(file: WorkerFile) -> Result<Answer> {
     let running = worker::start(worker::Config { node, listen, tables }, clock()).await;
     let running = running.map_err(|error| failed(&error))?;
     running.when_stuck(begin_anew).map_err(|error| failed(&error))?;
-    tracing::info!(address = %running.address(), "the worker serves; a lake that has it in `workers` gives it work");
+    tracing::info!(address = %running.address(), "the worker is ready; add it to a lake's `workers` to use it");
     notify::ready();
     asked_to_end().await.map(|()| Answer::Done)
 }
 
-/// Puts this program in the place of this process, as it was started.
+/// Re-executes this program with its original arguments.
 fn begin_anew() {
     tracing::warn!(
-        "a statement went on after its end, or took too much memory; the worker begins anew"
+        "a statement kept running after it was ended, or used too much memory; restarting the worker"
     );
     let mut arguments = std::env::args_os();
     let mut program = std::process::Command::new("/proc/self/exe");
     let error = program.arg0(arguments.next().unwrap_or_default()).args(arguments).exec();
-    tracing::error!(%error, "the worker cannot begin anew");
+    tracing::error!(%error, "could not restart the worker");
     std::process::exit(1)
 }
 
@@ -122,12 +123,12 @@ fn parsed<T: std::str::FromStr<Err: ToString>>(text: Option<&String>) -> Result<
         .transpose()
 }
 
-/// Counts what is to be erased, and erases it where that was asked for.
+/// Counts the matching records, and erases their SQL text and values if `--yes` was given.
 pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> {
     let Erase { config: file, statement, principal, environment, before, reason, yes } = erase;
     if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
         return Err(Failure::usage(format!(
-            "--reason says why, in {REASON_BYTES_MAX} bytes at most"
+            "--reason must not be empty or longer than {REASON_BYTES_MAX} bytes"
         )));
     }
     let of = Selection {
@@ -137,7 +138,7 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
         before: parsed(before.as_ref())?.map(|at: Moment| Timestamp(at.micros())),
     };
     let (storage, progress) = (config(load(file)?)?.storage(), Progress::new());
-    let looked = |done, all| progress.say("looked up to record", done, all);
+    let looked = |done, all| progress.say("scanned up to record", done, all);
     let eraser = Eraser::find(&storage, (of, now()), &looked).await;
     let eraser = eraser.map_err(|error| Failure::no(error.to_string()))?;
     let tally = eraser.tally();
@@ -145,7 +146,7 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
         let erased = |done, all| progress.say("erased up to record", done, all);
         let done = tokio::task::block_in_place(|| eraser.erase(reason, &erased));
         done.map_err(|error| {
-            Failure::no(format!("{error}; the same command goes on where this one ended"))
+            Failure::no(format!("{error}; run the same command again to resume"))
         })?;
     }
     let Tally { erasable, earlier, approvals } = tally;
@@ -157,22 +158,22 @@ pub(super) async fn erase(settings: &Settings, erase: &Erase) -> Result<Answer> 
 fn said(Tally { erasable, earlier, approvals }: Tally, is_done: bool) -> String {
     let records = if erasable == 1 { "1 record".to_owned() } else { format!("{erasable} records") };
     let mut text = match (erasable, is_done) {
-        (0, _) => "Nothing to erase: no record is like that, or its texts are gone already. The table `statements` has ids and names.".to_owned(),
+        (0, _) => "Nothing to erase: no record matches, or the matching records are already erased. Look up IDs and names in the table `statements`.".to_owned(),
         (_, false) => {
-            format!("Texts and values of {records} would be erased, for ever. Add --yes to do it.")
+            format!("The SQL text and values of {records} would be erased permanently. Add --yes to erase them.")
         }
         (_, true) => format!(
-            "Texts and values of {records} are erased; start the lake again.\nNames that a refusal quotes stay in `reason` and `facts`. Backups, packs with texts, a SIEM, edges' spools and old versions in a bucket may still have all of it."
+            "The SQL text and values of {records} are erased; start the lake again.\nNames quoted in a refusal remain in `reason` and `facts`. Copies may remain in backups, evidence packs with SQL text, a SIEM, edge spools and old object versions in a bucket."
         ),
     };
     if earlier > 0 {
         text += &format!(
-            "\nIn {earlier} from earlier versions of Writ they stay: those go by `retention_days` alone."
+            "\nRecords written by older versions of Writ ({earlier}) cannot be erased; only `retention_days` deletes them."
         );
     }
     if approvals > 0 {
         text += &format!(
-            "\n{approvals} of them had an approval, whose request quotes the text and stays: see the table `approvals`."
+            "\n{approvals} of them had an approval request, which quotes the SQL and is not erased: see the table `approvals`."
         );
     }
     text

@@ -1,11 +1,11 @@
-//! `writ cluster invite | join`: how another machine becomes a node of the control plane.
+//! `writ cluster invite` and `writ cluster join`, which add a machine to the control plane.
 
 use crate::failure::{Answer, Result};
 use crate::settings::Settings;
 
 use super::ControlPlaneFile;
 
-/// Makes a join token for another machine, on one that is a node already.
+/// Issues a join token for a new node. Runs on an existing node.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn invite(settings: &Settings, config: &ControlPlaneFile) -> Result<Answer> {
     use crate::failure::Failure;
@@ -20,13 +20,13 @@ pub(crate) async fn invite(settings: &Settings, config: &ControlPlaneFile) -> Re
     let ends = moment(expires_at_micros);
     let value = serde_json::json!({ "join_token": join_token, "expires_at": ends });
     let text = format!(
-        "{join_token}\nlets one machine join until {ends}, which gets all keys. Run `writ cluster join` there"
+        "{join_token}\nThis token lets one machine join until {ends} and receive all keys. Run `writ cluster join` on that machine"
     );
     crate::output::sentence(settings.format, &text, &value);
     Ok(Answer::Done)
 }
 
-/// Makes this machine a node.
+/// Joins this machine to the cluster.
 #[cfg(feature = "control-plane")]
 pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Result<Answer> {
     use crate::failure::Failure;
@@ -34,7 +34,7 @@ pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Resu
 
     let failed = |error: writ_control_plane::JoinError| Failure::no(error.to_string());
     let host = config.host_names.first().ok_or_else(|| {
-        Failure::usage("host_names is empty: the other nodes have to reach this one by a name")
+        Failure::usage("host_names is empty: set the name at which the other nodes reach this node")
     })?;
     let joining = Joining::new(&config.data_dir).map_err(failed)?;
     let token = crate::commands::identity::paste("join token")?;
@@ -43,19 +43,19 @@ pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Resu
     let id = joining.finish(&reply).map_err(failed)?;
     let value = serde_json::json!({ "node": id });
     let text = format!(
-        "this is node {id}. Start its control plane: it gets the log. Then `writ cluster promote {id}` lets it vote"
+        "this is node {id}. Start its control plane to replicate the log, then run `writ cluster promote {id}` to make it a voter"
     );
     crate::output::sentence(settings.format, &text, &value);
     Ok(Answer::Done)
 }
 
-/// Makes a join token for another machine, on one that is a node already.
+/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(crate) async fn invite(_settings: &Settings, _config: &ControlPlaneFile) -> Result<Answer> {
     Err(super::glue::absent("control-plane"))
 }
 
-/// Makes this machine a node.
+/// Fails, because this build does not include the control plane.
 #[cfg(not(feature = "control-plane"))]
 pub(crate) async fn join(_settings: &Settings, _config: &ControlPlaneFile) -> Result<Answer> {
     Err(super::glue::absent("control-plane"))

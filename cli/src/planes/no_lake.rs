@@ -1,4 +1,4 @@
-//! What a build without the lake has in the place of `lake.rs`.
+//! Stubs that replace `lake.rs` in a build without the `lake` feature.
 
 use std::path::Path;
 

@@ -1,19 +1,21 @@
-//! Tells systemd that a plane is ready (`Type=notify`): `systemctl start` returns then, and not before.
+//! Signals readiness to systemd (`Type=notify`), so that `systemctl start` returns only once the
+//! plane is ready.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The variable that says where; not set outside of systemd.
+/// The variable that holds the notification socket's address. It is set only under systemd.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
-/// Says that this process is ready. A service manager that cannot be told gives up by itself: that is only logged.
+/// Notifies the service manager that this process is ready. A failure is only logged, because the
+/// service manager times out by itself.
 pub(super) fn ready() {
     let Some(socket) = std::env::var(SOCKET).ok().filter(|socket| !socket.is_empty()) else {
         return;
     };
     if let Err(error) = tell(&socket) {
-        tracing::warn!(%error, socket, "the service manager cannot be told that this process is ready");
+        tracing::warn!(%error, socket, "could not notify the service manager of readiness");
     }
 }
 

@@ -1,5 +1,7 @@
-//! `writ audit stream`: hands each statement to a SIEM, at least once. It asks the lake as any reader does and keeps its place itself, so a
-//! receiver that is slow or away holds up nobody, and gets the rest when it is back.
+//! `writ audit stream`: delivers each statement to a SIEM at least once.
+//!
+//! The command is an ordinary reader of the lake and stores its own position. A slow or unavailable
+//! receiver therefore blocks nothing else, and catches up when it returns.
 
 mod receiver;
 
@@ -17,10 +19,12 @@ use crate::planes::asked_to_end;
 use crate::settings::Settings;
 use receiver::Receiver;
 
-/// So many bytes of events are sent together: a receiver that refuses more would get nothing ever after.
+/// Maximum size of one batch of events, in bytes. A batch that the receiver rejects as too large
+/// would stall the stream forever.
 const SENT_BYTES_MAX: usize = 256 * 1024;
 
-/// The place of the last statement that the receiver has; `None`: it has had none.
+/// Reads the position of the last delivered statement from the cursor file. Returns `None` if the
+/// file does not exist.
 fn read_place(path: &Path) -> Result<Option<Place>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -29,7 +33,7 @@ fn read_place(path: &Path) -> Result<Option<Place>> {
     let wrong = |_| {
         file(
             path,
-            "it is no cursor, which begins with the `lake_index` of the last statement that was sent",
+            "invalid cursor file; it must begin with the `lake_index` of the last statement sent",
         )
     };
     let mut numbers = text.split_whitespace();
@@ -37,7 +41,7 @@ fn read_place(path: &Path) -> Result<Option<Place>> {
     Ok(Some(Place { index, by_us: numbers.next().map(str::parse).transpose().map_err(wrong)? }))
 }
 
-/// Keeps it, whole or not at all.
+/// Writes the cursor file atomically.
 fn keep_place(path: &Path, place: Place) -> Result<()> {
     let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || -> std::io::Result<()> {
@@ -50,18 +54,19 @@ fn keep_place(path: &Path, place: Place) -> Result<()> {
         beside.persist(path).map(drop).map_err(|error| error.error)
     };
     write()
-        .map_err(|error| file(path, format!("the cursor cannot be kept there: {}", error.kind())))
+        .map_err(|error| file(path, format!("could not write the cursor file: {}", error.kind())))
 }
 
-/// Runs until it is told to end. What is wrong with its options ends it at once; after that it tries again whatever fails.
+/// Streams until SIGINT or SIGTERM. Errors at startup end the command; later failures are retried
+/// indefinitely.
 pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> {
     let receiver = Receiver::of(stream)?;
     let client = audit::connect_and_tell(settings, &stream.lake).await?;
     let newest = audit::newest(&client).await?;
     let mut place = match read_place(&stream.cursor)? {
         Some(Place { index: kept, by_us: None }) if newest.is_some_and(|newest| kept > newest) => {
-            let why = "it is of another lake, or this one was rolled back; remove it to begin anew";
-            return Err(file(&stream.cursor, format!("record {kept} is not there: {why}")));
+            let why = "the cursor belongs to another lake, or this lake was rolled back; delete the file to start over";
+            return Err(file(&stream.cursor, format!("record {kept} does not exist: {why}")));
         }
         Some(kept) => kept,
         None => Place { index: newest.filter(|_| !stream.all).unwrap_or(BEFORE_ALL), by_us: None },
@@ -83,7 +88,8 @@ pub(super) async fn run(settings: &Settings, stream: &Stream) -> Result<Answer> 
     }
 }
 
-/// The rows that events are made of. Not the view's `event`: the lake would make one for each row that is still to come, to give the first.
+/// Returns the query for the columns that events are built from. It avoids the view's `event`
+/// column, which the lake would compute for all remaining rows before returning the first.
 fn rows() -> String {
     let cut = ocsf::cut_columns().map(|name| format!("left({name}, {TEXT_CHARS_MAX}) AS {name}"));
     format!(
@@ -93,7 +99,7 @@ fn rows() -> String {
     )
 }
 
-/// Sends what comes after `place`, which moves once the receiver has it.
+/// Sends the statements after `place`, and advances `place` after each delivered batch.
 async fn follow(
     settings: &Settings,
     stream: &Stream,
@@ -111,7 +117,7 @@ async fn follow(
         while let (some @ [.., last], later) = rest.split_at(at_once(rest)) {
             receiver.send(some).await.map_err(|why| Failure::no(format!("{receiver}: {why}")))?;
             if !std::mem::replace(&mut has_sent, true) {
-                note(&format!("{receiver} takes them"));
+                note(&format!("{receiver} is accepting events"));
             }
             let index = last["metadata"]["sequence"].as_i64().unwrap_or(place.index);
             *place = Place { index, ..cursor.last };
@@ -121,7 +127,7 @@ async fn follow(
     }
 }
 
-/// How many of these are sent together: one at least, where there is one.
+/// Returns the number of events in the next batch, which is at least one unless `events` is empty.
 fn at_once(events: &[Value]) -> usize {
     let mut bytes = 0;
     let fits = |event: &&Value| {

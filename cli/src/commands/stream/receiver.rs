@@ -1,4 +1,5 @@
-//! The two ways to a SIEM, both over TLS: syslog (RFC 5424 in the frames of RFC 5425), and POST with lines of JSON.
+//! The two SIEM transports, both over TLS: syslog (RFC 5424 messages with RFC 5425 framing), and
+//! HTTP POST with newline-delimited JSON.
 
 use std::fmt;
 use std::path::Path;
@@ -29,12 +30,12 @@ const SYSLOG_PORT: u16 = 6_514;
 /// Facility 13, log audit, at severity 6, informational.
 const PRIORITY: u8 = 13 * 8 + 6;
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
-/// How long a receiver has for some events.
+/// Timeout for delivering one batch of events.
 const TAKES_WITHIN: Duration = Duration::from_secs(60);
 
 type Error = Box<dyn std::error::Error>;
 
-/// Where events go.
+/// A SIEM endpoint that receives events.
 pub(super) struct Receiver {
     url: Url,
     name: ServerName<'static>,
@@ -42,7 +43,7 @@ pub(super) struct Receiver {
     authorization: Option<HeaderValue>,
 }
 
-/// Without its path, which may be a secret.
+/// Omits the URL's path, which may contain a secret.
 impl fmt::Display for Receiver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.url[..Position::BeforePath])
@@ -52,7 +53,7 @@ impl fmt::Display for Receiver {
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let all = CertificateDer::pem_file_iter(path).map_err(|error| file(path, error))?;
     let all: Vec<_> = all.flatten().collect();
-    if all.is_empty() { Err(file(path, "it holds no certificate in PEM")) } else { Ok(all) }
+    if all.is_empty() { Err(file(path, "no PEM certificate found")) } else { Ok(all) }
 }
 
 fn tls(stream: &Stream) -> Result<ClientConfig> {
@@ -61,19 +62,21 @@ fn tls(stream: &Stream) -> Result<ClientConfig> {
     roots.add_parsable_certificates(certificates(trusted)?);
     let builder = ClientConfig::builder().with_root_certificates(roots);
     let Some(own) = &stream.client_certificate else { return Ok(builder.with_no_client_auth()) };
-    let key = PrivateKeyDer::from_pem_file(own).map_err(|_| file(own, "it holds no key in PEM"))?;
+    let key =
+        PrivateKeyDer::from_pem_file(own).map_err(|_| file(own, "no PEM private key found"))?;
     builder.with_client_auth_cert(certificates(own)?, key).map_err(|error| file(own, error))
 }
 
 fn authorization(path: &Path) -> Result<HeaderValue> {
     let text = std::fs::read_to_string(path).map_err(|error| file(path, error))?;
-    let wrong = |_| file(path, "it is to be one line, such as `Bearer TOKEN`");
+    let wrong = |_| file(path, "expected a single line, such as `Bearer TOKEN`");
     let mut value = HeaderValue::from_str(text.trim()).map_err(wrong)?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-/// One message of syslog, with its length in front. JSON has no line break and no control character in it.
+/// Formats an event as a length-prefixed syslog message. Serialized JSON contains no line breaks or
+/// control characters.
 fn framed(event: &Value) -> String {
     let nanos = i128::from(event["time"].as_i64().unwrap_or_default()) * 1_000_000;
     let at = time::OffsetDateTime::from_unix_timestamp_nanos(nanos).ok();
@@ -86,7 +89,7 @@ impl Receiver {
     pub(super) fn of(stream: &Stream) -> Result<Self> {
         let wrong = || {
             Failure::usage(format!(
-                "write --to as {SYSLOG}://HOST:PORT or https://HOST/PATH; what lets you in goes into --authorization-file"
+                "--to must be {SYSLOG}://HOST:PORT or https://HOST/PATH; put credentials in --authorization-file"
             ))
         };
         let url = Url::parse(&stream.to).map_err(|_| wrong())?;
@@ -96,7 +99,7 @@ impl Receiver {
         }
         if url.scheme() == SYSLOG && stream.authorization_file.is_some() {
             return Err(Failure::usage(
-                "syslog has no authorization; it knows you by --client-certificate",
+                "syslog does not support --authorization-file; use --client-certificate",
             ));
         }
         Ok(Self {
@@ -107,14 +110,14 @@ impl Receiver {
         })
     }
 
-    /// Returns when the receiver has these. An error says why that is not known.
+    /// Delivers a batch of events. After an error, the batch may or may not have arrived.
     pub(super) async fn send(&self, events: &[Value]) -> std::result::Result<(), String> {
         let send = async {
             let port = self.url.port_or_known_default().unwrap_or(SYSLOG_PORT);
             let socket = TcpStream::connect((&*self.name.to_str(), port)).await?;
             let connection = self.tls.connect(self.name.clone(), socket).await;
             let hint =
-                |error| format!("TLS: {error} (--receiver-ca FILE says whose certificates count)");
+                |error| format!("TLS: {error} (use --receiver-ca FILE to trust the receiver's CA)");
             let connection = connection.map_err(hint)?;
             match self.url.scheme() {
                 SYSLOG => syslog(connection, events).await,
@@ -142,12 +145,13 @@ impl Receiver {
         let _ends_with_this = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(driven));
         match sender.send_request(request).await?.status() {
             status if status.is_success() => Ok(()),
-            status => Err(format!("it answers {status}").into()),
+            status => Err(format!("the receiver responded with {status}").into()),
         }
     }
 }
 
-/// Syslog acknowledges nothing. A receiver that closes its side after ours has read all that came before; one that has not resets it.
+/// Sends events over syslog, which has no acknowledgements. A receiver that closes the connection
+/// after we do has read everything; one with unread data resets it.
 async fn syslog(
     mut connection: TlsStream<TcpStream>,
     events: &[Value],
@@ -156,8 +160,10 @@ async fn syslog(
     connection.shutdown().await?;
     match connection.read(&mut [0]).await {
         Ok(0) => Ok(()),
-        Ok(_) => Err("it answers, which syslog does not: is this its port?".into()),
-        // Many close without saying so in TLS.
+        Ok(_) => {
+            Err("the receiver sent a response, which syslog servers do not; check the port".into())
+        }
+        // Many receivers close without a TLS close_notify.
         Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(error.into()),
     }

@@ -1,0 +1,92 @@
+//! Arguments of `writ cluster`.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Cluster {
+    /// Show the nodes, the leader and the state of the event log
+    ///
+    /// Exits with 1 if there is no leader, or if events cannot be shipped to the lake.
+    Status,
+    /// Issue a join token for a new control plane node (run on an existing node)
+    Invite {
+        /// Configuration file of this control plane node
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Join this machine to a control plane cluster
+    ///
+    /// Contacts the cluster at --control-plane. Reads the join token from standard input.
+    Join {
+        /// Configuration file of the new node, whose `data_dir` will be initialized
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
+    /// Promote a learner that has caught up to a voter
+    Promote {
+        /// Node ID, as shown by `writ cluster status`
+        node: u64,
+    },
+    /// Transfer leadership to another node
+    Transfer {
+        /// Node ID, as shown by `writ cluster status`
+        node: u64,
+    },
+    /// Remove a node permanently, even if it is unreachable
+    Remove {
+        /// Node ID, as shown by `writ cluster status`
+        node: u64,
+    },
+    /// Finalize an upgrade and enable the new version's features (irreversible)
+    ///
+    /// Run this after all nodes are upgraded. Downgrading is not possible afterwards.
+    Finalize,
+    /// Invite a user when no administrator can log in (run on a control plane node)
+    ///
+    /// The recovery is recorded in the event log.
+    Recover {
+        /// Configuration file of this control plane node
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// User to invite
+        #[arg(default_value = "user:admin")]
+        id: String,
+    },
+    /// Back up the keys and the event log (run on a running control plane node)
+    ///
+    /// The backup is one encrypted file. The first backup prints the recovery key, only once.
+    Backup {
+        /// Backup file to create
+        file: PathBuf,
+        /// Configuration file of this control plane node
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Generate a new recovery key for this backup and all later ones
+        #[arg(long)]
+        new_recovery_key: bool,
+    },
+    /// Restore a backup into an empty control plane data directory
+    ///
+    /// Reads the recovery key from standard input. Recovers events after the backup from the lake.
+    Restore {
+        /// Backup file to restore
+        file: PathBuf,
+        /// Configuration file of the control plane node, whose `data_dir` will be written
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Restore without the lake, losing the events after the backup
+        #[arg(long)]
+        without_lake: bool,
+    },
+    /// Print the event log
+    Events {
+        /// Sequence number of the first event to print
+        #[arg(long, default_value_t = 1)]
+        from: u64,
+        /// Keep printing new events as they occur
+        #[arg(long)]
+        follow: bool,
+    },
+}

@@ -1,0 +1,59 @@
+//! Arguments of `writ dev`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Dev {
+    #[command(subcommand)]
+    pub(crate) command: Option<DevCommand>,
+    #[command(flatten)]
+    pub(crate) start: DevStart,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DevStart {
+    #[command(flatten)]
+    pub(crate) dir: DataDir,
+    /// First of six consecutive ports to use [default: same as the last run, or 7400]
+    #[arg(long, value_name = "N")]
+    pub(crate) port_base: Option<u16>,
+    /// Use this PostgreSQL database instead of the sample database
+    #[arg(long, value_name = "URL")]
+    pub(crate) database_url: Option<String>,
+    /// Run the control plane, the edge and the lake as separate processes
+    #[arg(long)]
+    pub(crate) separate: bool,
+    /// Run in the background, and return when everything is ready
+    #[arg(long)]
+    pub(crate) detach: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct DataDir {
+    /// Directory for data, configuration and logs
+    #[arg(long, value_name = "DIR", default_value = ".writ", env = "WRIT_DEV_DIR")]
+    pub(crate) data_dir: PathBuf,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DevCommand {
+    /// Stop everything that `writ dev` started, and keep the data
+    Stop(DataDir),
+    /// Restart a stopped component of `writ dev --separate`
+    Start {
+        /// Component to restart
+        plane: Plane,
+        #[command(flatten)]
+        dir: DataDir,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Plane {
+    ControlPlane,
+    Edge,
+    Lake,
+}

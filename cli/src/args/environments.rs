@@ -1,0 +1,64 @@
+//! Arguments of `writ environments`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::duration_ms;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Environments {
+    /// List the environments of the databases that you may connect to
+    List,
+    /// Add an environment, or replace the settings of an existing one
+    ///
+    /// Options that you omit are reset to their defaults.
+    Add(AddEnvironment),
+    /// Confirm another administrator's change to client authentication
+    Confirm {
+        /// Change ID as shown by `writ environments list`, such as prod@57
+        change: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddEnvironment {
+    /// Name of the environment, such as prod
+    pub(crate) name: String,
+    /// Maximum age of an edge's configuration before it counts as stale
+    #[arg(long, value_name = "DURATION", value_parser = duration_ms, default_value = "1h")]
+    pub(crate) staleness_max: u64,
+    /// What an edge does when its configuration is stale
+    #[arg(long, default_value = "read-only")]
+    pub(crate) when_stale: Stale,
+    /// CA certificates to trust for client certificate authentication (PEM)
+    #[arg(long, value_name = "FILE")]
+    pub(crate) client_ca: Option<PathBuf>,
+    /// Which name in a client certificate identifies the principal
+    #[arg(long, default_value = "uri", requires = "client_ca")]
+    pub(crate) client_names: ClientNames,
+    /// OAuth issuer from which clients get tokens for OAUTHBEARER authentication
+    #[arg(long, value_name = "URL")]
+    pub(crate) oauth_issuer: Option<String>,
+    /// OAuth scope that clients request from the issuer
+    #[arg(long, default_value = "openid", requires = "oauth_issuer")]
+    pub(crate) oauth_scope: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ClientNames {
+    /// Only a `writ://principal/KIND:NAME` URI among the subject alternative names
+    Uri,
+    /// That URI, or the common name if there is no such URI
+    UriOrCommonName,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Stale {
+    /// Refuse all statements
+    Refuse,
+    /// Allow only reads
+    ReadOnly,
+    /// Keep serving with the last known configuration
+    GoOn,
+}

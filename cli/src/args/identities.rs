@@ -1,0 +1,106 @@
+//! Arguments of `writ identities`.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use super::duration_ms;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Identities {
+    /// List users, services and agents
+    List,
+    /// Add a user, a service or an agent
+    Add {
+        /// Principal ID, such as user:dana, service:billing or agent:copilot
+        id: String,
+        /// Display name [default: the ID]
+        #[arg(long, default_value = "", hide_default_value = true)]
+        name: String,
+        /// Group to add the principal to; repeatable
+        #[arg(long = "group", value_name = "GROUP")]
+        groups: Vec<String>,
+        /// Principal that the agent acts on behalf of
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "PRINCIPAL")]
+        on_behalf_of: String,
+    },
+    /// Disable a principal and end its sessions
+    Disable {
+        /// Principal ID, such as user:dana
+        id: String,
+    },
+    /// Re-enable a disabled principal
+    Enable {
+        /// Principal ID, such as user:dana
+        id: String,
+    },
+    /// Replace a principal's group memberships
+    Groups {
+        /// Principal ID, such as user:dana
+        id: String,
+        /// All groups that the principal should belong to
+        #[arg(required_unless_present = "none")]
+        groups: Vec<String>,
+        /// Remove the principal from all groups
+        #[arg(long, conflicts_with = "groups")]
+        none: bool,
+    },
+    /// Invite a user, who then runs `writ login --invitation`
+    Invite {
+        /// User to invite, such as user:dana
+        id: String,
+        /// How long the invitation is valid, such as 1h [default: 1d]
+        #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
+        valid: Option<u64>,
+    },
+    /// Confirm an invitation that another administrator issued
+    Confirm {
+        /// Invitation ID (inv-…), as shown to the administrator who issued it
+        invitation: String,
+    },
+    /// Run an access review: keep or disable each account, and sign off
+    ///
+    /// The review covers all enabled accounts, except your own and those in your delegation chain.
+    ///
+    /// It is interactive on a terminal. Otherwise, without --answers, it prints a CSV file to fill
+    /// in.
+    Review {
+        /// CSV file of answers, one per line: PRINCIPAL,keep|disable,REASON
+        #[arg(long, value_name = "FILE")]
+        answers: Option<PathBuf>,
+    },
+    /// Manage the passwords of services
+    Password {
+        #[command(subcommand)]
+        command: Password,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Password {
+    /// List a service's passwords
+    List {
+        /// Service ID, such as service:billing
+        id: String,
+    },
+    /// Add a password to a service; an existing password stays valid
+    ///
+    /// The password is generated on this machine and shown only once.
+    Set {
+        /// Service ID, such as service:billing
+        id: String,
+        /// Environment in which the password is valid; repeatable [default: the only environment]
+        #[arg(long = "environment", value_name = "NAME")]
+        environments: Vec<String>,
+        /// Read the password from standard input instead of generating one
+        #[arg(long)]
+        stdin: bool,
+    },
+    /// Remove a password; sessions that it opened continue
+    Remove {
+        /// Service ID, such as service:billing
+        id: String,
+        /// Password number, as shown by `writ identities password list`
+        number: u32,
+    },
+}

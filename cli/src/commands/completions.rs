@@ -1,0 +1,38 @@
+//! `writ completions`: prints a shell completion script. It needs no login or configuration.
+
+use clap::CommandFactory;
+use clap_complete::Shell;
+
+use crate::args::Cli;
+use crate::failure::Answer;
+
+/// Prints the completion script for `shell`.
+pub(crate) fn run(shell: Shell) -> Answer {
+    crate::output::line(script(shell).trim_end());
+    Answer::Done
+}
+
+/// Generates the script in memory, because `clap_complete` panics if it writes to a closed pipe.
+fn script(shell: Shell) -> String {
+    let mut script = Vec::<u8>::new();
+    clap_complete::generate(shell, &mut Cli::command(), "writ", &mut script);
+    String::from_utf8_lossy(&script).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum;
+
+    use super::*;
+
+    #[test]
+    fn every_shell_completes_subcommands_and_flags() {
+        for shell in Shell::value_variants() {
+            let script = script(*shell);
+            for word in ["databases", "classify", "password-file", "token-file"] {
+                assert!(script.contains(word), "{shell} does not complete {word}");
+            }
+            assert!(crate::output::printable(&script) == script, "printing alters {shell}");
+        }
+    }
+}
