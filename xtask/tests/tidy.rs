@@ -22,9 +22,9 @@ const FIELDS_MAX: usize = 20;
 /// This list only gets shorter.
 const WIDE_TYPES: &[&str] = &[
     "audit-lake/src/row.rs: Row",
-    "cli/src/planes.rs: EdgeFile",
+    "cli/src/planes/mod.rs: EdgeFile",
     "control-plane/core/src/approvals/approval.rs: ApprovalRequest",
-    "core/sql/src/walk.rs: Walk",
+    "core/sql/src/analyzer.rs: Walk",
     "edge-proxy/core/tests/fuzzing/session/server.rs: Server",
     "edge-proxy/src/metrics.rs: Metrics",
 ];

@@ -8,7 +8,7 @@ use writ_model::{
     StatementFacts, StatementKind, Verdict,
 };
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
-use writ_sql::{Analysis, Names, Qualified, Rewrite, WrittenBack};
+use writ_sql::{Analysis, NameContext, QualifiedSql, Rewrite, MaskWriteBack};
 
 use crate::contents::{Contents, Sensitive};
 use crate::roles::{self, SessionRules};
@@ -34,7 +34,7 @@ pub struct Question<'a> {
     /// The principal, policies and request context.
     pub asker: Asker<'a>,
     /// The context in which the statement's names are resolved.
-    pub names: &'a Names,
+    pub names: &'a NameContext,
     /// The catalog that the statement sees: the shared one, or that of the session's open
     /// transaction.
     pub catalog: &'a Catalog,
@@ -60,9 +60,9 @@ pub struct Decided {
     /// The effect of the rewrite on the result.
     pub masking: Masking,
     /// The SQL to send instead if the only change is to schema-qualify its names.
-    pub qualified: Option<Qualified>,
+    pub qualified: Option<QualifiedSql>,
     /// Values written to masked columns that may be masks which the client read earlier.
-    pub written_back: Vec<WrittenBack>,
+    pub written_back: Vec<MaskWriteBack>,
     /// True if a constraint violation could reveal masked values.
     pub asks_constraints: bool,
     /// The number of values that the statement tests at once.

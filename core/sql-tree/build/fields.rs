@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 /// The type of a field, which determines how it is converted.
-pub(crate) enum Sort {
+pub(crate) enum FieldKind {
     Plain(&'static str),
     Char,
     Text,
@@ -22,39 +22,39 @@ pub(crate) enum Sort {
 }
 
 /// One field: its name in the message and in C.
-pub(crate) struct Field {
+pub(crate) struct FieldSpec {
     pub(crate) name: String,
     pub(crate) c_name: String,
-    pub(crate) sort: Sort,
+    pub(crate) sort: FieldKind,
 }
 
 /// One node.
-pub(crate) struct Node {
+pub(crate) struct NodeSpec {
     /// The name of the message.
     pub(crate) message: String,
     /// The name of the C struct.
     pub(crate) c_type: String,
-    pub(crate) fields: Vec<Field>,
+    pub(crate) fields: Vec<FieldSpec>,
 }
 
 /// One arm of the switch over node tags.
-pub(crate) struct Arm {
+pub(crate) struct TagArm {
     pub(crate) tag: String,
     pub(crate) message: String,
     pub(crate) field: String,
 }
 
 /// The input of the code generator.
-pub(crate) struct Library {
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) arms: Vec<Arm>,
+pub(crate) struct ParserSchema {
+    pub(crate) nodes: Vec<NodeSpec>,
+    pub(crate) arms: Vec<TagArm>,
     /// For each message: the names of its fields, and their numbers on the wire.
     pub(crate) messages: BTreeMap<String, Vec<(String, u32)>>,
     /// For each C enum: its values, and their numbers in the protobuf message.
     pub(crate) enums: Vec<(String, Vec<(String, String)>)>,
 }
 
-pub(crate) fn read(library: &Path) -> Library {
+pub(crate) fn read(library: &Path) -> ParserSchema {
     let file = |name: &str| {
         let path = library.join(name);
         fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
@@ -66,11 +66,11 @@ pub(crate) fn read(library: &Path) -> Library {
         for (name, _) in known {
             if node.fields.iter().all(|f| &f.name != name) {
                 let name = name.clone();
-                node.fields.push(Field { c_name: name.clone(), name, sort: Sort::Empty });
+                node.fields.push(FieldSpec { c_name: name.clone(), name, sort: FieldKind::Empty });
             }
         }
     }
-    Library {
+    ParserSchema {
         nodes,
         messages,
         arms: arms(&file("src/include/pg_query_outfuncs_conds.c")),
@@ -110,13 +110,13 @@ fn messages(proto: &str) -> BTreeMap<String, Vec<(String, u32)>> {
 }
 
 /// Parses the bodies `_outX(OUT_TYPE(Message, …) out, const CType *node) { WRITE_…; }`.
-fn nodes(source: &str) -> Vec<Node> {
-    let mut all: Vec<Node> = Vec::new();
+fn nodes(source: &str) -> Vec<NodeSpec> {
+    let mut all: Vec<NodeSpec> = Vec::new();
     for line in source.lines().map(str::trim) {
         if line.starts_with("_out") {
             let message = between(line, "OUT_TYPE(", ",").expect("a message").trim().to_owned();
             let c_type = between(line, "const ", " *").expect("a C type").trim().to_owned();
-            all.push(Node { message, c_type, fields: Vec::new() });
+            all.push(NodeSpec { message, c_type, fields: Vec::new() });
         } else if line.starts_with("WRITE_") {
             let node = all.last_mut().expect("fields follow a node");
             node.fields.push(field(line));
@@ -125,33 +125,33 @@ fn nodes(source: &str) -> Vec<Node> {
     all
 }
 
-fn field(line: &str) -> Field {
+fn field(line: &str) -> FieldSpec {
     let (macro_name, _) = line.split_once('(').expect("a macro has arguments");
     let arguments = arguments(line);
     let argument = |at: usize| (*arguments.get(at).expect("an argument")).to_owned();
     // The message comes first, then what sort of thing it is, then three names of the field.
     let (name, sort) = match macro_name {
-        "WRITE_INT_FIELD" => (1, Sort::Plain("i32")),
-        "WRITE_UINT_FIELD" => (1, Sort::Plain("u32")),
-        "WRITE_UINT64_FIELD" => (1, Sort::Plain("u64")),
-        "WRITE_LONG_FIELD" => (1, Sort::Plain("i64")),
-        "WRITE_FLOAT_FIELD" => (1, Sort::Plain("f64")),
-        "WRITE_BOOL_FIELD" => (1, Sort::Plain("bool")),
-        "WRITE_CHAR_FIELD" => (1, Sort::Char),
-        "WRITE_STRING_FIELD" => (1, Sort::Text),
-        "WRITE_LIST_FIELD" => (1, Sort::List),
-        "WRITE_NODE_PTR_FIELD" => (1, Sort::Node),
-        "WRITE_ENUM_FIELD" => (2, Sort::Enum(argument(1))),
-        "WRITE_SPECIFIC_NODE_PTR_FIELD" => (3, Sort::Pointer(argument(1))),
-        "WRITE_SPECIFIC_NODE_FIELD" => (3, Sort::Inline(argument(1))),
-        "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, Sort::Unsupported),
+        "WRITE_INT_FIELD" => (1, FieldKind::Plain("i32")),
+        "WRITE_UINT_FIELD" => (1, FieldKind::Plain("u32")),
+        "WRITE_UINT64_FIELD" => (1, FieldKind::Plain("u64")),
+        "WRITE_LONG_FIELD" => (1, FieldKind::Plain("i64")),
+        "WRITE_FLOAT_FIELD" => (1, FieldKind::Plain("f64")),
+        "WRITE_BOOL_FIELD" => (1, FieldKind::Plain("bool")),
+        "WRITE_CHAR_FIELD" => (1, FieldKind::Char),
+        "WRITE_STRING_FIELD" => (1, FieldKind::Text),
+        "WRITE_LIST_FIELD" => (1, FieldKind::List),
+        "WRITE_NODE_PTR_FIELD" => (1, FieldKind::Node),
+        "WRITE_ENUM_FIELD" => (2, FieldKind::Enum(argument(1))),
+        "WRITE_SPECIFIC_NODE_PTR_FIELD" => (3, FieldKind::Pointer(argument(1))),
+        "WRITE_SPECIFIC_NODE_FIELD" => (3, FieldKind::Inline(argument(1))),
+        "WRITE_BITMAPSET_FIELD" | "WRITE_NODE_FIELD" => (1, FieldKind::Unsupported),
         other => panic!("{other}: unknown field type in libpg_query's sources"),
     };
-    Field { name: argument(name), c_name: argument(name + 2), sort }
+    FieldSpec { name: argument(name), c_name: argument(name + 2), sort }
 }
 
 /// `case T_X: OUT_NODE(Message, …, field); break;`
-fn arms(source: &str) -> Vec<Arm> {
+fn arms(source: &str) -> Vec<TagArm> {
     let mut all = Vec::new();
     let mut tag = None;
     for line in source.lines().map(str::trim) {
@@ -159,7 +159,7 @@ fn arms(source: &str) -> Vec<Arm> {
             tag = Some(name.trim_end_matches(':').to_owned());
         } else if line.starts_with("OUT_NODE(") {
             let arguments = arguments(line);
-            all.push(Arm {
+            all.push(TagArm {
                 tag: tag.take().expect("a tag before each node"),
                 message: arguments[0].to_owned(),
                 field: arguments[5].trim_end_matches('_').to_owned(),

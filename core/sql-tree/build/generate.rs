@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use heck::{ToSnakeCase, ToUpperCamelCase};
 
-use crate::fields::{Field, Library, Node, Sort};
+use crate::fields::{FieldSpec, ParserSchema, NodeSpec, FieldKind};
 
 /// Field names that are Rust keywords.
 const KEYWORDS: &[&str] = &["type", "override", "ref", "match", "final", "move", "loop", "where"];
@@ -22,7 +22,7 @@ const BY_HAND: &[&str] = &[
     "A_Const",
 ];
 
-pub(crate) fn source(library: &Library) -> String {
+pub(crate) fn source(library: &ParserSchema) -> String {
     let mut out = String::new();
     for (name, values) in &library.enums {
         number(&mut out, name, values);
@@ -51,9 +51,9 @@ fn number(out: &mut String, name: &str, values: &[(String, String)]) {
     let _ = writeln!(out, "        _ => return Err(Odd(\"{name}\")),\n    }})\n}}\n");
 }
 
-fn convert(out: &mut String, node: &Node) {
+fn convert(out: &mut String, node: &NodeSpec) {
     let message = node.message.to_upper_camel_case();
-    let odd = node.fields.iter().any(|f| matches!(f.sort, Sort::Unsupported));
+    let odd = node.fields.iter().any(|f| matches!(f.sort, FieldKind::Unsupported));
     let _ = writeln!(
         out,
         "unsafe fn {}(node: &c::{}) -> Result<pb::{message}, Odd> {{",
@@ -79,34 +79,34 @@ fn keyword(name: &str, mark: &str) -> String {
     if KEYWORDS.contains(&name) { format!("{mark}{name}") } else { name.to_owned() }
 }
 
-fn value(field: &Field) -> String {
+fn value(field: &FieldSpec) -> String {
     // The binding generator puts an underscore after a keyword.
     let name = match KEYWORDS.contains(&field.c_name.as_str()) {
         true => format!("node.{}_", field.c_name),
         false => format!("node.{}", field.c_name),
     };
     match &field.sort {
-        Sort::Plain("bool") => name,
-        Sort::Plain(sort) => format!("{name} as {sort}"),
-        Sort::Char => format!("letter({name})"),
-        Sort::Text => format!("text({name})?"),
-        Sort::Enum(of) => format!("{}({name})?", enum_function(of)),
-        Sort::List => format!("list({name})?"),
-        Sort::Node => format!("pointer({name}.cast())?"),
-        Sort::Pointer(of) => {
+        FieldKind::Plain("bool") => name,
+        FieldKind::Plain(sort) => format!("{name} as {sort}"),
+        FieldKind::Char => format!("letter({name})"),
+        FieldKind::Text => format!("text({name})?"),
+        FieldKind::Enum(of) => format!("{}({name})?", enum_function(of)),
+        FieldKind::List => format!("list({name})?"),
+        FieldKind::Node => format!("pointer({name}.cast())?"),
+        FieldKind::Pointer(of) => {
             let convert = function(of);
             format!(
                 "match {name}.as_ref() {{ Some(n) => Some({convert}(n)?.into()), None => None }}"
             )
         }
-        Sort::Inline(of) => format!("Some({}(&{name})?.into())", function(of)),
-        Sort::Unsupported | Sort::Empty => "Default::default()".to_owned(),
+        FieldKind::Inline(of) => format!("Some({}(&{name})?.into())", function(of)),
+        FieldKind::Unsupported | FieldKind::Empty => "Default::default()".to_owned(),
     }
 }
 
 /// Generates the dispatch table. Each tag has its own function, so that no stack frame holds the
 /// variables of all node types.
-fn table(out: &mut String, library: &Library) {
+fn table(out: &mut String, library: &ParserSchema) {
     for arm in library.arms.iter().filter(|a| !BY_HAND.contains(&a.message.as_str())) {
         let node = library.nodes.iter().find(|n| n.message == arm.message);
         let c_type = &node.expect("each arm has a node").c_type;
@@ -131,7 +131,7 @@ fn table(out: &mut String, library: &Library) {
 }
 
 /// Generates the protobuf encoder of each message.
-pub(crate) fn encoders(library: &Library) -> String {
+pub(crate) fn encoders(library: &ParserSchema) -> String {
     let mut out = String::new();
     let nodes = library.nodes.iter().map(|node| node.message.as_str());
     // A constant has one of several fields, and is written by hand.

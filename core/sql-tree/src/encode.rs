@@ -19,7 +19,7 @@ pub(crate) trait Message {
     fn write(&self, out: &mut Vec<u8>);
 }
 
-trait Field {
+trait EncodeField {
     /// Appends the field with its field number, unless it has the default value.
     fn put(&self, number: u32, out: &mut Vec<u8>);
 }
@@ -80,7 +80,7 @@ impl<M: Message> Message for Box<M> {
     }
 }
 
-impl<M: Message> Field for Option<M> {
+impl<M: Message> EncodeField for Option<M> {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         if let Some(message) = self {
             nested(number, message, out);
@@ -88,7 +88,7 @@ impl<M: Message> Field for Option<M> {
     }
 }
 
-impl<M: Message> Field for Vec<M> {
+impl<M: Message> EncodeField for Vec<M> {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         for message in self {
             nested(number, message, out);
@@ -96,7 +96,7 @@ impl<M: Message> Field for Vec<M> {
     }
 }
 
-impl Field for Vec<u64> {
+impl EncodeField for Vec<u64> {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         for value in self {
             key(number, VARINT, out);
@@ -105,7 +105,7 @@ impl Field for Vec<u64> {
     }
 }
 
-impl Field for String {
+impl EncodeField for String {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         if !self.is_empty() {
             key(number, LENGTH_FIRST, out);
@@ -115,7 +115,7 @@ impl Field for String {
     }
 }
 
-impl Field for f64 {
+impl EncodeField for f64 {
     fn put(&self, number: u32, out: &mut Vec<u8>) {
         key(number, FIXED_64, out);
         out.extend_from_slice(&self.to_le_bytes());
@@ -124,7 +124,7 @@ impl Field for f64 {
 
 macro_rules! integers {
     ($($sort:ty),*) => { $(
-        impl Field for $sort {
+        impl EncodeField for $sort {
             fn put(&self, number: u32, out: &mut Vec<u8>) {
                 // A negative value is written with all 64 bits.
                 let value = *self as u64;

@@ -75,16 +75,16 @@ impl std::error::Error for ParseError {}
 
 /// The parser's memory context for one input. The thread must not parse anything else while it
 /// exists.
-struct Memory(c::MemoryContext);
+struct ParserMemory(c::MemoryContext);
 
-impl Memory {
+impl ParserMemory {
     fn enter() -> Self {
         // SAFETY: the library sets up this thread's memory on its first call; `Drop` leaves it again.
         Self(unsafe { pg_query_enter_memory_context() })
     }
 }
 
-impl Drop for Memory {
+impl Drop for ParserMemory {
     fn drop(&mut self) {
         // SAFETY: this is the context that `enter` made, and it is left once.
         unsafe { pg_query_exit_memory_context(self.0) }
@@ -102,13 +102,13 @@ pub fn parse(text: &str) -> Result<pb::ParseResult, ParseError> {
 /// Like [`parse`], but fails if a path from the root to a leaf has more than `depth_max` nodes.
 pub fn parse_within(text: &str, depth_max: usize) -> Result<pb::ParseResult, ParseError> {
     let text = CString::new(text).map_err(|_| ParseError::ZeroByte)?;
-    let memory = Memory::enter();
+    let memory = ParserMemory::enter();
     // SAFETY: `text` ends with a zero byte and outlives the call; the library turns its own long jumps
     // into an error in the result.
     let parsed = unsafe { pg_query_raw_parse(text.as_ptr(), 0) };
     // SAFETY: the library allocates it for the caller, or leaves it null; `free` takes both.
     unsafe { free(parsed.stderr_buffer.cast()) };
-    if let Some(error) = Failure::take(parsed.error) {
+    if let Some(error) = ParserFailure::take(parsed.error) {
         return Err(error);
     }
     // SAFETY: a result without an error holds a list of RawStmt in the memory of this context, or null
@@ -137,7 +137,7 @@ pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
     let encoded = c::PgQueryProtobuf { len: bytes.len(), data: bytes.as_mut_ptr().cast() };
     // SAFETY: `bytes` outlives the call; the library turns its own long jumps into an error in the result.
     let printed = unsafe { pg_query_deparse_protobuf(encoded) };
-    if let Some(error) = Failure::take(printed.error) {
+    if let Some(error) = ParserFailure::take(printed.error) {
         return Err(error.to_string());
     }
     if printed.query.is_null() {
@@ -151,9 +151,9 @@ pub fn print(tree: &pb::ParseResult) -> Result<String, String> {
     }
 }
 
-struct Failure;
+struct ParserFailure;
 
-impl Failure {
+impl ParserFailure {
     /// Converts the parser's error, if any, and frees the original.
     fn take(error: *mut c::PgQueryError) -> Option<ParseError> {
         if error.is_null() {

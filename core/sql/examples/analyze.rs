@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use writ_model::mask::{ColumnMask, MaskKind};
 use writ_model::{Catalog, Column, ColumnMasks, Relation, RelationKind};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 /// The allocator of the `writ` program.
 #[global_allocator]
@@ -116,7 +116,7 @@ fn micros(time: Duration) -> f64 {
 }
 
 /// How long the tree, and tree and facts, of a text take, in microseconds.
-fn measure(rounds: usize, text: &str, catalog: &Catalog, names: &Names) -> (f64, f64) {
+fn measure(rounds: usize, text: &str, catalog: &Catalog, names: &NameContext) -> (f64, f64) {
     let tree = median(rounds, || drop(black_box(writ_sql_tree::parse(black_box(text)))));
     let facts = median(rounds, || drop(black_box(analyze(black_box(text), catalog, names))));
     (micros(tree), micros(facts))
@@ -131,7 +131,7 @@ fn main() {
 }
 
 fn own_texts(only: Option<&str>) {
-    let (catalog, names) = (catalog(), Names::default());
+    let (catalog, names) = (catalog(), NameContext::default());
     println!(
         "{:<12} {:>6} {:>10} {:>10} {:>12}",
         "text", "bytes", "tree µs", "facts µs", "rewrite µs"
@@ -161,7 +161,7 @@ fn texts_of(directory: &Path) {
         relation(oid, name, &columns)
     });
     let (catalog, names) =
-        (Catalog::new(150_000, relations.collect(), Vec::new()), Names::default());
+        (Catalog::new(150_000, relations.collect(), Vec::new()), NameContext::default());
     let (mut times, mut opaque) = (Vec::new(), Vec::new());
     for entry in std::fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();

@@ -3,7 +3,7 @@
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, Relation, RelationKind};
-use writ_sql::{Names, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 const COLUMNS: &[(&str, &str)] = &[
     ("id", "integer"),
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let mask = ColumnMask { kind: kind.parse()?, tag: "pii.ssn".parse()? };
         masks.insert("public", "customers", column, mask);
     }
-    let (text, names) = ("COPY customers TO STDOUT", Names::default());
+    let (text, names) = ("COPY customers TO STDOUT", NameContext::default());
     let rewrite = analyze(text, &catalog, &names).rewrite(&catalog, &names, &masks);
     match rewrite.map_err(|reason| reason.detail().to_owned())? {
         Rewrite::Unchanged => println!("{text}"),

@@ -10,96 +10,39 @@
 //! View definitions in the snapshot should use schema-qualified names, as `pg_get_viewdef` prints
 //! them when `search_path` is `pg_catalog`. An unqualified name is resolved only if it is unique.
 
-mod alter;
-mod ascii;
-mod behind;
-mod below;
-mod block;
-mod bodies;
-mod bounds;
-mod calls;
-mod change;
+mod masking;
+mod routines;
+mod resolve;
+mod syntax_tree;
+mod statements;
+mod sql_text;
 mod charset;
-mod children;
-mod columns;
-mod compares;
-mod compiled;
-mod copies;
+mod compiled_functions;
 mod ddl;
-mod define;
-mod derived;
-mod discard;
-mod existing;
-mod extent;
-mod foreign;
-mod function_call;
-mod functions;
-mod given;
-mod grouping;
-mod guard;
-mod keeping;
-mod kept;
-mod kind_documents;
-mod kind_keyed;
-mod kind_values;
-mod kinds;
-mod labelled;
-mod late;
-mod limits;
+mod builtin_functions;
 mod lineage;
-mod logged;
-mod mask;
-mod matching;
-mod names;
-mod offered;
-mod operands;
-mod oracles;
-mod outputs;
-mod overlay;
-mod own;
-mod parse;
-mod places;
-mod plpgsql;
-mod qualified;
-mod query;
-mod reach;
-mod redacted;
-mod refcursors;
-mod repeats;
-mod scope;
-mod session;
-mod shape;
-mod splice;
-mod stored;
-mod syntax;
-mod system;
-mod trigger_writes;
-mod triggers;
-mod utility;
-mod views;
-mod walk;
-mod widening;
-mod work;
-mod written;
+mod system_catalogs;
+mod analyzer;
+mod side_channels;
 
-pub use ascii::in_ascii;
-pub use charset::{Charset, Unreadable};
-pub use derived::{DerivedColumn, derived_columns};
-pub use function_call::function_call_text;
-pub use kept::{MASKS_AS_DATA, WrittenBack};
-pub use kind_keyed::MASK_KEY_SETTINGS;
-pub use late::code_may_run;
-pub use limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
-pub use names::{DefaultPath, Names, schemas_of};
-pub use qualified::Qualified;
-pub use reach::{Reached, named_relations, reached};
-pub use redacted::{VALUE, without_values};
-pub use session::may_begin_with;
-pub use shape::{SHAPED_TEXT_BYTES_MAX, Shape, Template};
-pub use system::{SystemColumn, sensitive_system_columns};
-pub use trigger_writes::trigger_writes;
-pub use work::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
-pub use written::{Written, written};
+pub use sql_text::ascii::in_ascii;
+pub use charset::{Charset, CharsetError};
+pub use routines::derived_columns::{DerivedColumn, derived_columns};
+pub use routines::fast_path::function_call_text;
+pub use masking::mask_write_back::{MASKS_AS_DATA, MaskWriteBack};
+pub use masking::hmac_masks::MASK_KEY_SETTINGS;
+pub use ddl::concurrent_ddl::code_may_run;
+pub use syntax_tree::limits::{NESTING_MAX, STATEMENTS_MAX, TEXT_BYTES_MAX};
+pub use resolve::search_path::{DefaultSearchPath, NameContext, schemas_of};
+pub use resolve::qualify::QualifiedSql;
+pub use resolve::dependencies::{CatalogDependencies, named_relations, reached};
+pub use sql_text::redact::{VALUE, without_values};
+pub use statements::settings::may_begin_with;
+pub use sql_text::shape::{SHAPED_TEXT_BYTES_MAX, StatementShape, ShapeTemplate};
+pub use system_catalogs::{SystemColumn, sensitive_system_columns};
+pub use routines::trigger_writes::trigger_writes;
+pub use side_channels::{WORK_COLUMN, WORK_TAG, hide_work, unclassified};
+pub use sql_text::normalize::{NormalizedStatement, written};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,9 +54,9 @@ use writ_model::{
     StatementFacts, StatementKind,
 };
 
-use offered::Offered;
-use overlay::{Changes, Seen};
-use walk::Walk;
+use statements::on_conflict::ProposedRows;
+use resolve::overlay::{RelationChangeList, CatalogOverlay};
+use analyzer::Analyzer;
 
 /// The number of tree levels that the rewrite adds when it replaces a relation other than a view.
 const REWRITE_LEVELS: usize = 16;
@@ -130,11 +73,11 @@ pub struct Analysis {
     /// The functions that policy may permit by name, with their reads.
     code_reads: Vec<(String, StatementFacts)>,
     /// The number of rows that INSERTs propose, and their ON CONFLICT clauses.
-    offered: Offered,
+    offered: ProposedRows,
     /// True if similar rows of a bulk INSERT were removed from `text`.
     is_shortened: bool,
     /// The schema qualifiers to insert into `text`.
-    qualified: qualified::Places,
+    qualified: resolve::qualify::SchemaQualifiers,
 }
 
 /// The SQL to run for a client's query string.
@@ -149,11 +92,11 @@ pub enum Rewrite {
 
 /// The SQL to run, and the findings of the rewrite.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rewritten {
+pub struct RewriteOutcome {
     /// The SQL to run.
     pub rewrite: Rewrite,
     /// The assigned values that may be masks which the client is writing back.
-    pub written_back: Vec<WrittenBack>,
+    pub written_back: Vec<MaskWriteBack>,
     /// The definitions over masked columns. Policy must decide each of them before the SQL may run.
     pub defined_over: BTreeSet<OpaqueReason>,
     /// True if the statement names a relation with masked columns but uses none of them, and was
@@ -166,7 +109,7 @@ pub struct Rewritten {
 /// Returns true if an error that quotes a row of this relation would reveal a masked value.
 #[must_use]
 pub fn rows_are_masked(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
-    mask::rows_are(catalog, masks, schema, name)
+    masking::mask::rows_are(catalog, masks, schema, name)
 }
 
 /// Returns a relation's masks by column, including those of its partitions, parents and children.
@@ -176,7 +119,7 @@ pub fn masks_of(
     masks: &ColumnMasks,
     relation: &Relation,
 ) -> BTreeMap<String, ColumnMask> {
-    mask::of(catalog.into(), masks, relation, false)
+    masking::mask::of(catalog.into(), masks, relation, false)
 }
 
 /// Returns the columns of a table or materialized view that a role may read without seeing masked data, with the system columns
@@ -188,11 +131,11 @@ pub fn readable_columns(
     relation: &Relation,
 ) -> Vec<String> {
     let is_closed = || {
-        let names = Names::default();
-        let walk = Walk::new(catalog.into(), &names, None);
+        let names = NameContext::default();
+        let walk = Analyzer::new(catalog.into(), &names, None);
         walk.view_reaches(relation, masks) && walk.closed_store(relation, masks)
     };
-    if relation.definition.is_some() && parse::on_large_stack(is_closed).unwrap_or(true) {
+    if relation.definition.is_some() && syntax_tree::parse::on_large_stack(is_closed).unwrap_or(true) {
         return Vec::new();
     }
     let masked = masks_of(catalog, masks, relation);
@@ -200,20 +143,20 @@ pub fn readable_columns(
         relation.columns.iter().map(|c| c.name.as_str()).filter(|c| !masked.contains_key(*c));
     // These count the changes of a row, which may have been to a masked value.
     let of_changes = ["xmax", "cmin", "cmax"].into_iter().filter(|_| masked.is_empty());
-    let system = places::SHOWN.into_iter().chain(of_changes).filter(|_| mask::has_places(relation));
+    let system = masking::system_columns::SHOWN.into_iter().chain(of_changes).filter(|_| masking::mask::has_places(relation));
     open.chain(system).map(str::to_owned).collect()
 }
 
 /// Analyses a query string. Never fails: anything unknown is reported in
 /// [`StatementFacts::opaque`].
 #[must_use]
-pub fn analyze(text: &str, catalog: &Catalog, names: &Names) -> Analysis {
+pub fn analyze(text: &str, catalog: &Catalog, names: &NameContext) -> Analysis {
     if names.standard_conforming_strings
-        && let Some(short) = repeats::without_repeats(text)
+        && let Some(short) = sql_text::bulk_values::without_repeats(text)
     {
         return Analysis { is_shortened: true, ..analyze(&short, catalog, names) };
     }
-    let found = parse::with_stack(text, 0, || facts_of(text, catalog, names));
+    let found = syntax_tree::parse::with_stack(text, 0, || facts_of(text, catalog, names));
     let (facts, more) = found.unwrap_or_else(|why| {
         let facts = StatementFacts {
             kinds: [StatementKind::Unknown].into(),
@@ -228,9 +171,9 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &Names) -> Analysis {
             .into(),
             ..StatementFacts::default()
         };
-        (facts, More::default())
+        (facts, AnalysisExtras::default())
     });
-    let More { defines_for_itself, asks_settings, code_reads, offered, qualified } = more;
+    let AnalysisExtras { defines_for_itself, asks_settings, code_reads, offered, qualified } = more;
     Analysis {
         text: text.to_owned(),
         facts,
@@ -245,30 +188,30 @@ pub fn analyze(text: &str, catalog: &Catalog, names: &Names) -> Analysis {
 
 /// The results of the analysis besides the facts. See [`Analysis`].
 #[derive(Default)]
-struct More {
+struct AnalysisExtras {
     defines_for_itself: bool,
     asks_settings: bool,
     code_reads: Vec<(String, StatementFacts)>,
-    offered: Offered,
-    qualified: qualified::Places,
+    offered: ProposedRows,
+    qualified: resolve::qualify::SchemaQualifiers,
 }
 
 /// Analyses `text`. Returns `None` if the definitions of its views do not fit on this stack.
 fn facts_of(
     text: &str,
     catalog: &Catalog,
-    names: &Names,
-) -> Result<Option<(StatementFacts, More)>, OpaqueReason> {
+    names: &NameContext,
+) -> Result<Option<(StatementFacts, AnalysisExtras)>, OpaqueReason> {
     if !names.standard_conforming_strings && text.contains('\\') {
         let why = "the statement contains a backslash while standard_conforming_strings is off".to_owned();
         return Err(OpaqueReason::Session(why));
     }
-    let mut tree = parse::parse(text)?;
-    let changes = Changes::default();
-    let mut walk = Walk::new(Seen::new(catalog, &changes), names, None);
-    let counted = guard::note(&tree, catalog, names, &mut walk.facts);
+    let mut tree = syntax_tree::parse::parse(text)?;
+    let changes = RelationChangeList::default();
+    let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
+    let counted = statements::guardrails::note(&tree, catalog, names, &mut walk.facts);
     walk_all(&mut walk, &mut tree);
-    let more = More {
+    let more = AnalysisExtras {
         defines_for_itself: walk.has_defined(),
         asks_settings: walk.asks_settings,
         code_reads: std::mem::take(&mut walk.code_reads),
@@ -280,12 +223,12 @@ fn facts_of(
 }
 
 /// Analyses every statement of a query string in order.
-fn walk_all(walk: &mut Walk<'_>, tree: &mut pb::ParseResult) {
+fn walk_all(walk: &mut Analyzer<'_>, tree: &mut pb::ParseResult) {
     for raw in &mut tree.stmts {
         let Some(statement) = raw.stmt.as_deref_mut() else { continue };
         walk.facts.statements = walk.facts.statements.saturating_add(1);
-        let keeps_code = statement.node.as_ref().is_some_and(Walk::keeps_code);
-        let keeps_relations = statement.node.as_ref().is_some_and(Walk::keeps_relations);
+        let keeps_code = statement.node.as_ref().is_some_and(Analyzer::keeps_code);
+        let keeps_relations = statement.node.as_ref().is_some_and(Analyzer::keeps_relations);
         walk.statement(statement);
         walk.code_changed |= !keeps_code;
         walk.temporary_gone |= !keeps_relations;
@@ -315,7 +258,7 @@ impl Analysis {
     /// Returns `text` with schema-qualified relation names, or `None` if its names cannot resolve
     /// differently. `text` must be the SQL that was analysed.
     #[must_use]
-    pub fn qualified(&self, text: &str) -> Option<Qualified> {
+    pub fn qualified(&self, text: &str) -> Option<QualifiedSql> {
         if self.qualified.is_empty() {
             return None;
         }
@@ -324,27 +267,27 @@ impl Analysis {
         let moved = text.len().saturating_sub(self.text.len());
         let place = |at: usize| if at < same { at } else { at + moved };
         let places = self.qualified.iter().map(|(at, schema)| (place(*at), schema.clone()));
-        Some(Qualified::new(text, &places.collect()))
+        Some(QualifiedSql::new(text, &places.collect()))
     }
 
     /// Returns the column lineage of the query string. No decision depends on it, so it is computed
     /// on demand.
     #[must_use]
-    pub fn lineage(&self, catalog: &Catalog, names: &Names) -> Lineage {
+    pub fn lineage(&self, catalog: &Catalog, names: &NameContext) -> Lineage {
         let unknown = || Lineage { partial: true, ..Lineage::default() };
         if self.defines_for_itself {
             // The snapshot does not have the new definitions.
             return unknown();
         }
-        let of_tree = || Ok(Some(lineage::of(&parse::parse(&self.text)?, catalog, names)));
-        parse::with_stack(&self.text, 0, of_tree).unwrap_or_else(|_| unknown())
+        let of_tree = || Ok(Some(lineage::of(&syntax_tree::parse::parse(&self.text)?, catalog, names)));
+        syntax_tree::parse::with_stack(&self.text, 0, of_tree).unwrap_or_else(|_| unknown())
     }
 
     /// Returns true if the facts show a read of a masked column. Anything unknown is in `opaque`,
     /// for policy to decide.
     #[must_use]
     pub fn touches_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        !masks.is_empty() && mask::touched(catalog.into(), masks, &self.facts)
+        !masks.is_empty() && masking::mask::touched(catalog.into(), masks, &self.facts)
     }
 
     /// Returns the refusal of a query string that renames a masked relation among other statements.
@@ -354,7 +297,7 @@ impl Analysis {
         }
         self.facts.defined.moves.iter().find_map(|moved| {
             let relation = catalog.relation_by_oid(moved.oid)?;
-            let masked = mask::of(catalog.into(), masks, relation, false);
+            let masked = masking::mask::of(catalog.into(), masks, relation, false);
             // One column alone, or all with their relation.
             let goes = |column| moved.columns.is_empty() || moved.columns.contains_key(column);
             let loses = masked.keys().any(goes);
@@ -403,7 +346,7 @@ impl Analysis {
     /// function by name.
     fn code_that_reads_masked(&self, catalog: &Catalog, masks: &ColumnMasks) -> Vec<OpaqueReason> {
         let shows =
-            |(_, facts): &&(String, StatementFacts)| mask::touched(catalog.into(), masks, facts);
+            |(_, facts): &&(String, StatementFacts)| masking::mask::touched(catalog.into(), masks, facts);
         let found = self.code_reads.iter().filter(shows);
         found.map(|(name, _)| OpaqueReason::UntrustedFunction(name.clone())).collect()
     }
@@ -412,7 +355,7 @@ impl Analysis {
     /// `schema.relation.constraint`.
     #[must_use]
     pub fn constraints_asked(&self, catalog: &Catalog, masks: &ColumnMasks) -> BTreeSet<String> {
-        oracles::of(catalog, masks, &self.facts)
+        masking::constraint_oracles::of(catalog, masks, &self.facts)
     }
 
     /// Returns true if a unique constraint on masked columns leaks information even when the
@@ -420,7 +363,7 @@ impl Analysis {
     /// earlier insertion was itself a probe.
     #[must_use]
     pub fn tells_of_masked_keys(&self, catalog: &Catalog, masks: &ColumnMasks) -> bool {
-        self.offered.answers_always(catalog, masks) || oracles::frees(catalog, masks, &self.facts)
+        self.offered.answers_always(catalog, masks) || masking::constraint_oracles::frees(catalog, masks, &self.facts)
     }
 
     /// Returns every way in which the query string can probe masked values (E3), as reasons for
@@ -433,12 +376,12 @@ impl Analysis {
         let counted = self.values_tried(catalog, masks).is_some();
         let mut found = self.constraints_asked(catalog, masks);
         found.retain(|_| !counted);
-        found.extend(compares::suppressed(catalog, masks, &self.facts));
+        found.extend(masking::ordering_leaks::suppressed(catalog, masks, &self.facts));
         let found = found.into_iter().map(OpaqueReason::Oracle);
         found
-            .chain(compares::of(catalog, masks, &self.facts))
-            .chain(late::of(catalog, masks, &self.facts))
-            .chain(work::functions(catalog, masks, &self.facts))
+            .chain(masking::ordering_leaks::of(catalog, masks, &self.facts))
+            .chain(ddl::concurrent_ddl::of(catalog, masks, &self.facts))
+            .chain(side_channels::functions(catalog, masks, &self.facts))
             .chain(self.code_that_reads_masked(catalog, masks))
             .collect()
     }
@@ -450,7 +393,7 @@ impl Analysis {
     pub fn rewrite(
         &self,
         catalog: &Catalog,
-        names: &Names,
+        names: &NameContext,
         masks: &ColumnMasks,
     ) -> Result<Rewrite, OpaqueReason> {
         let mut rewritten = self.rewrite_noting(catalog, names, masks)?;
@@ -465,34 +408,34 @@ impl Analysis {
     pub fn rewrite_noting(
         &self,
         catalog: &Catalog,
-        names: &Names,
+        names: &NameContext,
         masks: &ColumnMasks,
-    ) -> Result<Rewritten, OpaqueReason> {
+    ) -> Result<RewriteOutcome, OpaqueReason> {
         let expects = self.touches_masked(catalog, masks) || self.explains_prepared(masks);
-        let tells = work::may_tell(catalog, masks, &self.facts);
+        let tells = side_channels::may_tell(catalog, masks, &self.facts);
         if let Some(moved) = self.moves_among_others(catalog, masks) {
             return Err(moved);
         }
         let filled = !masks.is_empty() && self.reads_what_code_filled(catalog);
         // E7: the relations decide whether to rewrite, because the analysis may have missed a column.
-        let names_masked = mask::names_masked(catalog, masks, &self.facts);
+        let names_masked = masking::mask::names_masked(catalog, masks, &self.facts);
         if !names_masked && !expects && !tells && !filled && !self.asks_settings {
-            return Ok(Rewritten::default());
+            return Ok(RewriteOutcome::default());
         }
         // Policy decides on untrusted functions. Any other opaque part could hide a masked read.
         let unseen = |r: &&OpaqueReason| !matches!(r, OpaqueReason::UntrustedFunction(_));
         if let Some(reason) = self.facts.opaque.iter().find(unseen) {
             return Err(reason.clone());
         }
-        let text = qualified::written(&self.text, &self.qualified);
-        parse::with_stack(&self.text, REWRITE_LEVELS, || {
-            let mut tree = parse::parse(&text)?;
+        let text = resolve::qualify::written(&self.text, &self.qualified);
+        syntax_tree::parse::with_stack(&self.text, REWRITE_LEVELS, || {
+            let mut tree = syntax_tree::parse::parse(&text)?;
             let computed_on = match expects {
                 true => lineage::masked_in_computations(&tree, catalog, names, masks),
                 false => Vec::new(),
             };
-            let changes = Changes::default();
-            let mut walk = Walk::new(Seen::new(catalog, &changes), names, Some(masks));
+            let changes = RelationChangeList::default();
+            let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, Some(masks));
             walk.known_reads = Some(&self.facts.reads);
             walk_all(&mut walk, &mut tree);
             if walk.too_deep {
@@ -509,24 +452,24 @@ impl Analysis {
                     return Err(OpaqueReason::Rewrite(why.to_owned()));
                 }
                 let defined_over = std::mem::take(&mut walk.defined_over);
-                return Ok(Some(Rewritten { defined_over, ..Rewritten::default() }));
+                return Ok(Some(RewriteOutcome { defined_over, ..Rewritten::default() }));
             }
             if !expects && !tells && !walk.is_changed {
-                return Ok(Some(Rewritten::default()));
+                return Ok(Some(RewriteOutcome::default()));
             }
             if self.is_shortened {
                 let why = "the statement is too long to be rewritten for masking; send fewer rows at a time";
                 return Err(OpaqueReason::Limit(why.to_owned()));
             }
-            work::quiet(&mut tree, tells, expects);
+            side_channels::quiet(&mut tree, tells, expects);
             let written_back = std::mem::take(&mut walk.kept);
-            let is_precaution = !expects && !tells && !kept::may_come_back(masks, &self.facts);
-            let rewrite = match splice::apply(&text, std::mem::take(&mut walk.splices), &tree) {
+            let is_precaution = !expects && !tells && !masking::mask_write_back::may_come_back(masks, &self.facts);
+            let rewrite = match sql_text::splice::apply(&text, std::mem::take(&mut walk.splices), &tree) {
                 Some(spliced) => Rewrite::Text(spliced),
-                None => Rewrite::Text(parse::print(tree)?),
+                None => Rewrite::Text(syntax_tree::parse::print(tree)?),
             };
             let defined_over = BTreeSet::new();
-            Ok(Some(Rewritten { rewrite, written_back, defined_over, is_precaution, computed_on }))
+            Ok(Some(RewriteOutcome { rewrite, written_back, defined_over, is_precaution, computed_on }))
         })
     }
 }

@@ -11,7 +11,7 @@ use writ_model::sqlstate::SqlState;
 use writ_model::{
     BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, Span, StatementFacts, Timestamp,
 };
-use writ_sql::{Qualified, WrittenBack};
+use writ_sql::{QualifiedSql, MaskWriteBack};
 
 use crate::ahead::{ApprovedChange, Footing};
 use crate::catalog::NamesRow;
@@ -58,7 +58,7 @@ pub struct Ruling {
     /// The effect of that rewrite on the result.
     pub masking: Masking,
     /// The SQL to send instead if the only rewrite is to schema-qualify names.
-    pub qualified: Option<Box<Qualified>>,
+    pub qualified: Option<Box<QualifiedSql>>,
     /// The part of the audit record that is the same for every execution.
     pub profile: EncodedStatement,
     /// The inputs to policy evaluation, or `None` if policy was not evaluated.
@@ -83,7 +83,7 @@ pub struct Ruling {
     /// The planner's row estimate.
     pub expected: Option<u64>,
     /// Values written to masked columns that may be masks which the client read earlier.
-    pub written_back: Box<[WrittenBack]>,
+    pub written_back: Box<[MaskWriteBack]>,
     /// The session that the statement cancels or terminates. The edge does this itself.
     pub stops: Option<Stop>,
     /// See [`Ruling::in_ascii`].

@@ -5,9 +5,9 @@ use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
 use writ_model::lineage::{SourceColumn, Value};
 
-use super::{COLUMNS_MAX, Column, Columns, Item, Pass, Scope, Sum, is_column};
-use crate::parse;
-use crate::scope::SYSTEM_COLUMNS;
+use super::{COLUMNS_MAX, TracedColumn, FromItemColumns, LineageFromItem, LineagePass, LineageScope, LineageAccumulator, is_column};
+use crate::syntax_tree::parse;
+use crate::resolve::scope::SYSTEM_COLUMNS;
 
 /// The names of the built-in aggregates, sorted.
 const AGGREGATES: &[&str] = &[
@@ -55,9 +55,9 @@ const AGGREGATES: &[&str] = &[
     "xmlagg",
 ];
 
-impl<'a> Pass<'a> {
+impl<'a> LineagePass<'a> {
     /// The columns of a SELECT or RETURNING list.
-    pub(super) fn targets(&mut self, list: &'a [Node], scope: &Scope<'a, '_>) -> Vec<Column> {
+    pub(super) fn targets(&mut self, list: &'a [Node], scope: &LineageScope<'a, '_>) -> Vec<TracedColumn> {
         let mut columns = Vec::with_capacity(list.len());
         for node in list {
             let Some(NodeEnum::ResTarget(target)) = &node.node else { continue };
@@ -68,17 +68,17 @@ impl<'a> Pass<'a> {
                 self.star(column, scope, &mut columns);
                 continue;
             }
-            let mut sum = Sum::new();
+            let mut sum = LineageAccumulator::new();
             self.optional(value, scope, &mut sum);
             let name = if target.name.is_empty() { name_of(value) } else { &target.name };
             // The name of a FROM item is its whole row, which is made of its columns.
             let identity = is_column(value) && sum.sources.len() == 1;
-            columns.push(Column { name: name.to_owned(), value: sum.value(identity) });
+            columns.push(TracedColumn { name: name.to_owned(), value: sum.value(identity) });
         }
         columns
     }
 
-    fn star(&mut self, column: &pb::ColumnRef, scope: &Scope<'a, '_>, columns: &mut Vec<Column>) {
+    fn star(&mut self, column: &pb::ColumnRef, scope: &LineageScope<'a, '_>, columns: &mut Vec<TracedColumn>) {
         let qualifier = column.fields.iter().rev().nth(1).and_then(parse::string);
         let before = columns.len();
         for item in &scope.items {
@@ -91,31 +91,31 @@ impl<'a> Pass<'a> {
             }
         }
         if columns.len() == before {
-            let mut sum = Sum::new();
+            let mut sum = LineageAccumulator::new();
             sum.unknown = true;
-            columns.push(Column { name: String::new(), value: sum.value(false) });
+            columns.push(TracedColumn { name: String::new(), value: sum.value(false) });
         }
     }
 
     pub(super) fn optional(
         &mut self,
         node: Option<&'a Node>,
-        scope: &Scope<'a, '_>,
-        sum: &mut Sum,
+        scope: &LineageScope<'a, '_>,
+        sum: &mut LineageAccumulator,
     ) {
         if let Some(node) = node {
             self.expression(node, scope, sum);
         }
     }
 
-    fn each(&mut self, nodes: &'a [Node], scope: &Scope<'a, '_>, sum: &mut Sum) {
+    fn each(&mut self, nodes: &'a [Node], scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
         for node in nodes {
             self.expression(node, scope, sum);
         }
     }
 
     /// Adds the columns that an expression reads to `sum`.
-    pub(super) fn expression(&mut self, node: &'a Node, scope: &Scope<'a, '_>, sum: &mut Sum) {
+    pub(super) fn expression(&mut self, node: &'a Node, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
         let Some(inner) = &node.node else { return };
         match inner {
             NodeEnum::AConst(_)
@@ -164,7 +164,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn subquery(&mut self, link: &'a pb::SubLink, scope: &Scope<'a, '_>, sum: &mut Sum) {
+    fn subquery(&mut self, link: &'a pb::SubLink, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
         self.optional(link.testexpr.as_deref(), scope, sum);
         let Some(Some(NodeEnum::SelectStmt(query))) = link.subselect.as_deref().map(|q| &q.node)
         else {
@@ -183,7 +183,7 @@ impl<'a> Pass<'a> {
         sum.sources.extend(decided.iter().map(|(_, source)| *source));
     }
 
-    fn call(&mut self, call: &'a pb::FuncCall, scope: &Scope<'a, '_>, sum: &mut Sum) {
+    fn call(&mut self, call: &'a pb::FuncCall, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
         let name = call.funcname.last().and_then(parse::string).unwrap_or_default();
         sum.aggregate |= call.agg_star
             || call.agg_distinct
@@ -199,7 +199,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    fn column(&mut self, column: &pb::ColumnRef, scope: &Scope<'a, '_>, sum: &mut Sum) {
+    fn column(&mut self, column: &pb::ColumnRef, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
         let Some(name) = column.fields.last().and_then(parse::string) else {
             // `count(t.*)` looks at whole rows.
             return self.whole(
@@ -235,7 +235,7 @@ impl<'a> Pass<'a> {
         sum.unknown = true;
     }
 
-    fn whole(&mut self, alias: Option<&str>, scope: &Scope<'a, '_>, sum: &mut Sum) {
+    fn whole(&mut self, alias: Option<&str>, scope: &LineageScope<'a, '_>, sum: &mut LineageAccumulator) {
         let mut around = Some(scope);
         while let Some(level) = around {
             let mut columns = Vec::new();
@@ -255,14 +255,14 @@ impl<'a> Pass<'a> {
 
     /// Adds the column `name` of `item` to `sum`. Returns true if the item is known to have that
     /// column.
-    pub(super) fn item_column(&mut self, item: &Item<'a>, name: &str, sum: &mut Sum) -> bool {
+    pub(super) fn item_column(&mut self, item: &LineageFromItem<'a>, name: &str, sum: &mut LineageAccumulator) -> bool {
         let place = item.renames.iter().position(|r| parse::string(r) == Some(name));
         match &item.columns {
-            Columns::Any => {
+            FromItemColumns::Any => {
                 sum.unknown = true;
                 false
             }
-            Columns::Derived(columns) => {
+            FromItemColumns::Derived(columns) => {
                 let found = match place {
                     Some(at) => columns.get(at),
                     None => columns.iter().skip(item.renames.len()).find(|c| c.name == name),
@@ -272,7 +272,7 @@ impl<'a> Pass<'a> {
                 }
                 found.is_some()
             }
-            Columns::Relation(relation) => {
+            FromItemColumns::Relation(relation) => {
                 let found = match place {
                     Some(at) => relation.columns.get(at),
                     None => {
@@ -295,19 +295,19 @@ fn source(relation: &Relation, column: i16) -> SourceColumn {
 }
 
 /// All columns of an item.
-fn all_of(item: &Item<'_>, columns: &mut Vec<Column>) {
+fn all_of(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
     let before = columns.len();
     match &item.columns {
-        Columns::Relation(relation) => columns.extend(relation.columns.iter().map(|c| {
-            let mut sum = Sum::new();
+        FromItemColumns::Relation(relation) => columns.extend(relation.columns.iter().map(|c| {
+            let mut sum = LineageAccumulator::new();
             sum.sources.push(source(relation, c.number));
-            Column { name: c.name.clone(), value: sum.value(true) }
+            TracedColumn { name: c.name.clone(), value: sum.value(true) }
         })),
-        Columns::Derived(derived) => columns.extend(derived.iter().cloned()),
-        Columns::Any => {
+        FromItemColumns::Derived(derived) => columns.extend(derived.iter().cloned()),
+        FromItemColumns::Any => {
             let value =
                 Value { derivation: writ_model::lineage::Derivation::Unknown, sources: vec![] };
-            columns.push(Column { name: String::new(), value });
+            columns.push(TracedColumn { name: String::new(), value });
         }
     }
     for (column, name) in columns.iter_mut().skip(before).zip(item.renames) {

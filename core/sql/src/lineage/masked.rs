@@ -6,18 +6,18 @@ use pg_query::protobuf as pb;
 use writ_model::lineage::{Derivation, Place, SourceColumn};
 use writ_model::{Catalog, ColumnMasks, ColumnRef};
 
-use super::{Into, Pass};
-use crate::mask;
-use crate::names::Names;
+use super::{ViewExpansion, LineagePass};
+use crate::masking::mask;
+use crate::resolve::search_path::NameContext;
 
 /// Returns the masked columns of user tables that the statements filter, join, group or aggregate, also through views.
 pub(crate) fn masked_in_computations(
     tree: &pb::ParseResult,
     catalog: &Catalog,
-    names: &Names,
+    names: &NameContext,
     masks: &ColumnMasks,
 ) -> Vec<ColumnRef> {
-    let mut pass = Pass::new(catalog, names, Into::Views);
+    let mut pass = LineagePass::new(catalog, names, ViewExpansion::Views);
     let mut sources: BTreeSet<(SourceColumn, bool)> = BTreeSet::new();
     for statement in tree.stmts.iter().filter_map(|raw| raw.stmt.as_deref()) {
         pass.statement(statement);

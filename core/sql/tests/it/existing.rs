@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use writ_model::StatementKind as Kind;
 use writ_model::behind::{Behind, FunctionBody};
-use writ_sql::{DefaultPath, Names, analyze};
+use writ_sql::{DefaultSearchPath, NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
@@ -39,7 +39,7 @@ fn a_definition_that_changes_what_others_find_is_an_alter() {
         ("CREATE SCHEMA reporting", false),
         ("SELECT nextval('orders_id_seq')", false),
     ] {
-        let names = Names { role: "app".into(), ..Names::default() };
+        let names = NameContext { role: "app".into(), ..Names::default() };
         let found = analyze(text, &catalog(), &names);
         assert_eq!(found.facts().kinds.contains(&Kind::Alter), alters, "{text}");
     }
@@ -49,9 +49,9 @@ fn a_definition_that_changes_what_others_find_is_an_alter() {
 #[test]
 fn nobody_takes_the_place_of_anothers_relation() {
     let path: Vec<String> = ["reporting", "public"].map(str::to_owned).into();
-    let names = Names {
+    let names = NameContext {
         search_path: path.clone(),
-        default_path: Arc::new(DefaultPath { schemas: path, missing: Vec::new() }),
+        default_path: Arc::new(DefaultSearchPath { schemas: path, missing: Vec::new() }),
         ..Names::default()
     };
     for (text, takes) in [
@@ -83,7 +83,7 @@ fn nobody_takes_the_place_of_anothers_relation() {
 
 #[test]
 fn what_comes_with_a_schema_stands_in_it() {
-    let names = Names { role: "app".into(), ..Names::default() };
+    let names = NameContext { role: "app".into(), ..Names::default() };
     for (text, takes) in [
         ("CREATE SCHEMA AUTHORIZATION CURRENT_USER CREATE VIEW orders AS SELECT 1 AS id", "app"),
         ("CREATE SCHEMA AUTHORIZATION app CREATE TABLE orders (id int)", "app"),
@@ -102,7 +102,7 @@ fn an_extension_that_is_there_is_asked_for_in_vain() {
         FunctionBody { oid: 30_000, extension: Some("citext".into()), ..FunctionBody::default() };
     let behind = Behind { functions: vec![body], ..Behind::default() };
     let catalog = catalog().with_behind(behind);
-    let kinds = |text: &str| analyze(text, &catalog, &Names::default()).facts().kinds.clone();
+    let kinds = |text: &str| analyze(text, &catalog, &NameContext::default()).facts().kinds.clone();
     for text in ["CREATE EXTENSION IF NOT EXISTS citext", "CREATE EXTENSION IF NOT EXISTS plpgsql"]
     {
         assert_eq!(kinds(text), [Kind::Create].into(), "{text}");

@@ -3,7 +3,7 @@
 use writ_model::behind::{Behind, FunctionBody, Key, KeyKind, Operator};
 use writ_model::facts::Extent;
 use writ_model::{Catalog, StatementFacts};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::shop;
 
@@ -34,7 +34,7 @@ fn behind() -> Behind {
 }
 
 fn facts_in(catalog: &Catalog, text: &str) -> StatementFacts {
-    let names = Names { temp_relations: vec!["mine".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["mine".to_owned()], ..Names::default() };
     analyze(text, catalog, &names).facts().clone()
 }
 
@@ -227,7 +227,7 @@ fn rows_that_foreign_keys_change_along_count_too() {
 fn an_insert_tries_as_many_values_as_it_has_rows() {
     let tried = |text: &str| {
         let catalog = shop::catalog();
-        analyze(text, &catalog, &Names::default()).values_tried(&catalog, &shop::masks())
+        analyze(text, &catalog, &NameContext::default()).values_tried(&catalog, &shop::masks())
     };
     assert_eq!(tried("INSERT INTO orders (id) VALUES (1), (2), (3)"), Some(3));
     // Of many it is asked beforehand, those too that the analysis leaves out.
@@ -263,7 +263,7 @@ fn an_insert_tries_as_many_values_as_it_has_rows() {
 fn rows_that_a_query_takes_from_values_are_listed() {
     let tried = |text: &str| {
         let catalog = shop::catalog();
-        analyze(text, &catalog, &Names::default()).values_tried(&catalog, &shop::masks())
+        analyze(text, &catalog, &NameContext::default()).values_tried(&catalog, &shop::masks())
     };
     let list = "(VALUES ($1, $2, 0), ($3, $4, 1)) AS v(a, b, n)";
     for (query, rows) in [

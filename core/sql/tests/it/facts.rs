@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use writ_model::facts::CursorUse;
 use writ_model::{RelationUse, StatementKind};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
@@ -335,7 +335,7 @@ fn hostile_texts_are_opaque_and_cheap() {
         // The second string goes on in the first one's escape mode.
         format!("SELECT E'a'\n'\\'' , {}1", "(".repeat(90_000)),
     ] {
-        let analysis = analyze(&text, &catalog(), &Names::default());
+        let analysis = analyze(&text, &catalog(), &NameContext::default());
         assert!(!analysis.facts().opaque.is_empty(), "{}", text.get(..40).unwrap_or(&text));
         assert!(analysis.facts().is_strict());
     }
@@ -356,7 +356,7 @@ fn big_honest_texts_are_understood() {
         format!("SELECT o.id FROM orders o{joins}"),
         format!("SELECT {}1{}", "(".repeat(200), ")".repeat(200)),
     ] {
-        let analysis = analyze(&text, &catalog(), &Names::default());
+        let analysis = analyze(&text, &catalog(), &NameContext::default());
         let opaque = &analysis.facts().opaque;
         assert!(opaque.is_empty(), "{}: {opaque:?}", text.get(..60).unwrap_or(&text));
     }
@@ -364,7 +364,7 @@ fn big_honest_texts_are_understood() {
 
 #[test]
 fn a_lexer_setting_that_the_parser_does_not_share_is_opaque() {
-    let names = Names { standard_conforming_strings: false, ..Names::default() };
+    let names = NameContext { standard_conforming_strings: false, ..Names::default() };
     let text = r"SELECT '\'' || ssn FROM customers --'";
     let analysis = analyze(text, &catalog(), &names);
     assert!(!analysis.facts().opaque.is_empty());

@@ -1,7 +1,7 @@
 //! What the facts say for guardrails: cursors, uncounted changes, ways out of read-only mode, and where objects go.
 
 use writ_model::facts::{Copies, CursorUse, SessionEffect};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
@@ -146,7 +146,7 @@ fn cursors_are_known_by_name() {
 /// As after `SET search_path = PG_TEMP, public`: nothing in the text says so.
 #[test]
 fn a_table_may_be_temporary_without_saying_so() {
-    let path = |path: &[&str]| Names {
+    let path = |path: &[&str]| NameContext {
         search_path: path.iter().map(|schema| (*schema).to_owned()).collect(),
         ..Names::default()
     };

@@ -2,7 +2,7 @@
 
 use writ_model::ColumnMasks;
 use writ_model::mask::ColumnMask;
-use writ_sql::{MASKS_AS_DATA, Names, Rewrite, analyze};
+use writ_sql::{MASKS_AS_DATA, NameContext, Rewrite, analyze};
 
 use crate::kinds::{KINDS, TYPES, masks, rewritten, schema, with_key};
 use writ_testkit::PostgresServer;
@@ -65,7 +65,7 @@ fn of_people() -> ColumnMasks {
 
 /// Runs a text as the edge would, and undoes it. Returns what it says, and the people that there are then.
 fn run(server: &PostgresServer, text: &str) -> String {
-    let (catalog, names) = (server.catalog(), Names::default());
+    let (catalog, names) = (server.catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
     let sent = match analysis.rewrite(&catalog, &names, &of_people()) {
         Ok(Rewrite::Text(text)) => text,
@@ -181,7 +181,7 @@ fn masks_of_types_without_equality_come_back_too() {
         CREATE TABLE people (id int PRIMARY KEY, mail ext.citext, doc json, paper xml);
         INSERT INTO people VALUES (1, 'Ann@x', '{}', '<a/>');";
     assert_eq!(server.script(schema), "");
-    let (catalog, names) = (server.catalog(), Names::default());
+    let (catalog, names) = (server.catalog(), NameContext::default());
     let mut masks = ColumnMasks::default();
     for (column, tag) in [("mail", "pii.email"), ("doc", "pii.x"), ("paper", "pii.x")] {
         let (kind, tag) = ("redact".parse().expect("a kind"), tag.parse().expect("a tag"));
@@ -214,7 +214,7 @@ fn masks_of_types_without_equality_come_back_too() {
 fn what_nobody_was_shown_is_written_as_it_is() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
-    let (catalog, names) = (server.catalog(), Names::default());
+    let (catalog, names) = (server.catalog(), NameContext::default());
     for (text, changed) in [
         ("UPDATE people SET born = now(), name = CURRENT_USER WHERE id = 1", false),
         ("UPDATE people SET name = gen_random_uuid() WHERE id = 1", false),
@@ -254,7 +254,7 @@ fn what_is_made_of_a_masked_value_or_decided_by_it_is_read() {
 fn whether_there_is_a_value_is_masked_where_the_mask_is_null() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(PEOPLE), "");
-    let (catalog, names) = (server.catalog(), Names::default());
+    let (catalog, names) = (server.catalog(), NameContext::default());
     for (kind, shows) in [("null", false), ("redact", true), ("hash", true)] {
         let mut masks = ColumnMasks::default();
         let (kind, tag) = (kind.parse().expect("a kind"), "pii.x".parse().expect("a tag"));

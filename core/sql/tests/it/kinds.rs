@@ -3,7 +3,7 @@
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks};
-use writ_sql::{MASK_KEY_SETTINGS, Names, Rewrite, analyze};
+use writ_sql::{MASK_KEY_SETTINGS, NameContext, Rewrite, analyze};
 
 use writ_testkit::PostgresServer;
 
@@ -145,8 +145,8 @@ pub(crate) fn masks(columns: &[(&str, &str)]) -> ColumnMasks {
 }
 
 pub(crate) fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> String {
-    let analysis = analyze(text, catalog, &Names::default());
-    match analysis.rewrite(catalog, &Names::default(), masks) {
+    let analysis = analyze(text, catalog, &NameContext::default());
+    match analysis.rewrite(catalog, &NameContext::default(), masks) {
         Ok(Rewrite::Text(text)) => text,
         other => panic!("{text}: {other:?} {:?}", analysis.facts().opaque),
     }

@@ -2,7 +2,7 @@
 
 use crate::shop::{catalog, outcome};
 use writ_model::StatementKind;
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 /// Each reads a masked column of `public.customers` in some way.
 pub(crate) const LEAKS: &[&str] = &[
@@ -255,7 +255,7 @@ const OPAQUE: &[&str] = &[
 fn no_leak_passes_as_written() {
     let unmasked: Vec<_> = LEAKS
         .iter()
-        .map(|text| (text, outcome(text, &Names::default())))
+        .map(|text| (text, outcome(text, &NameContext::default())))
         .filter(|(_, out)| {
             let answered = out.contains("***") || out.contains("'*****'");
             !answered && !out.contains("refused rewrite: pg_catalog.pg_authid")
@@ -268,7 +268,7 @@ fn no_leak_passes_as_written() {
 fn what_cannot_be_rewritten_is_refused() {
     let passed: Vec<_> = REFUSED
         .iter()
-        .map(|text| (text, outcome(text, &Names::default())))
+        .map(|text| (text, outcome(text, &NameContext::default())))
         .filter(|(_, out)| !out.starts_with("refused rewrite"))
         .collect();
     assert!(passed.is_empty(), "{passed:#?}");
@@ -277,7 +277,7 @@ fn what_cannot_be_rewritten_is_refused() {
 #[test]
 fn definitions_over_masked_columns_are_a_question_for_others() {
     for text in JUDGED {
-        let out = outcome(text, &Names::default());
+        let out = outcome(text, &NameContext::default());
         assert!(out.starts_with("refused replacement"), "{text}: {out}");
     }
 }
@@ -286,7 +286,7 @@ fn definitions_over_masked_columns_are_a_question_for_others() {
 fn what_cannot_be_known_is_opaque() {
     let passed: Vec<_> = OPAQUE
         .iter()
-        .map(|text| (text, outcome(text, &Names::default())))
+        .map(|text| (text, outcome(text, &NameContext::default())))
         .filter(|(_, out)| !out.starts_with("opaque"))
         .collect();
     assert!(passed.is_empty(), "{passed:#?}");
@@ -294,7 +294,7 @@ fn what_cannot_be_known_is_opaque() {
 
 #[test]
 fn names_mean_what_the_session_makes_them_mean() {
-    let names = |path: &[&str], temporary: &[&str]| Names {
+    let names = |path: &[&str], temporary: &[&str]| NameContext {
         search_path: path.iter().map(|s| (*s).to_owned()).collect(),
         temp_relations: temporary.iter().map(|s| (*s).to_owned()).collect(),
         ..Names::default()
@@ -305,7 +305,7 @@ fn names_mean_what_the_session_makes_them_mean() {
     assert_eq!(outcome(text, &names(&["public"], &["customers"])), "unchanged");
     // A temporary view shows what is below it.
     let view =
-        Names { temp_active: vec!["customers".into()], ..names(&["public"], &["customers"]) };
+        NameContext { temp_active: vec!["customers".into()], ..names(&["public"], &["customers"]) };
     assert!(outcome(text, &view).starts_with("opaque session"));
     assert!(outcome(text, &names(&["public", "pg_temp"], &["customers"])).contains("***"));
     assert_eq!(
@@ -316,13 +316,13 @@ fn names_mean_what_the_session_makes_them_mean() {
         outcome("SELECT ssn FROM pg_temp.customers", &names(&["public"], &[]))
             .starts_with("opaque unknown_relation")
     );
-    let user = Names { role: "app".to_owned(), ..names(&["$user", "public"], &[]) };
+    let user = NameContext { role: "app".to_owned(), ..names(&["$user", "public"], &[]) };
     assert_eq!(outcome(text, &user), "unchanged");
 }
 
 #[test]
 fn dropping_what_is_temporary_is_no_destruction() {
-    let names = Names { temp_relations: vec!["t".to_owned(), "u".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["t".to_owned(), "u".to_owned()], ..Names::default() };
     for (text, kind) in [
         ("DROP TABLE t", StatementKind::Discard),
         ("DROP TABLE IF EXISTS t, pg_temp.u", StatementKind::Discard),
@@ -354,7 +354,7 @@ fn dropping_what_is_temporary_is_no_destruction() {
 
 #[test]
 fn emptying_what_is_ones_own_destroys_nothing() {
-    let names = Names { temp_relations: vec!["t".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["t".to_owned()], ..Names::default() };
     for (text, destroys) in [
         ("TRUNCATE t", false),
         ("CREATE TEMP TABLE x (a int); INSERT INTO x VALUES (1); TRUNCATE x, t", false),

@@ -1,7 +1,7 @@
 //! Where the values of statements come from.
 
 use writ_model::lineage::{Derivation, SourceColumn, Value};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
@@ -21,7 +21,7 @@ fn value(value: &Value) -> String {
 /// `outputs | assignments | uses`, and `…` where more is used.
 fn short(text: &str) -> String {
     let analysis = analysis(text);
-    let lineage = analysis.lineage(&catalog(), &Names::default());
+    let lineage = analysis.lineage(&catalog(), &NameContext::default());
     let outputs: Vec<String> = lineage.outputs.iter().map(value).collect();
     let assignments: Vec<String> = lineage
         .assignments
@@ -108,8 +108,8 @@ fn hostile_texts_have_bounded_lineage() {
     let doubling: String =
         (1..40).map(|n| format!(", c{n} AS (SELECT * FROM c{0} x, c{0} y)", n - 1)).collect();
     let text = format!("WITH c0 AS (SELECT * FROM orders){doubling} SELECT * FROM c39");
-    let found = analyze(&text, &catalog(), &Names::default());
-    let lineage = found.lineage(&catalog(), &Names::default());
+    let found = analyze(&text, &catalog(), &NameContext::default());
+    let lineage = found.lineage(&catalog(), &NameContext::default());
     let unknown = |v: &Value| v.derivation == Derivation::Unknown;
     assert!(lineage.partial || lineage.outputs.iter().any(unknown));
     assert!(lineage.outputs.len() < 5_000);

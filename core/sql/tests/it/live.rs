@@ -3,7 +3,7 @@
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{Names, Rewrite, SystemColumn, analyze, sensitive_system_columns};
+use writ_sql::{NameContext, Rewrite, SystemColumn, analyze, sensitive_system_columns};
 
 use crate::generate::Generator;
 use crate::leaks::LEAKS;
@@ -93,9 +93,9 @@ fn answers(server: &PostgresServer, world: &str, texts: &[String]) -> Vec<String
 }
 
 fn rewritten(catalog: &Catalog, masks: &ColumnMasks, text: &str) -> Option<String> {
-    let analysis = analyze(text, catalog, &Names::default());
+    let analysis = analyze(text, catalog, &NameContext::default());
     assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
-    match analysis.rewrite(catalog, &Names::default(), masks) {
+    match analysis.rewrite(catalog, &NameContext::default(), masks) {
         Ok(Rewrite::Text(text)) => Some(text),
         Ok(Rewrite::Unchanged) => panic!("{text}: unchanged"),
         Err(_) => None,
@@ -149,17 +149,17 @@ fn generated_statements_do_not_tell_masked_cells_apart() {
         while batch.len() < BATCH && tried < count {
             tried += 1;
             let text = generator.statement();
-            let analysis = analyze(&text, &catalog, &Names::default());
+            let analysis = analyze(&text, &catalog, &NameContext::default());
             assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
-            let rewrite = analysis.rewrite(&catalog, &Names::default(), &masks);
+            let rewrite = analysis.rewrite(&catalog, &NameContext::default(), &masks);
             for spelling in spellings(&text) {
-                let spelled = analyze(&spelling, &catalog, &Names::default());
+                let spelled = analyze(&spelling, &catalog, &NameContext::default());
                 assert_eq!(spelled.facts(), analysis.facts(), "{spelling}");
                 let printed = |rewrite| match rewrite {
                     Ok(Rewrite::Text(sql)) => Ok(Rewrite::Text(crate::shop::printed(&sql))),
                     other => other,
                 };
-                let other = spelled.rewrite(&catalog, &Names::default(), &masks);
+                let other = spelled.rewrite(&catalog, &NameContext::default(), &masks);
                 assert_eq!(printed(other), printed(rewrite.clone()), "{spelling}");
             }
             match rewrite {
@@ -234,7 +234,7 @@ fn system_masks() -> ColumnMasks {
 fn all_understood(server: &PostgresServer, texts: &[String]) {
     let (catalog, masks) = (server.catalog(), system_masks());
     // pg_dump sets an empty search path first.
-    let names = Names { search_path: vec!["public".to_owned()], ..Names::default() };
+    let names = NameContext { search_path: vec!["public".to_owned()], ..Names::default() };
     let mut script = String::new();
     for text in texts {
         let analysis = analyze(text, &catalog, &names);
@@ -381,8 +381,8 @@ fn only_unmasked_worlds_differ(masks: &ColumnMasks, texts: &[&str], fill: &str, 
     assert_eq!(server.script(SCHEMA), "");
     let catalog = server.catalog();
     let rewrites = texts.iter().map(|text| {
-        let analysis = analyze(text, &catalog, &Names::default());
-        match analysis.rewrite(&catalog, &Names::default(), masks) {
+        let analysis = analyze(text, &catalog, &NameContext::default());
+        match analysis.rewrite(&catalog, &NameContext::default(), masks) {
             Ok(Rewrite::Text(text)) => text,
             other => panic!("{text}: {other:?}"),
         }
@@ -435,8 +435,8 @@ fn plans_do_not_tell_data_apart() {
 #[test]
 fn plans_of_prepared_statements_show_no_costs() {
     let rewritten = |masks: &ColumnMasks| {
-        let analysis = analyze("EXPLAIN EXECUTE p", &Catalog::default(), &Names::default());
-        analysis.rewrite(&Catalog::default(), &Names::default(), masks)
+        let analysis = analyze("EXPLAIN EXECUTE p", &Catalog::default(), &NameContext::default());
+        analysis.rewrite(&Catalog::default(), &NameContext::default(), masks)
     };
     let without = Rewrite::Text("EXPLAIN (COSTS OFF) EXECUTE p".to_owned());
     assert_eq!(rewritten(&masks()), Ok(without));

@@ -1,7 +1,7 @@
 //! Ordinary statements that must be understood: what drivers, tools and people send all day.
 
 use writ_model::ColumnMasks;
-use writ_sql::{Names, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 use writ_testkit::PostgresServer;
 use crate::shop::analysis;
@@ -162,9 +162,9 @@ fn settings_whose_names_come_later_are_looked_at_by_the_server() {
     let Some(server) = PostgresServer::start() else { return };
     let catalog = server.catalog();
     let run = |text: &str| {
-        let analysis = analyze(text, &catalog, &Names::default());
+        let analysis = analyze(text, &catalog, &NameContext::default());
         assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
-        let rewrite = analysis.rewrite(&catalog, &Names::default(), &ColumnMasks::default());
+        let rewrite = analysis.rewrite(&catalog, &NameContext::default(), &ColumnMasks::default());
         let Ok(Rewrite::Text(text)) = rewrite else { panic!("{text}: {rewrite:?}") };
         server.script(&format!("SET writ.mask_key_inner = 'CANARY'; {text};"))
     };

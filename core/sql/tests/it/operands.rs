@@ -2,12 +2,12 @@
 
 use proptest::prelude::*;
 use writ_model::StatementFacts;
-use writ_sql::{Names, Rewrite, SHAPED_TEXT_BYTES_MAX, Shape, Template};
+use writ_sql::{NameContext, Rewrite, SHAPED_TEXT_BYTES_MAX, StatementShape, ShapeTemplate};
 
 use crate::shop::{analysis, catalog, masks};
 
 fn shape(text: &str) -> Option<String> {
-    let mut shape = Shape::default();
+    let mut shape = StatementShape::default();
     shape.take(text.as_bytes()).then(|| {
         String::from_utf8_lossy(shape.as_bytes()).replace(['\u{1}', '\u{2}', '\u{3}', '\u{4}'], "#")
     })
@@ -15,8 +15,8 @@ fn shape(text: &str) -> Option<String> {
 
 /// Returns whether what is decided about `first` is used for `second`, which has the same shape.
 fn shares(first: &str, second: &str) -> bool {
-    let mut shape = Shape::default();
-    let template = Template::new(first, None, true, |_| Some(None));
+    let mut shape = StatementShape::default();
+    let template = ShapeTemplate::new(first, None, true, |_| Some(None));
     shape.take(second.as_bytes()) && template.is_some_and(|t| t.apply(&shape, second).is_some())
 }
 
@@ -135,16 +135,16 @@ fn integers_with_a_meaning_of_their_own_are_no_operands() {
 
 #[test]
 fn a_rewrite_is_shared_between_literals() {
-    let rewrite = |text: &str| match analysis(text).rewrite(&catalog(), &Names::default(), &masks())
+    let rewrite = |text: &str| match analysis(text).rewrite(&catalog(), &NameContext::default(), &masks())
     {
         Ok(Rewrite::Text(sql)) => sql,
         other => panic!("{text}: {other:?}"),
     };
     let first = "SELECT ssn FROM customers WHERE id = 1 AND ssn <> 'a' LIMIT 3";
     let template =
-        Template::new(first, Some(&rewrite(first)), false, |text| Some(Some(rewrite(text))));
+        ShapeTemplate::new(first, Some(&rewrite(first)), false, |text| Some(Some(rewrite(text))));
     let apply = |text: &str| {
-        let mut shape = Shape::default();
+        let mut shape = StatementShape::default();
         assert!(shape.take(text.as_bytes()));
         template.as_ref().expect("a template").apply(&shape, text)
     };

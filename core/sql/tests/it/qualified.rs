@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use writ_sql::{DefaultPath, Names, Rewrite, analyze};
+use writ_sql::{DefaultSearchPath, NameContext, Rewrite, analyze};
 
 use crate::shop::{catalog, masks};
 
 /// The text that goes to the server.
-fn sent(text: &str, names: &Names) -> String {
+fn sent(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);
     match analysis.rewrite(&catalog, names, &masks) {
@@ -19,15 +19,15 @@ fn sent(text: &str, names: &Names) -> String {
     }
 }
 
-fn path(path: &[&str], missing: &[&str]) -> Names {
+fn path(path: &[&str], missing: &[&str]) -> NameContext {
     let all = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
-    Names { search_path: all(path), missing: all(missing), ..Names::default() }
+    NameContext { search_path: all(path), missing: all(missing), ..Names::default() }
 }
 
 #[test]
 fn temporary_relations_are_asked_for_as_such() {
     let names =
-        Names { temp_relations: vec!["mine".into(), "customers".into()], ..Names::default() };
+        NameContext { temp_relations: vec!["mine".into(), "customers".into()], ..Names::default() };
     for (text, expected) in [
         ("SELECT * FROM mine", r#"SELECT * FROM "pg_temp".mine"#),
         ("SELECT ssn FROM customers", r#"SELECT ssn FROM "pg_temp".customers"#),
@@ -82,14 +82,14 @@ fn a_schema_that_comes_later_changes_nothing() {
 
 #[test]
 fn texts_stay_as_they_are_where_nobody_takes_a_name_unnoticed() {
-    let usual = Names {
-        default_path: Arc::new(DefaultPath {
+    let usual = NameContext {
+        default_path: Arc::new(DefaultSearchPath {
             schemas: vec!["private".into(), "public".into()],
             missing: vec!["extensions".into()],
         }),
         ..path(&["private", "public"], &["extensions"])
     };
-    for names in [Names::default(), path(&["pg_catalog", "public", "private"], &[]), usual] {
+    for names in [NameContext::default(), path(&["pg_catalog", "public", "private"], &[]), usual] {
         assert_eq!(sent("SELECT id FROM orders", &names), "SELECT id FROM orders");
         assert_eq!(sent("SELECT 1 FROM pg_class", &names), "SELECT 1 FROM pg_class");
     }
@@ -97,7 +97,7 @@ fn texts_stay_as_they_are_where_nobody_takes_a_name_unnoticed() {
 
 #[test]
 fn long_inserts_are_qualified_where_they_are_longest() {
-    let names = Names { temp_relations: vec!["mine".into()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["mine".into()], ..Names::default() };
     let rows: Vec<String> = (0..60_000).map(|n| format!("({n}, 'a')")).collect();
     let text = format!(
         "INSERT INTO mine VALUES {} ON CONFLICT (id) DO UPDATE SET n = (SELECT 1 FROM mine)",

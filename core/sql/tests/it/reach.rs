@@ -3,7 +3,7 @@
 use writ_model::behind::{Behind, FunctionBody, Hook, HookEvent, Key, KeyKind, Operator};
 use writ_model::catalog::Volatility;
 use writ_model::{Catalog, Column, Function, Relation, RelationKind};
-use writ_sql::{Names, analyze, named_relations, reached};
+use writ_sql::{NameContext, analyze, named_relations, reached};
 
 fn table(oid: u32, schema: &str, name: &str) -> Relation {
     Relation {
@@ -104,7 +104,7 @@ fn catalog() -> Catalog {
 }
 
 fn oids(text: &str) -> Vec<u32> {
-    let (catalog, names) = (catalog(), Names::default());
+    let (catalog, names) = (catalog(), NameContext::default());
     let analysis = analyze(text, &catalog, &names);
     let found = reached(&[text], analysis.facts(), &catalog, &names);
     found.relations.into_keys().chain(found.functions.into_keys()).collect()
@@ -143,7 +143,7 @@ fn code_that_is_not_seen_may_use_every_view_and_function() {
 
 #[test]
 fn a_text_names_what_its_statement_would_lock() {
-    let (catalog, names) = (catalog(), Names::default());
+    let (catalog, names) = (catalog(), NameContext::default());
     let named = |text: &str| -> Vec<u32> {
         let mut oids: Vec<u32> =
             named_relations(text, &catalog, &names).iter().map(|relation| relation.oid).collect();

@@ -1,13 +1,13 @@
 //! The exact text of rewrites.
 
 use expect_test::{Expect, expect};
-use writ_sql::Names;
+use writ_sql::NameContext;
 
 use crate::shop::outcome;
 
 #[allow(clippy::needless_pass_by_value)]
 fn check(text: &str, want: Expect) {
-    want.assert_eq(&outcome(text, &Names::default()));
+    want.assert_eq(&outcome(text, &NameContext::default()));
 }
 
 #[test]
@@ -109,12 +109,12 @@ fn nothing_masked_is_read() {
         // A reference to a masked table is replaced all the same, as a precaution.
         let found = crate::shop::analysis(text).rewrite_noting(
             &crate::shop::catalog(),
-            &Names::default(),
+            &NameContext::default(),
             &crate::shop::masks(),
         );
         let found = found.expect(text);
         assert!(found.rewrite == writ_sql::Rewrite::Unchanged || found.is_precaution, "{text}");
     }
-    let unused = outcome("SELECT id, name FROM customers", &Names::default());
+    let unused = outcome("SELECT id, name FROM customers", &NameContext::default());
     assert!(unused.contains("'***-*'::varchar(5) AS ssn"), "{unused}");
 }

@@ -1,6 +1,6 @@
 //! Texts that define something and then use it, as migrations do.
 
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog, outcome};
 
@@ -154,7 +154,7 @@ fn scripts_are_understood() {
     let mut wrong = Vec::new();
     for text in UNDERSTOOD {
         let opaque = analysis(text).facts().opaque.clone();
-        let outcome = outcome(text, &Names::default());
+        let outcome = outcome(text, &NameContext::default());
         if !opaque.is_empty() || outcome.starts_with("refused") {
             wrong.push(format!("{text}: {outcome}"));
         }
@@ -166,7 +166,7 @@ fn scripts_are_understood() {
 fn names_that_may_mean_something_else_are_refused() {
     let mut wrong = Vec::new();
     for text in REFUSED {
-        let outcome = outcome(text, &Names::default());
+        let outcome = outcome(text, &NameContext::default());
         if !(outcome.starts_with("refused") || outcome.starts_with("opaque")) {
             wrong.push(format!("{text}: {outcome}"));
         }
@@ -177,23 +177,23 @@ fn names_that_may_mean_something_else_are_refused() {
 #[test]
 fn what_is_masked_stays_masked_after_a_change_of_its_table() {
     let text = "ALTER TABLE customers ADD COLUMN tier text; SELECT ssn, tier FROM customers";
-    let outcome = outcome(text, &Names::default());
+    let outcome = outcome(text, &NameContext::default());
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
     assert!(outcome.contains("balance, tier FROM public.customers"), "{outcome}");
 }
 
 #[test]
 fn a_dropped_temporary_table_uncovers_what_is_masked() {
-    let names = Names { temp_relations: vec!["customers".to_owned()], ..Names::default() };
+    let names = NameContext { temp_relations: vec!["customers".to_owned()], ..Names::default() };
     assert_eq!(outcome("SELECT ssn FROM customers", &names), "unchanged", "the control");
     let outcome = outcome("DROP TABLE customers; SELECT ssn FROM customers", &names);
     assert!(outcome.contains("CASE WHEN ssn IS NULL"), "{outcome}");
 }
 
 /// A session that made something temporary before: its path has the server's own name for the schema.
-fn with_temporary() -> Names {
+fn with_temporary() -> NameContext {
     let path = ["pg_temp_3", "pg_catalog", "public"];
-    Names {
+    NameContext {
         search_path: path.map(str::to_owned).to_vec(),
         temp_relations: vec!["earlier".to_owned()],
         ..Names::default()
@@ -268,9 +268,9 @@ fn many_changes_are_bounded() {
 #[test]
 fn a_temporary_name_may_go_with_another() {
     let mut names =
-        Names { temp_relations: vec!["b".into(), "customers".into()], ..Names::default() };
+        NameContext { temp_relations: vec!["b".into(), "customers".into()], ..Names::default() };
     let known =
-        |text: &str, names: &Names| analyze(text, &catalog(), names).facts().opaque.is_empty();
+        |text: &str, names: &NameContext| analyze(text, &catalog(), names).facts().opaque.is_empty();
     for first in ["DROP TABLE b", "ALTER TABLE b DROP COLUMN id", "DROP SEQUENCE s"] {
         // A sequence of the name that belonged to the table is gone with it.
         assert!(!known(&format!("{first}; SELECT ssn FROM customers"), &names), "{first}");

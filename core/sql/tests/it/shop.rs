@@ -3,7 +3,7 @@
 use writ_model::catalog::Volatility;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, Column, ColumnMasks, Function, MaskKind, Relation, RelationKind};
-use writ_sql::{Analysis, Names, Rewrite, analyze};
+use writ_sql::{Analysis, NameContext, Rewrite, analyze};
 
 fn relation(oid: u32, name: &str, kind: RelationKind, columns: &[(&str, &str)]) -> Relation {
     let (schema, name) = name.split_once('.').expect("a schema");
@@ -113,11 +113,11 @@ pub(crate) fn masks() -> ColumnMasks {
 
 /// The facts of a text in the shop.
 pub(crate) fn analysis(text: &str) -> Analysis {
-    analyze(text, &catalog(), &Names::default())
+    analyze(text, &catalog(), &NameContext::default())
 }
 
 /// What becomes of a text, as one line.
-pub(crate) fn outcome(text: &str, names: &Names) -> String {
+pub(crate) fn outcome(text: &str, names: &NameContext) -> String {
     let (catalog, masks) = (catalog(), masks());
     let analysis = analyze(text, &catalog, names);
     if let Some(reason) = analysis.facts().opaque.first() {

@@ -2,7 +2,7 @@
 
 use writ_model::StatementKind as Kind;
 use writ_model::catalog::{Catalog, Function, Volatility};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
 
@@ -62,7 +62,7 @@ fn what_newer_grammars_take_for_syntax_may_be_a_function() {
         let functions = shop.functions().iter().cloned().chain([made(name)]).collect();
         let with = Catalog::new(150_000, shop.relations().to_vec(), functions);
         let is_opaque = |catalog: &Catalog| {
-            !analyze(text, catalog, &Names::default()).facts().opaque.is_empty()
+            !analyze(text, catalog, &NameContext::default()).facts().opaque.is_empty()
         };
         assert!(is_opaque(&with) && !is_opaque(&shop), "{text}");
     }

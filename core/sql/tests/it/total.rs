@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use writ_model::{Catalog, OpaqueReason};
-use writ_sql::{Names, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 use crate::shop::{catalog, masks};
 
@@ -12,7 +12,7 @@ const CALLER_STACK_BYTES: usize = 1 << 20;
 #[test]
 fn texts_of_any_depth_fit_the_callers_stack() {
     let work = || {
-        let names = Names::default();
+        let names = NameContext::default();
         for count in [10, 61, 450, 2_000, 7_900, 20_000] {
             for (open, close) in [
                 ("NOT ", ""),
@@ -45,8 +45,8 @@ fn texts_of_any_depth_fit_the_callers_stack() {
 
 /// Why a text is closed, by its analysis or by its rewrite.
 fn closed(text: &str) -> Option<OpaqueReason> {
-    let analysis = analyze(text, &catalog(), &Names::default());
-    let rewrite = analysis.rewrite(&catalog(), &Names::default(), &masks());
+    let analysis = analyze(text, &catalog(), &NameContext::default());
+    let rewrite = analysis.rewrite(&catalog(), &NameContext::default(), &masks());
     analysis.facts().opaque.first().cloned().or(rewrite.err())
 }
 
@@ -100,7 +100,7 @@ fn work_that_grows_faster_than_the_text_has_one_budget() {
 
 #[test]
 fn modifiers_of_types_that_the_server_refuses_are_not_printed() {
-    let names = Names::default();
+    let names = NameContext::default();
     for modifier in ["ssn || 'x'", "f(1)", "(SELECT 1)", "$1", "1, NOT true"] {
         for of in ["public.code", "pg_catalog.timestamptz", "pg_catalog.interval", "pg_catalog.bit"]
         {
@@ -127,9 +127,9 @@ fn a_deep_view_behind_a_short_text_fits_too() {
     });
     let catalog = Catalog::new(150_000, relations.collect(), Vec::new());
     let work = move || {
-        let analysis = analyze("SELECT secret FROM top_people", &catalog, &Names::default());
+        let analysis = analyze("SELECT secret FROM top_people", &catalog, &NameContext::default());
         assert_eq!(analysis.facts().opaque, [].into());
-        let rewrite = analysis.rewrite(&catalog, &Names::default(), &masks());
+        let rewrite = analysis.rewrite(&catalog, &NameContext::default(), &masks());
         assert!(matches!(rewrite, Ok(Rewrite::Text(text)) if text.contains("***")));
     };
     let thread = std::thread::Builder::new().stack_size(CALLER_STACK_BYTES).spawn(work);
@@ -245,7 +245,7 @@ proptest! {
         words in prop::collection::vec(prop::sample::select(WORDS), 0..14),
     ) {
         let text = format!("{start}{}", words.join(" "));
-        let (catalog, masks, names) = (catalog(), masks(), Names::default());
+        let (catalog, masks, names) = (catalog(), masks(), NameContext::default());
         let analysis = analyze(&text, &catalog, &names);
         if analysis.touches_masked(&catalog, &masks) {
             // What reads a masked column is rewritten or refused.
@@ -256,7 +256,7 @@ proptest! {
 
     #[test]
     fn any_text_has_facts(text in "\\PC{0,60}") {
-        let analysis = analyze(&text, &catalog(), &Names::default());
+        let analysis = analyze(&text, &catalog(), &NameContext::default());
         prop_assert!(analysis.facts().statements > 0 || !analysis.facts().kinds.is_empty());
     }
 }

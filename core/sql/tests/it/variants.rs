@@ -2,7 +2,7 @@
 //! a query around it. None of it may change what is decided.
 
 use pg_query::protobuf::{KeywordKind, Token};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use crate::leaks::LEAKS;
 use crate::shop::{catalog, outcome};
@@ -78,7 +78,7 @@ pub(crate) fn spellings(text: &str) -> [String; 3] {
 
 #[test]
 fn another_spelling_is_decided_and_rewritten_alike() {
-    let names = Names::default();
+    let names = NameContext::default();
     let mut spelled = 0;
     for text in LEAKS {
         let want = outcome(text, &names);
@@ -94,7 +94,7 @@ fn another_spelling_is_decided_and_rewritten_alike() {
 
 #[test]
 fn a_query_around_it_hides_nothing() {
-    let names = Names::default();
+    let names = NameContext::default();
     let mut wrapped = 0;
     for text in LEAKS {
         let query = text.starts_with("SELECT") || text.starts_with("WITH");

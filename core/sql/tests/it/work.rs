@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use writ_model::{Catalog, ColumnMasks, Function, OpaqueReason};
-use writ_sql::{Names, Rewrite, analyze, hide_work, unclassified};
+use writ_sql::{NameContext, Rewrite, analyze, hide_work, unclassified};
 
 use writ_testkit::PostgresServer;
 use crate::shop::{catalog, masks};
@@ -48,7 +48,7 @@ fn hiding(catalog: &Catalog) -> ColumnMasks {
 
 /// What a masked principal is refused, as `why detail`.
 fn asked(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> Vec<String> {
-    let analysis = analyze(text, catalog, &Names::default());
+    let analysis = analyze(text, catalog, &NameContext::default());
     let all = analysis.facts().opaque.iter().cloned().chain(analysis.oracles(catalog, masks));
     all.map(|why: OpaqueReason| format!("{} {}", why.as_str(), why.detail())).collect()
 }
@@ -117,7 +117,7 @@ fn an_attribute_that_is_a_function_is_judged_as_one() {
 }
 
 fn sent(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> String {
-    match analyze(text, catalog, &Names::default()).rewrite(catalog, &Names::default(), masks) {
+    match analyze(text, catalog, &NameContext::default()).rewrite(catalog, &NameContext::default(), masks) {
         Ok(Rewrite::Text(text)) => text,
         Ok(Rewrite::Unchanged) => "unchanged".to_owned(),
         Err(reason) => format!("refused {}", reason.detail()),
@@ -197,7 +197,7 @@ fn a_function_that_nobody_knows_yet_is_no_column() {
         security_definer: false,
     };
     let known = Catalog::new(150_000, catalog().relations().to_vec(), vec![count]);
-    let facts = |text: &str| analyze(text, &known, &Names::default()).facts().clone();
+    let facts = |text: &str| analyze(text, &known, &NameContext::default()).facts().clone();
     for text in [
         "SELECT spy(1)",
         "SELECT spy('x')",

@@ -214,7 +214,7 @@ mod tests {
     fn what_was_left_out_is_closed() {
         let mut catalog = parse_catalog(&json("(", "700:1")).expect("readable");
         let names =
-            writ_sql::Names { search_path: vec!["public".into()], ..writ_sql::Names::default() };
+            writ_sql::NameContext { search_path: vec!["public".into()], ..writ_sql::NameContext::default() };
         let is_opaque = |catalog: &Catalog| {
             !writ_sql::analyze("SELECT * FROM mails", catalog, &names).facts().opaque.is_empty()
         };

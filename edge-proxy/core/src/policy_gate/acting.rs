@@ -9,7 +9,7 @@ use std::sync::Arc;
 use writ_decision::{connect, restricted};
 use writ_model::label::LabelText;
 use writ_model::{Actor, Denial, Limits, StatementFacts, Timestamp, Usage};
-use writ_sql::DefaultPath;
+use writ_sql::DefaultSearchPath;
 
 use crate::gate::{Gate, SessionNames};
 
@@ -48,7 +48,7 @@ impl PolicyGate {
             true => (names.login_path.clone(), Vec::new()),
             false => (names.search_path.clone(), names.missing.clone()),
         };
-        self.default_path = Arc::new(DefaultPath { schemas, missing });
+        self.default_path = Arc::new(DefaultSearchPath { schemas, missing });
         self.set_names(SessionNames::clone(names));
     }
 

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use writ_model::config::PolicyFile;
 use writ_model::{Actor, BasisDigest, Catalog, Decision, Principal, Relation, StatementFacts};
 use writ_policy::ColumnSensitivity;
-use writ_sql::{Names, Reached, named_relations, reached};
+use writ_sql::{NameContext, CatalogDependencies, named_relations, reached};
 
 use super::{PolicyGate, estimable};
 use crate::ahead::{self, ApprovedChange, Footing, Sort};
@@ -26,7 +26,7 @@ pub(super) struct Basis<'a> {
     pub(super) policies: &'a [PolicyFile],
     pub(super) actor: &'a Actor,
     pub(super) catalog: &'a Catalog,
-    pub(super) names: &'a Names,
+    pub(super) names: &'a NameContext,
     pub(super) sensitive: &'a [ColumnSensitivity],
 }
 
@@ -206,7 +206,7 @@ impl Basis<'_> {
         let mut reached = reached(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
         self.describe(&reached, &mut |sort, thing, name, part| parts.add(sort, thing, name, part));
-        let Names { search_path, role, temp_relations, missing, .. } = self.names;
+        let NameContext { search_path, role, temp_relations, missing, .. } = self.names;
         let path = search_path.iter().filter(|schema| !schema.starts_with("pg_"));
         parts.add(Sort::Lookup, &"path", "", &(role, path.collect::<Vec<_>>(), missing));
         // A temporary relation shadows all others with its name.
@@ -218,8 +218,8 @@ impl Basis<'_> {
     }
 
     /// Calls `tell` with each part of each dependency.
-    fn describe(&self, reached: &Reached<'_>, tell: Tell<'_>) {
-        let Reached { relations, functions, operators, casts, domains } = reached;
+    fn describe(&self, reached: &CatalogDependencies<'_>, tell: Tell<'_>) {
+        let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
         let behind = self.catalog.behind();
         for (oid, relation) in relations {
             let (thing, name) = ((&relation.schema, &relation.name), relation.name.as_str());
@@ -249,7 +249,7 @@ impl Basis<'_> {
         domains.iter().for_each(|domain| tell(Sort::Code, domain, &domain.name, domain));
     }
 
-    fn add_sensitive(&self, reached: &Reached<'_>, parts: &mut Parts) {
+    fn add_sensitive(&self, reached: &CatalogDependencies<'_>, parts: &mut Parts) {
         let names: HashSet<(&str, &str)> =
             reached.relations.values().map(|r| (r.schema.as_str(), r.name.as_str())).collect();
         for ColumnSensitivity { column, tag } in self.sensitive {

@@ -8,7 +8,7 @@ use writ_decision::{Asker, Decided, Question, SessionRules, unknown};
 use writ_model::sqlstate;
 use writ_model::{ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict};
 use writ_policy::RequestContext;
-use writ_sql::{Qualified, Template};
+use writ_sql::{QualifiedSql, ShapeTemplate};
 
 use super::{PolicyGate, inputs, profile, stale};
 use crate::gate::Ruling;
@@ -73,7 +73,7 @@ impl PolicyGate {
             (request.facts(), request.sent(&self.state, &self.names.login_path), None)
         };
         let mut ruling = self.ruled(text.as_bytes(), facts, None, question, expected);
-        ruling.qualified = Some(Box::new(Qualified::instead(sent)));
+        ruling.qualified = Some(Box::new(QualifiedSql::instead(sent)));
         ruling.stops = stops;
         Some(ruling)
     }
@@ -81,7 +81,7 @@ impl PolicyGate {
     /// Returns a template that applies `ruling` to other statements of the same shape. A statement
     /// with different literals is decided from scratch to confirm it, so a cached decision equals a
     /// fresh one (E5).
-    pub(super) fn template(&self, ruling: &Ruling, now: Timestamp) -> Option<Template> {
+    pub(super) fn template(&self, ruling: &Ruling, now: Timestamp) -> Option<ShapeTemplate> {
         let text = std::str::from_utf8(&ruling.text).ok()?;
         let rewritten = ruling.rewritten.as_deref().map(std::str::from_utf8).transpose().ok()?;
         // With a `Match` right, the literal itself is compared with the masked column.
@@ -90,7 +90,7 @@ impl PolicyGate {
             return None;
         }
         let assignments = ruling.is_sent_as_it_came() && !ruling.redact_binds;
-        Template::new(text, rewritten, assignments, |probe| {
+        ShapeTemplate::new(text, rewritten, assignments, |probe| {
             let fresh = self.decide(probe.as_bytes(), None, now);
             let sql =
                 fresh.rewritten.as_deref().map(|sql| String::from_utf8_lossy(sql).into_owned());

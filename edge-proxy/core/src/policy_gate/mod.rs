@@ -30,7 +30,7 @@ use writ_model::{
     Actor, BasisDigest, Budget, Catalog, Decision, Denial, Limits, PrincipalId, StatementFacts,
     StatementKind, Timestamp, Usage, Verdict,
 };
-use writ_sql::{DefaultPath, Names, Shape};
+use writ_sql::{DefaultSearchPath, NameContext, StatementShape};
 
 use crate::ahead::{ApprovedChange, Footing};
 use crate::gate::{
@@ -73,7 +73,7 @@ pub struct PolicyGate {
     state: Arc<DatabaseState>,
     actor: Actor,
     names: Arc<SessionNames>,
-    sql_names: Names,
+    sql_names: NameContext,
     key: ScopeKey,
     /// The time of the last refresh.
     now: Timestamp,
@@ -89,11 +89,11 @@ pub struct PolicyGate {
     undone: Undone,
     detect: Option<Arc<dyn Detect>>,
     /// The shape of the statement being decided.
-    shape: Shape,
+    shape: StatementShape,
     connection: Connection,
     acting: Option<String>,
     /// The search path that the role's sessions begin with.
-    default_path: Arc<DefaultPath>,
+    default_path: Arc<DefaultSearchPath>,
 }
 
 impl PolicyGate {
@@ -132,7 +132,7 @@ impl PolicyGate {
             state,
             actor,
             names: Arc::default(),
-            sql_names: Names::default(),
+            sql_names: NameContext::default(),
             key,
             now,
             scope,
@@ -144,7 +144,7 @@ impl PolicyGate {
             accounts: vec![],
             undone: Undone::default(),
             detect,
-            shape: Shape::default(),
+            shape: StatementShape::default(),
             connection: Connection::default(),
             acting,
             default_path: Arc::default(),
@@ -362,7 +362,7 @@ impl Gate for PolicyGate {
     }
 
     fn set_names(&mut self, names: SessionNames) {
-        self.sql_names = Names {
+        self.sql_names = NameContext {
             search_path: names.search_path.clone(),
             role: names.role.clone(),
             temp_relations: names.temp_relations.clone(),

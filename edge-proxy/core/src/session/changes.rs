@@ -155,7 +155,7 @@ fn digests(ruling: &Ruling, bind: Option<Bound<'_>>) -> Option<Vec<[u8; 32]>> {
     }
     let found = writ_sql::written(std::str::from_utf8(&ruling.text).ok()?).ok()?;
     let (types, values) = values(bind);
-    let of = |one: writ_sql::Written| statement(&one.words, types, values);
+    let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
     (!found.is_empty()).then(|| found.into_iter().map(of).collect())
 }
 

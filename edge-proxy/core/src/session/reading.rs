@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{Charset, Unreadable};
+use writ_sql::{Charset, CharsetError};
 
 use super::Session;
 use crate::gate::{Gate, Ruling};
@@ -34,12 +34,12 @@ impl<G: Gate> Session<G> {
     /// Decodes the client's SQL to UTF-8, or returns a refusal that explains why it cannot.
     pub(crate) fn read<'t>(&mut self, text: &'t [u8]) -> Result<Cow<'t, [u8]>, Arc<Ruling>> {
         self.freshness.charset.read(text).map_err(|error| match error {
-            Unreadable::Character { .. } => self.gate.refuse(
+            CharsetError::Character { .. } => self.gate.refuse(
                 UNTRANSLATABLE,
                 &error.to_string(),
                 "send the SQL in the encoding set by client_encoding, or SET client_encoding",
             ),
-            Unreadable::Encoding(_) => self.gate.refuse(
+            CharsetError::Encoding(_) => self.gate.refuse(
                 sqlstate::REFUSED,
                 &format!("{error}, and the statement is not ASCII"),
                 "SET client_encoding = 'UTF8' and send it again",

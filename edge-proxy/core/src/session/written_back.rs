@@ -3,7 +3,7 @@
 
 use writ_model::StatementKind;
 use writ_model::sqlstate::{self, SqlState};
-use writ_sql::{MASKS_AS_DATA, WrittenBack};
+use writ_sql::{MASKS_AS_DATA, MaskWriteBack};
 
 use super::changes::works_on_masks;
 use super::{Cx, Session};
@@ -19,7 +19,7 @@ const DUMP: &str = "pg_dump";
 const COLUMNS_TOLD_MAX: usize = 8;
 
 impl WrittenBackValues<'_> {
-    fn is_mask(&self, back: &WrittenBack) -> bool {
+    fn is_mask(&self, back: &MaskWriteBack) -> bool {
         let Some(number) = back.parameter else { return true };
         let at = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
         let Some(Some(value)) = at.and_then(|at| self.0.get(at)) else { return false };
@@ -55,7 +55,7 @@ impl<G: Gate> Session<G> {
         let mut values = Vec::new();
         frame::walk_values(bind, |_, value| values.push(value));
         let values = WrittenBackValues(values);
-        let back: Vec<&WrittenBack> =
+        let back: Vec<&MaskWriteBack> =
             ruling.written_back.iter().filter(|back| values.is_mask(back)).collect();
         let left = back.iter().filter(|column| !column.ordinary || back.len() > 1);
         let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();

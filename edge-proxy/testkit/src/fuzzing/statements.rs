@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind, OpaqueReason};
-use writ_sql::{Names, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 use crate::gates::table;
 
@@ -34,7 +34,7 @@ pub fn statements(data: &[u8]) {
     if text.contains('\0') {
         return;
     }
-    let (catalog, names, masks) = (catalog(), Names::default(), masks());
+    let (catalog, names, masks) = (catalog(), NameContext::default(), masks());
     let analysis = analyze(&text, catalog, &names);
     assert_eq!(analysis, analyze(&text, catalog, &names));
     let _ = analysis.lineage(catalog, &names);

@@ -13,7 +13,7 @@ use writ_edge_core::catalog::{
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::facts::SessionEffect;
 use writ_model::{Catalog, StatementFacts};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 use super::compare::{compare, fits};
 use super::seen::{Seen, collect, collect_row_security};
@@ -63,7 +63,7 @@ pub(crate) struct Session {
     shared: Arc<Shared>,
     /// `I`dle, in a `T`ransaction, or in one that `E`rred.
     status: u8,
-    names: Names,
+    names: NameContext,
     catalog: Arc<Catalog>,
     fingerprint: String,
     /// The server's next transaction and this session's own, as they were at the last look.
@@ -81,7 +81,7 @@ impl Session {
             upstream,
             shared,
             status: b'I',
-            names: Names::default(),
+            names: NameContext::default(),
             catalog: Arc::default(),
             fingerprint: String::new(),
             transactions: String::new(),
@@ -237,7 +237,7 @@ impl Session {
         let mut row = parse_names(&columns).map_err(io::Error::other)?;
         row.temp_relations.sort();
         row.temp_active.sort();
-        self.names = Names {
+        self.names = NameContext {
             search_path: row.search_path,
             role: row.role,
             temp_relations: row.temp_relations,
@@ -336,7 +336,7 @@ impl Session {
     fn stale(
         &self,
         before: &Arc<Catalog>,
-        names: &Names,
+        names: &NameContext,
         facts: &StatementFacts,
         text: &str,
         tally: &mut Tally,

@@ -13,7 +13,7 @@ use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_edge_core::hardening::Plan;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{Names, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 const SCHEMA: &str = "
 CREATE TABLE customers (id int PRIMARY KEY, name text, ssn text, tier text);
@@ -85,7 +85,7 @@ impl World {
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
     fn forwarded(&self, text: &str, catalog: &Catalog) -> Option<String> {
-        let names = Names::default();
+        let names = NameContext::default();
         let analysis = analyze(text, catalog, &names);
         let rewrite = analysis.rewrite(catalog, &names, &self.masks).ok();
         let is_opaque = !analysis.facts().opaque.is_empty()

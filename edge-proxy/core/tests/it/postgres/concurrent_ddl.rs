@@ -9,7 +9,7 @@ use writ_edge_core::{Cx, Outbox, Session};
 use writ_model::behind::FunctionBody;
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, MaskKind};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 const SCHEMA: &str = r#"
 CREATE TABLE customers (id int PRIMARY KEY, name text, ssn text);
@@ -139,7 +139,7 @@ const ORDINARY: &[&str] = &[
 ];
 
 fn replacements(text: &str, catalog: &Catalog, masks: &ColumnMasks) -> Vec<String> {
-    let found = analyze(text, catalog, &Names::default()).oracles(catalog, masks);
+    let found = analyze(text, catalog, &NameContext::default()).oracles(catalog, masks);
     let found = found.iter().filter(|reason| reason.as_str() == "replacement");
     found.map(|reason| reason.detail().to_owned()).collect()
 }

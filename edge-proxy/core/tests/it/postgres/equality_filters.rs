@@ -5,7 +5,7 @@ use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, ColumnRef, MaskKind};
-use writ_sql::{Names, Rewrite, analyze};
+use writ_sql::{NameContext, Rewrite, analyze};
 
 const SCHEMA: &str = "
 CREATE TABLE customers (id int PRIMARY KEY, name text, ssn varchar(11) UNIQUE, born date, doc json);
@@ -71,9 +71,9 @@ impl World {
     }
 
     fn rewritten(&self, text: &str) -> Result<String, String> {
-        let analysis = analyze(text, &self.catalog, &Names::default());
+        let analysis = analyze(text, &self.catalog, &NameContext::default());
         assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
-        match analysis.rewrite(&self.catalog, &Names::default(), &self.masks) {
+        match analysis.rewrite(&self.catalog, &NameContext::default(), &self.masks) {
             Ok(Rewrite::Unchanged) => Ok(text.to_owned()),
             Ok(Rewrite::Text(text)) => Ok(text),
             Err(reason) => Err(reason.detail().to_owned()),

@@ -5,7 +5,7 @@ use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{Names, analyze};
+use writ_sql::{NameContext, analyze};
 
 /// Whatever is in the library, its author may declare anything. Nothing of this is called.
 const OF_NOBODY: &str = "
@@ -38,7 +38,7 @@ fn catalog_of(server: &PostgresServer) -> Catalog {
 }
 
 fn is_trusted(catalog: &Catalog, text: &str) -> bool {
-    analyze(text, catalog, &Names::default()).facts().opaque.is_empty()
+    analyze(text, catalog, &NameContext::default()).facts().opaque.is_empty()
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_trigger_of_an_extension_is_given_no_names() {
         let text = format!(
             "CREATE TRIGGER t BEFORE UPDATE ON notes FOR EACH ROW EXECUTE FUNCTION {function}"
         );
-        let asked = analyze(&text, &catalog, &Names::default()).oracles(&catalog, &masks);
+        let asked = analyze(&text, &catalog, &NameContext::default()).oracles(&catalog, &masks);
         assert_eq!(asked.is_empty(), is_known, "{text}: {asked:?}");
     }
 }
@@ -135,7 +135,7 @@ fn shapes_are_worked_with_and_run_nothing() {
         CREATE FUNCTION tier_of(int) RETURNS text BEGIN ATOMIC SELECT tier FROM places WHERE id = $1; END;";
     assert_eq!(server.script(schema), "");
     let catalog = catalog_of(&server);
-    let names = Names::default();
+    let names = NameContext::default();
     for text in SHAPES {
         let found = analyze(text, &catalog, &names).facts().opaque.clone();
         assert!(found.is_empty(), "{text}: {found:?}");

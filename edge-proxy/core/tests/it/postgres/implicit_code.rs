@@ -7,7 +7,7 @@ use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_model::lineage::SourceColumn;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
-use writ_sql::{Names, Rewrite, analyze, derived_columns};
+use writ_sql::{NameContext, Rewrite, analyze, derived_columns};
 
 const SCHEMA: &str = r#"
 CREATE TABLE customers (id int PRIMARY KEY, name text NOT NULL, email varchar(40) UNIQUE, ssn varchar(5));
@@ -154,7 +154,7 @@ fn constraints_that_answer_about_masked_values_are_found() {
         masks.insert("public", "customers", column, mask);
     }
     for (text, want) in PROBES {
-        let analysis = analyze(text, &catalog, &Names::default());
+        let analysis = analyze(text, &catalog, &NameContext::default());
         let asked = analysis.constraints_asked(&catalog, &masks);
         let names = asked.iter().filter_map(|name| name.rsplit('.').next());
         assert_eq!(names.collect::<Vec<_>>(), *want, "{text}");
@@ -165,7 +165,7 @@ fn constraints_that_answer_about_masked_values_are_found() {
     }
     // Whoever sees the columns asks about nothing.
     let open = ColumnMasks::default();
-    assert!(analyze(PROBES[0].0, &catalog, &Names::default()).oracles(&catalog, &open).is_empty());
+    assert!(analyze(PROBES[0].0, &catalog, &NameContext::default()).oracles(&catalog, &open).is_empty());
 }
 
 /// Columns that hold what other columns hold.
@@ -258,9 +258,9 @@ fn a_materialised_view_is_open_where_its_masks_cover_it() {
         masks.insert("public", relation, column, mask);
     }
     let run = |text: &str| {
-        let analysis = analyze(text, &catalog, &Names::default());
+        let analysis = analyze(text, &catalog, &NameContext::default());
         assert!(analysis.facts().opaque.is_empty(), "{text}: {:?}", analysis.facts().opaque);
-        match analysis.rewrite(&catalog, &Names::default(), &masks) {
+        match analysis.rewrite(&catalog, &NameContext::default(), &masks) {
             Ok(Rewrite::Unchanged) => server.script(text),
             Ok(Rewrite::Text(text)) => server.script(&text),
             Err(reason) => reason.detail().to_owned(),
@@ -282,8 +282,8 @@ fn a_materialised_view_is_open_where_its_masks_cover_it() {
     let mut fewer = ColumnMasks::default();
     let mask = ColumnMask { kind: MaskKind::Redact, tag: "pii.x".parse().expect("a tag") };
     fewer.insert("public", "people", "email", mask);
-    let analysis = analyze("SELECT id FROM by_id", &catalog, &Names::default());
-    assert!(analysis.rewrite(&catalog, &Names::default(), &fewer).is_err());
+    let analysis = analyze("SELECT id FROM by_id", &catalog, &NameContext::default());
+    assert!(analysis.rewrite(&catalog, &NameContext::default(), &fewer).is_err());
 }
 
 fn catalog(server: &PostgresServer) -> Catalog {
@@ -304,10 +304,10 @@ fn masks() -> ColumnMasks {
 }
 
 fn outcome(catalog: &Catalog, role: &str, text: &str) -> String {
-    outcome_with(catalog, &Names { role: role.to_owned(), ..Names::default() }, text)
+    outcome_with(catalog, &NameContext { role: role.to_owned(), ..Names::default() }, text)
 }
 
-fn outcome_with(catalog: &Catalog, names: &Names, text: &str) -> String {
+fn outcome_with(catalog: &Catalog, names: &NameContext, text: &str) -> String {
     let analysis = analyze(text, catalog, names);
     if let Some(reason) = analysis.facts().opaque.first() {
         return format!("opaque {}", reason.detail());
@@ -479,13 +479,13 @@ fn code_behind_relations_runs_where_it_finds_its_names() {
     let Some(server) = PostgresServer::start() else { return };
     assert_eq!(server.script(SCHEMA), "");
     let catalog = catalog(&server);
-    let in_front = |path: &[&str]| Names {
+    let in_front = |path: &[&str]| NameContext {
         search_path: path.iter().map(|schema| (*schema).to_owned()).collect(),
         role: "dev".into(),
         ..Names::default()
     };
-    let hidden = Names { temp_relations: vec!["orders".into()], ..in_front(&["public"]) };
-    let quoting = Names { standard_conforming_strings: false, ..in_front(&["public"]) };
+    let hidden = NameContext { temp_relations: vec!["orders".into()], ..in_front(&["public"]) };
+    let quoting = NameContext { standard_conforming_strings: false, ..in_front(&["public"]) };
     for (text, judged) in PUT_THERE {
         assert_eq!(outcome_with(&catalog, &in_front(&["public"]), text), "known", "{text}");
         // An operator of `app` would be found first.
@@ -536,7 +536,7 @@ fn what_a_cast_or_a_domain_reads_the_text_reads() {
     assert_eq!(server.script(script), "");
     let catalog = catalog(&server);
     let reads_ssn = |text: &str| {
-        let analysis = analyze(text, &catalog, &Names::default());
+        let analysis = analyze(text, &catalog, &NameContext::default());
         let facts = analysis.facts();
         facts.reads.iter().any(|r| r.name == "customers" && r.columns.contains("ssn"))
     };
@@ -560,7 +560,7 @@ fn event_triggers_run_behind_definitions() {
     assert_eq!(server.script(schema), "");
     let opaque = |text: &str| {
         let catalog = catalog(&server);
-        let analysis = analyze(text, &catalog, &Names::default());
+        let analysis = analyze(text, &catalog, &NameContext::default());
         let reasons = analysis.facts().opaque.iter().map(|reason| reason.detail().to_owned());
         reasons.collect::<Vec<_>>()
     };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_sql::{DefaultPath, Names, analyze};
+use writ_sql::{DefaultSearchPath, NameContext, analyze};
 
 /// No operators of users: those decide by themselves.
 const SCHEMA: &str = "
@@ -27,22 +27,22 @@ fn judged(server: &PostgresServer, table: &str, path: &[&str]) -> Vec<String> {
 
 /// The same where sessions begin with `public`.
 fn judged_from_public(server: &PostgresServer, path: &[&str]) -> Vec<String> {
-    let public = DefaultPath { schemas: vec!["public".into()], missing: vec![] };
-    let names = Names { default_path: Arc::new(public), ..Names::default() };
+    let public = DefaultSearchPath { schemas: vec!["public".into()], missing: vec![] };
+    let names = NameContext { default_path: Arc::new(public), ..Names::default() };
     judged_with(server, "public.items", path, names)
 }
 
 /// The same beside temporary tables.
 fn judged_beside(server: &PostgresServer, table: &str, path: &[&str], temporary: &[&str]) -> Vec<String> {
     let temp_relations = temporary.iter().map(|name| (*name).to_owned()).collect();
-    judged_with(server, table, path, Names { temp_relations, ..Names::default() })
+    judged_with(server, table, path, NameContext { temp_relations, ..Names::default() })
 }
 
-fn judged_with(server: &PostgresServer, table: &str, path: &[&str], names: Names) -> Vec<String> {
+fn judged_with(server: &PostgresServer, table: &str, path: &[&str], names: NameContext) -> Vec<String> {
     let out = server.script(&format!("SET search_path = pg_catalog;\n{CATALOG_QUERY};"));
     let catalog = parse_catalog(out.trim()).expect("a catalog");
     let search_path = path.iter().map(|schema| (*schema).to_owned()).collect();
-    let names = Names { search_path, role: "dev".into(), ..names };
+    let names = NameContext { search_path, role: "dev".into(), ..names };
     let analysis = analyze(&format!("INSERT INTO {table} VALUES (1)"), &catalog, &names);
     analysis.facts().opaque.iter().map(|why| why.detail().to_owned()).collect()
 }

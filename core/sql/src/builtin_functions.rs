@@ -1,0 +1,239 @@
+//! Classifies PostgreSQL's built-in functions by what they can do and reveal.
+//!
+//! A function that is not known to be harmless is untrusted (E2). Functions that report server
+//! activity, such as WAL positions and counters, leak information about the values that a write
+//! replaced. Only principals without masks may call them (E3).
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use writ_model::Function;
+use writ_model::catalog::{FIRST_USER_OID, Volatility};
+
+use crate::resolve::overlay::CatalogOverlay;
+
+/// Functions that are not IMMUTABLE and that anybody may call.
+const HARMLESS: &str = include_str!("known/harmless.txt");
+/// Functions that report server activity.
+const OF_WORK: &str = include_str!("known/physical.txt");
+
+/// Built-in functions that run a string as SQL, or read relations by name.
+const DYNAMIC: &[&str] = &[
+    "query_to_xml",
+    "query_to_xmlschema",
+    "query_to_xml_and_xmlschema",
+    "cursor_to_xml",
+    "cursor_to_xmlschema",
+    "table_to_xml",
+    "table_to_xmlschema",
+    "table_to_xml_and_xmlschema",
+    "schema_to_xml",
+    "schema_to_xmlschema",
+    "schema_to_xml_and_xmlschema",
+    "database_to_xml",
+    "database_to_xmlschema",
+    "database_to_xml_and_xmlschema",
+    "ts_stat",
+    "ts_rewrite",
+    "dblink",
+    "crosstab",
+    "connectby",
+    "xpath_table",
+    "plpgsql_inline_handler",
+    // Input functions that take a type oid. They may run the checks of a domain.
+    "anycompatiblemultirange_in",
+    "anycompatiblerange_in",
+    "anymultirange_in",
+    "anyrange_in",
+    "array_in",
+    "domain_in",
+    "enum_in",
+    "multirange_in",
+    "range_in",
+    "record_in",
+];
+
+/// Harmless functions whose arguments other sessions can observe. The author of a function that
+/// calls them could learn its callers' data.
+const CARRYING: &[&str] =
+    &["pg_notify", "set_config", "setval", "pg_sleep", "pg_sleep_for", "pg_sleep_until"];
+
+/// Returns true if other sessions can observe the arguments of this built-in function.
+pub(crate) fn carries_away(name: &str) -> bool {
+    CARRYING.contains(&name) || name.contains("advisory")
+}
+
+/// Built-in functions that access files, other sessions, replication or server state.
+const UNTRUSTED: &[&str] = &[
+    "pg_terminate_backend",
+    "pg_cancel_backend",
+    "pg_reload_conf",
+    "pg_rotate_logfile",
+    "pg_rotate_logfile_old",
+    "pg_promote",
+    "pg_switch_wal",
+    "pg_create_restore_point",
+    "pg_start_backup",
+    "pg_stop_backup",
+    "pg_backup_start",
+    "pg_backup_stop",
+    "pg_wal_replay_pause",
+    "pg_wal_replay_resume",
+    "pg_stat_file",
+    "pg_current_logfile",
+    "pg_file_write",
+    "pg_file_rename",
+    "pg_file_unlink",
+    "pg_file_sync",
+    "pg_sync_replication_slots",
+    "pg_copy_logical_replication_slot",
+    "pg_copy_physical_replication_slot",
+    "pg_create_logical_replication_slot",
+    "pg_create_physical_replication_slot",
+    "pg_drop_replication_slot",
+    "pg_replication_slot_advance",
+    "pg_get_shmem_allocations",
+    "pg_log_backend_memory_contexts",
+    "pg_stat_reset",
+    "pg_stat_reset_shared",
+    "pg_stat_get_activity",
+    "pg_stat_get_backend_activity",
+    "pg_import_system_collations",
+    "pg_nextoid",
+    "pg_stop_making_pinned_objects",
+    "pg_restore_relation_stats",
+    "pg_restore_attribute_stats",
+    "pg_clear_relation_stats",
+    "pg_clear_attribute_stats",
+    "pg_mcv_list_items",
+    "pg_show_all_file_settings",
+    "pg_hba_file_rules",
+    "pg_ident_file_mappings",
+    "pg_config",
+    "pg_get_multixact_members",
+    "pg_notify_trigger",
+    "brin_summarize_new_values",
+    "pg_extension_config_dump",
+    "pg_stat_get_wal_receiver",
+    "pg_stat_get_subscription",
+    "fmgr_sql_validator",
+    "fmgr_c_validator",
+    "fmgr_internal_validator",
+    "pg_event_trigger_ddl_commands",
+    "binary_upgrade_create_empty_extension",
+];
+
+/// Name prefixes of further untrusted functions.
+const UNTRUSTED_PREFIXES: &[&str] = &[
+    "pg_read_",
+    "pg_ls_",
+    "lo_",
+    "loread",
+    "lowrite",
+    "dblink_",
+    "pg_logical_",
+    "pg_replication_origin_",
+    "binary_upgrade_",
+    "pg_stat_reset_",
+    "pg_wal_",
+    "pg_file_",
+    "plpgsql_",
+    "pg_event_trigger_",
+];
+
+/// Read-only functions that are exempt from the prefixes above.
+const TRUSTED: &[&str] = &["pg_wal_lsn_diff", "pg_event_trigger_table_rewrite_oid"];
+
+pub(crate) fn is_system_schema(schema: &str) -> bool {
+    schema.is_empty() || schema == "pg_catalog" || schema == "information_schema"
+}
+
+pub(crate) fn is_untrusted(name: &str) -> bool {
+    let prefixed = UNTRUSTED_PREFIXES.iter().any(|p| name.starts_with(p));
+    UNTRUSTED.contains(&name) || (prefixed && !TRUSTED.contains(&name))
+}
+
+/// Volatile functions whose side effects are harmless.
+const KEEPS_LITTLE: &[&str] = &[
+    "clock_timestamp",
+    "gen_random_uuid",
+    "nextval",
+    "random",
+    "suppress_redundant_updates_trigger",
+    "timeofday",
+    "tsvector_update_trigger",
+    "tsvector_update_trigger_column",
+    "unique_key_recheck",
+];
+
+/// Returns true if a built-in function only computes or reads, whatever its arguments are.
+///
+/// Such a function may implement an operator, a cast or an aggregate, where its arguments are not
+/// visible. Functions that read a setting or take a lock do not qualify, because they are judged by
+/// their arguments.
+pub(crate) fn is_plain(function: &Function) -> bool {
+    let name = function.name.as_str();
+    let changes = function.volatility == Volatility::Volatile
+        && !KEEPS_LITTLE.contains(&name)
+        && !name.starts_with("RI_FKey_");
+    !changes
+        && !matches!(name, "set_config" | "current_setting")
+        && !is_dynamic(name)
+        && !is_untrusted(name)
+        && !tells_of_work(name)
+}
+
+/// Returns true if a function runs a string as SQL.
+pub(crate) fn is_dynamic(name: &str) -> bool {
+    DYNAMIC.contains(&name)
+}
+
+/// Returns true if a line of a list file is a comment.
+pub(crate) fn is_comment(line: &str) -> bool {
+    line.starts_with('#')
+}
+
+/// The words of a list, without its comments.
+pub(crate) fn words(list: &'static str) -> impl Iterator<Item = &'static str> {
+    list.lines().filter(|line| !is_comment(line)).flat_map(str::split_whitespace)
+}
+
+/// The lists are long, and a bulk INSERT may call something in every row.
+static HARMLESS_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(HARMLESS).collect());
+static OF_WORK_NAMES: LazyLock<BTreeSet<&str>> = LazyLock::new(|| words(OF_WORK).collect());
+static OF_WORK_BEGINNINGS: LazyLock<Vec<&str>> =
+    LazyLock::new(|| words(OF_WORK).filter_map(|name| name.strip_suffix('*')).collect());
+
+fn is_harmless(name: &str) -> bool {
+    HARMLESS_NAMES.contains(name)
+}
+
+/// Returns true if a function reports WAL, positions, buffers, statistics or counters.
+fn tells_of_work(name: &str) -> bool {
+    !is_harmless(name)
+        && (OF_WORK_NAMES.contains(name)
+            || OF_WORK_BEGINNINGS.iter().any(|beginning| name.starts_with(beginning)))
+}
+
+/// The information that the built-in functions of one name can reveal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FunctionDisclosure {
+    /// Only what follows from their arguments, the catalog, the session and the time.
+    Nothing,
+    /// Server activity, such as the cost of writes.
+    Work,
+    /// The function is not classified.
+    Unknown,
+}
+
+/// Returns what the built-in functions called `name` can reveal. If the snapshot has no functions,
+/// volatility is unknown, and an unlisted function is assumed to reveal nothing.
+pub(crate) fn tells(catalog: CatalogOverlay<'_>, name: &str) -> FunctionDisclosure {
+    if tells_of_work(name) {
+        return FunctionDisclosure::Work;
+    }
+    let is_own = |f: &&Function| is_system_schema(&f.schema) && f.oid < FIRST_USER_OID;
+    let mut own = catalog.functions_named(name).filter(is_own);
+    let computes = own.all(|f| f.volatility == Volatility::Immutable);
+    if computes || is_harmless(name) { FunctionDisclosure::Nothing } else { FunctionDisclosure::Unknown }
+}

@@ -1,0 +1,263 @@
+//! Converts between PostgreSQL's client encodings and UTF-8.
+//!
+//! The mappings are those of PostgreSQL's own conversions. `encoding_rs` follows the WHATWG
+//! standard, which differs in places, and `charset/differences.txt` lists what PostgreSQL 15 has
+//! there. Each line holds an encoding, the bytes of a character (or the first and last of a range),
+//! and the code point of the first, or `-` if PostgreSQL has none. The live test
+//! `every_character_is_read_as_the_server_reads_it` compares every character.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use encoding_rs::{self as rs, Encoding};
+
+/// One of PostgreSQL's client encodings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Charset(&'static EncodingSpec);
+
+#[derive(Debug, PartialEq, Eq)]
+struct EncodingSpec {
+    /// PostgreSQL's name.
+    name: &'static str,
+    characters: EncodingDecoder,
+    /// The aliases that PostgreSQL accepts.
+    others: &'static [&'static str],
+}
+
+/// The decoder for an encoding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EncodingDecoder {
+    /// UTF-8. Also used for a client that requests no conversion (`SQL_ASCII`).
+    Utf8,
+    Of(&'static Encoding),
+    /// An unsupported encoding. Only ASCII can be decoded.
+    Unknown,
+}
+
+/// An error from decoding a client's bytes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CharsetError {
+    /// The bytes are not a valid character, or the character has no equivalent in UTF-8.
+    #[error("byte sequence {bytes} is not a valid character in encoding \"{encoding}\"")]
+    Character {
+        /// The bytes, as PostgreSQL writes them.
+        bytes: String,
+        /// The encoding.
+        encoding: &'static str,
+    },
+    /// The encoding is not supported.
+    #[error("client_encoding {0} is not supported")]
+    Encoding(&'static str),
+}
+
+const UTF8: EncodingSpec =
+    EncodingSpec { name: "UTF8", characters: EncodingDecoder::Utf8, others: &["unicode", "sqlascii"] };
+
+const fn read(name: &'static str, by: &'static Encoding, others: &'static [&'static str]) -> EncodingSpec {
+    EncodingSpec { name, characters: EncodingDecoder::Of(by), others }
+}
+
+const fn unread(name: &'static str) -> EncodingSpec {
+    EncodingSpec { name, characters: EncodingDecoder::Unknown, others: &[] }
+}
+
+static TABLES: &[EncodingSpec] = &[
+    UTF8,
+    read("LATIN1", rs::WINDOWS_1252, &["iso88591"]),
+    read("LATIN2", rs::ISO_8859_2, &["iso88592"]),
+    read("LATIN3", rs::ISO_8859_3, &["iso88593"]),
+    read("LATIN4", rs::ISO_8859_4, &["iso88594"]),
+    read("LATIN5", rs::WINDOWS_1254, &["iso88599"]),
+    read("LATIN6", rs::ISO_8859_10, &["iso885910"]),
+    read("LATIN7", rs::ISO_8859_13, &["iso885913"]),
+    read("LATIN8", rs::ISO_8859_14, &["iso885914"]),
+    read("LATIN9", rs::ISO_8859_15, &["iso885915"]),
+    read("LATIN10", rs::ISO_8859_16, &["iso885916"]),
+    read("ISO_8859_5", rs::ISO_8859_5, &[]),
+    read("ISO_8859_6", rs::ISO_8859_6, &[]),
+    read("ISO_8859_7", rs::ISO_8859_7, &[]),
+    read("ISO_8859_8", rs::ISO_8859_8, &[]),
+    read("WIN866", rs::IBM866, &["alt", "windows866"]),
+    read("WIN874", rs::WINDOWS_874, &["windows874"]),
+    read("WIN1250", rs::WINDOWS_1250, &["windows1250"]),
+    read("WIN1251", rs::WINDOWS_1251, &["windows1251", "win"]),
+    read("WIN1252", rs::WINDOWS_1252, &["windows1252"]),
+    read("WIN1253", rs::WINDOWS_1253, &["windows1253"]),
+    read("WIN1254", rs::WINDOWS_1254, &["windows1254"]),
+    read("WIN1255", rs::WINDOWS_1255, &["windows1255"]),
+    read("WIN1256", rs::WINDOWS_1256, &["windows1256"]),
+    read("WIN1257", rs::WINDOWS_1257, &["windows1257"]),
+    read("WIN1258", rs::WINDOWS_1258, &["windows1258", "abc", "tcvn", "tcvn5712", "vscii"]),
+    read("KOI8R", rs::KOI8_R, &["koi8"]),
+    read("KOI8U", rs::KOI8_U, &[]),
+    read("SJIS", rs::SHIFT_JIS, &["shiftjis", "mskanji", "win932", "windows932"]),
+    read("EUC_JP", rs::EUC_JP, &[]),
+    read("EUC_KR", rs::EUC_KR, &[]),
+    read("EUC_CN", rs::GBK, &[]),
+    read("UHC", rs::EUC_KR, &["win949", "windows949"]),
+    read("GBK", rs::GBK, &["win936", "windows936"]),
+    read("GB18030", rs::GB18030, &[]),
+    read("BIG5", rs::BIG5, &["win950", "windows950"]),
+    unread("EUC_JIS_2004"),
+    unread("EUC_TW"),
+    unread("JOHAB"),
+    unread("MULE_INTERNAL"),
+    unread("SHIFT_JIS_2004"),
+];
+
+/// The first byte above ASCII that single-byte encodings use for characters and not for controls.
+const FIRST_GRAPHIC: u8 = 0xa0;
+
+/// A range of characters in which PostgreSQL differs: the first code, the last code, and the
+/// character of the first.
+type OverrideRange = (u32, u32, Option<char>);
+
+static DIFFERENCES: LazyLock<BTreeMap<&'static str, Vec<OverrideRange>>> = LazyLock::new(|| {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for line in include_str!("differences.txt").lines() {
+        if let Some((name, run)) = run(line) {
+            all.entry(name).or_default().push(run);
+        }
+    }
+    all
+});
+
+fn run(line: &'static str) -> Option<(&'static str, OverrideRange)> {
+    let hex = |text| u32::from_str_radix(text, 16).ok();
+    let mut words = line.split(' ');
+    let (name, codes, character) = (words.next()?, words.next()?, words.next()?);
+    let (first, last) = codes.split_once('-').unwrap_or((codes, codes));
+    Some((name, (hex(first)?, hex(last)?, hex(character).and_then(char::from_u32))))
+}
+
+/// Normalises an encoding name as PostgreSQL does: only letters and digits, in lower case.
+fn plain(name: &str) -> String {
+    name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
+}
+
+impl Charset {
+    /// UTF-8.
+    pub const UTF8: Self = Self(&UTF8);
+    /// An encoding that the server reports but this crate does not know.
+    pub const NOT_KNOWN: Self = Self(&unread("of an unknown name"));
+
+    /// Returns the encoding of that name, or `None` if PostgreSQL has none either.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        let name = plain(name);
+        let is =
+            |table: &&EncodingSpec| plain(table.name) == name || table.others.contains(&name.as_str());
+        TABLES.iter().find(is).map(Self)
+    }
+
+    /// Returns true if input is decoded as UTF-8.
+    #[must_use]
+    pub fn is_utf8(self) -> bool {
+        self.0.characters == EncodingDecoder::Utf8
+    }
+
+    /// Returns PostgreSQL's name for the encoding if it is not supported.
+    #[must_use]
+    pub fn unread(self) -> Option<&'static str> {
+        (self.0.characters == EncodingDecoder::Unknown).then_some(self.0.name)
+    }
+
+    /// Returns the names of the supported encodings, for error messages.
+    #[must_use]
+    pub fn understood() -> String {
+        let known = TABLES.iter().filter(|table| table.characters != EncodingDecoder::Unknown);
+        known.map(|table| table.name).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Converts `bytes` to UTF-8. UTF-8 input is returned as it is, without validation.
+    pub fn read(self, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CharsetError> {
+        match self.0.characters {
+            EncodingDecoder::Utf8 => Ok(Cow::Borrowed(bytes)),
+            _ if bytes.is_ascii() => Ok(Cow::Borrowed(bytes)),
+            EncodingDecoder::Unknown => Err(CharsetError::Encoding(self.0.name)),
+            EncodingDecoder::Of(by) => self.0.read(by, bytes).map(|text| Cow::Owned(text.into_bytes())),
+        }
+    }
+
+    /// Encodes `text`, with `?` for characters that the encoding lacks. Intended for the gateway's
+    /// own messages.
+    #[must_use]
+    pub fn write(self, text: &str) -> Vec<u8> {
+        let EncodingDecoder::Of(by) = self.0.characters else { return text.as_bytes().to_vec() };
+        let one = |character: char| {
+            let text = character.to_string();
+            let bytes = by.encode(&text).0.into_owned();
+            // `encoding_rs` writes an HTML reference for a missing character. Reject that, and
+            // anything PostgreSQL decodes differently.
+            let same = self.0.character(by, &bytes).is_some_and(|(read, _)| read == character);
+            if character.is_ascii() || same { bytes } else { vec![b'?'] }
+        };
+        text.chars().flat_map(one).collect()
+    }
+}
+
+impl EncodingSpec {
+    fn read(&self, by: &'static Encoding, bytes: &[u8]) -> Result<String, CharsetError> {
+        let mut text = String::with_capacity(bytes.len() * 2);
+        let mut rest = bytes;
+        while let Some(first) = rest.first() {
+            let (character, length) = match first {
+                0..0x80 => (char::from(*first), 1),
+                _ => self.character(by, rest).ok_or_else(|| self.unreadable(rest))?,
+            };
+            text.push(character);
+            rest = rest.get(length..).unwrap_or_default();
+        }
+        Ok(text)
+    }
+
+    fn unreadable(&self, bytes: &[u8]) -> CharsetError {
+        let sequence = bytes.iter().take(self.length(bytes)).map(|byte| format!("0x{byte:02x}"));
+        CharsetError::Character { bytes: sequence.collect::<Vec<_>>().join(" "), encoding: self.name }
+    }
+
+    /// Returns the length in bytes of the first character, as PostgreSQL counts it.
+    fn length(&self, bytes: &[u8]) -> usize {
+        let first = bytes.first().copied().unwrap_or_default();
+        let second = bytes.get(1).copied().unwrap_or_default();
+        match self.name {
+            _ if first < 0x80 => 1,
+            "SJIS" if (0xa1..=0xdf).contains(&first) => 1,
+            "EUC_JP" if first == 0x8f => 3,
+            "GB18030" if second.is_ascii_digit() => 4,
+            "SJIS" | "EUC_JP" | "EUC_KR" | "EUC_CN" | "UHC" | "GBK" | "GB18030" | "BIG5" => 2,
+            _ => 1,
+        }
+    }
+
+    /// Decodes the non-ASCII character at the start of `bytes`, and returns it with its length.
+    fn character(&self, by: &'static Encoding, bytes: &[u8]) -> Option<(char, usize)> {
+        let length = self.length(bytes);
+        let bytes = bytes.get(..length)?;
+        let code = bytes.iter().fold(0_u32, |code, byte| code << 8 | u32::from(*byte));
+        let of = |(first, last, _): &&OverrideRange| (*first..=*last).contains(&code);
+        let runs = DIFFERENCES.get(self.name).map(Vec::as_slice).unwrap_or_default();
+        if let Some((first, _, character)) = runs.iter().find(of) {
+            let character = char::from_u32(u32::from((*character)?) + code - first)?;
+            return Some((character, length));
+        }
+        let last = bytes.last().copied()?;
+        if self.name == "LATIN1" {
+            return Some((char::from(last), length));
+        }
+        // 8E and 8F stand before what has a byte more.
+        let of_euc = |byte: &u8| *byte >= 0xa1 || matches!(*byte, 0x8e | 0x8f);
+        if self.name.starts_with("EUC") && !(last >= 0xa1 && bytes.iter().all(of_euc)) {
+            return None;
+        }
+        let text = by.decode_without_bom_handling_and_without_replacement(bytes)?;
+        let mut characters = text.chars();
+        let character = characters.next().filter(|_| characters.next().is_none())?;
+        // The WHATWG code pages have control characters where Microsoft's and PostgreSQL's have
+        // gaps.
+        let control =
+            self.name.starts_with("WIN") && last < FIRST_GRAPHIC && character.is_control();
+        (!control).then_some((character, length))
+    }
+}

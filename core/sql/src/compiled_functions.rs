@@ -1,0 +1,58 @@
+//! Decides which C functions are known to only compute on their arguments.
+//!
+//! The body of a C function cannot be analysed. IMMUTABLE promises stable results, but some such
+//! functions run an argument as SQL or look up relations by name. A function is therefore trusted
+//! only if it is on a list, or if no argument can hold a string or a name (E2).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
+
+use writ_model::Function;
+use writ_model::behind::FunctionBody;
+use writ_model::catalog::Volatility;
+
+use crate::builtin_functions::is_comment;
+use crate::resolve::overlay::CatalogOverlay;
+
+const KNOWN: &str = include_str!("known/compiled.txt");
+/// Stands for all functions of an extension.
+const ALL: &str = "*";
+
+/// A PostGIS function, and the functions that it calls with an expression such as `[rast1.val]` to
+/// intersect rasters. The geometry intersection has the same name.
+const MAP_ALGEBRA: (&str, &[&str]) = ("st_intersection", &["st_mapalgebra", "st_mapalgebraexpr"]);
+
+/// The names of known functions by extension.
+static BY_EXTENSION: LazyLock<BTreeMap<&str, BTreeSet<&str>>> = LazyLock::new(|| {
+    let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for line in KNOWN.lines().filter(|line| !is_comment(line)) {
+        let mut words = line.split_whitespace();
+        let Some(extension) = words.next() else { continue };
+        known.entry(extension).or_default().extend(words);
+    }
+    known
+});
+
+/// Returns true if a C function only computes.
+pub(crate) fn computes(function: &Function, body: &FunctionBody) -> bool {
+    let names = body.extension.as_deref().and_then(|extension| BY_EXTENSION.get(extension));
+    let is_known =
+        names.is_some_and(|names| names.contains(ALL) || names.contains(function.name.as_str()));
+    is_known || (function.volatility == Volatility::Immutable && body.takes_values && !body.trigger)
+}
+
+/// Returns the extension functions that run a string as SQL, as `schema.name`, and that function
+/// `oid` of the same extension is known to call only with its own fixed strings.
+pub(crate) fn given_expressions(catalog: CatalogOverlay<'_>, oid: u32) -> Vec<String> {
+    let extension = |oid: u32| catalog.body(oid).and_then(|body| body.extension.as_deref());
+    let Some(function) = catalog.function_by_oid(oid) else { return Vec::new() };
+    let (caller, called) = MAP_ALGEBRA;
+    if extension(oid) != Some("postgis_raster") || function.name != caller {
+        return Vec::new();
+    }
+    let is_own = |name: &&&str| {
+        let mut named = catalog.functions_named(name).filter(|f| f.schema == function.schema);
+        named.all(|f| extension(f.oid) == extension(oid))
+    };
+    called.iter().filter(is_own).map(|name| format!("{}.{name}", function.schema)).collect()
+}

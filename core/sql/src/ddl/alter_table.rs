@@ -1,0 +1,167 @@
+//! Analyses ALTER TABLE: the columns that each subcommand reads, and the changes that it makes.
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
+
+use crate::statements::dml::all_columns;
+use crate::syntax_tree::visitor::Children;
+use crate::ddl::catalog_changes::constraint_columns;
+use crate::ddl::ddl_over_masked::DataRetention;
+use crate::resolve::scope::{RangeEntry, RangeSource};
+use crate::analyzer::Analyzer;
+
+use pb::AlterTableType as T;
+
+/// Returns true if a subcommand reads no row values that an error could reveal.
+fn is_quiet(command: pb::AlterTableType) -> bool {
+    matches!(
+        command,
+        T::AtAddColumn
+            | T::AtColumnDefault
+            | T::AtDropNotNull
+            | T::AtSetNotNull
+            | T::AtSetStatistics
+            | T::AtSetOptions
+            | T::AtResetOptions
+            | T::AtSetStorage
+            | T::AtSetCompression
+            | T::AtDropColumn
+            | T::AtDropConstraint
+            | T::AtChangeOwner
+            | T::AtClusterOn
+            | T::AtDropCluster
+            | T::AtSetTableSpace
+            | T::AtSetRelOptions
+            | T::AtResetRelOptions
+            | T::AtEnableRowSecurity
+            | T::AtDisableRowSecurity
+            | T::AtForceRowSecurity
+            | T::AtNoForceRowSecurity
+            | T::AtReplicaIdentity
+            | T::AtAddIdentity
+            | T::AtSetIdentity
+            | T::AtDropIdentity
+            | T::AtAttachPartition
+    )
+}
+
+fn cascades(command: &Node) -> bool {
+    match &command.node {
+        Some(NodeEnum::AlterTableCmd(c)) => c.behavior() == pb::DropBehavior::DropCascade,
+        _ => false,
+    }
+}
+
+impl Analyzer<'_> {
+    pub(crate) fn alter_table(&mut self, alter: &mut pb::AlterTableStmt) {
+        self.kind(Kind::Alter);
+        if self.is_index(alter.objtype(), alter.relation.as_ref()) {
+            return self.definitions_grow();
+        }
+        if alter.objtype() == pb::ObjectType::ObjectType && alter.cmds.iter().any(cascades) {
+            let why = "ALTER TYPE … CASCADE changes tables that it does not name";
+            self.opaque(OpaqueReason::DynamicSql(why.to_owned()));
+        }
+        let relation = alter.relation.clone();
+        let found = self.altered(relation.as_ref(), false);
+        // A constraint may name columns that the same or an earlier subcommand adds.
+        let mut added: Vec<String> = Vec::new();
+        for command in &mut alter.cmds {
+            let Some(NodeEnum::AlterTableCmd(command)) = command.node.as_mut() else { continue };
+            if let Some(NodeEnum::ColumnDef(column)) =
+                command.def.as_ref().and_then(|d| d.node.as_ref())
+                && command.subtype() == T::AtAddColumn
+            {
+                added.push(column.colname.clone());
+            }
+            let keeping = match command.subtype() {
+                T::AtAddConstraint | T::AtAddColumn => DataRetention::of_element(command.def.as_deref()),
+                // Columns that inherit their masks from the parent lose them.
+                T::AtDetachPartition | T::AtDetachPartitionFinalize | T::AtDropInherit => {
+                    DataRetention::Code
+                }
+                _ => DataRetention::Rows,
+            };
+            self.keeping(keeping, |walk| walk.rows_of_command(found.as_ref(), command));
+            self.over(relation.as_ref(), keeping, |walk| {
+                if !added.is_empty() {
+                    walk.push(RangeEntry { source: RangeSource::Known(added.clone()), ..Entry::derived("") });
+                }
+                if let Some(definition) = command.def.as_deref_mut() {
+                    // Existing rows get values of this type.
+                    if let Some(NodeEnum::ColumnDef(column)) = definition.node.as_mut() {
+                        column.type_name.children(walk);
+                    }
+                    walk.element(definition);
+                }
+            });
+            if command.subtype() == T::AtAddInherit && found.is_none() {
+                self.temporary_inherits();
+            }
+            if command.subtype() == T::AtAttachPartition {
+                self.takes_over(found.as_ref());
+                self.attached(found.as_ref(), command);
+            }
+            if command.subtype() == T::AtDetachPartition {
+                self.detached(found.as_ref());
+            }
+            if let Some(relation) = &relation {
+                self.alter_command(relation, command);
+            }
+        }
+    }
+
+    /// Records the reads of ATTACH PARTITION. The parent's indexes, keys and bounds are built and
+    /// checked over the rows of the new partition.
+    fn attached(&mut self, parent: Option<&Relation>, command: &pb::AlterTableCmd) {
+        let child = match command.def.as_deref().and_then(|d| d.node.as_ref()) {
+            Some(NodeEnum::PartitionCmd(part)) => {
+                part.name.as_ref().and_then(|name| self.mention_one(name))
+            }
+            _ => None,
+        };
+        self.reads_rows(child.as_ref(), &all_columns(child.as_ref()));
+        self.partition_added(parent);
+    }
+
+    /// Records the reads of DETACH PARTITION. A foreign key that references one of its rows makes
+    /// the command fail, and the error quotes the key.
+    fn detached(&mut self, parent: Option<&Relation>) {
+        let Some(parent) = parent else { return };
+        let catalog = self.catalog;
+        let referred = catalog.keys(parent.oid).filter(|key| key.referenced == parent.oid);
+        let numbers: BTreeSet<i16> =
+            referred.flat_map(|key| key.referenced_columns.clone()).collect();
+        let columns = parent.columns.iter().filter(|column| numbers.contains(&column.number));
+        let columns: Vec<String> = columns.map(|column| column.name.clone()).collect();
+        self.reads_rows(Some(parent), &columns);
+    }
+
+    /// Records the columns of existing rows that a subcommand reads.
+    fn rows_of_command(&mut self, found: Option<&Relation>, command: &mut pb::AlterTableCmd) {
+        if is_quiet(command.subtype()) {
+            return;
+        }
+        let is_type = command.subtype() == T::AtAlterColumnType;
+        let column = found.and_then(|f| Some((f, f.column(&command.name)?))).filter(|_| is_type);
+        if column.is_some_and(|(of, c)| self.only_widens(of, c, command.def.as_deref())) {
+            // The USING expression is only the column itself, so it does not count as a read.
+            if let Some(NodeEnum::ColumnDef(to)) =
+                command.def.as_deref_mut().and_then(|d| d.node.as_mut())
+            {
+                to.raw_default = None;
+            }
+            return;
+        }
+        // A failed conversion or check shows the value that failed.
+        let read = match command.subtype() {
+            T::AtAlterColumnType => Some(vec![command.name.clone()]),
+            T::AtAddConstraint => constraint_columns(command.def.as_deref()),
+            _ => None,
+        };
+        let read = read.unwrap_or_else(|| all_columns(found));
+        self.reads_rows(found, &read);
+    }
+}

@@ -1,0 +1,93 @@
+//! Handles DDL that reads masked columns, such as a view, a unique index or a check constraint.
+//!
+//! PostgreSQL stores the SQL of such a definition, so it cannot be rewritten. Later reads through
+//! it are masked for each reader, so creating it only needs approval from someone who may see the
+//! columns (E3). DDL that would copy the rows elsewhere is refused.
+
+use pg_query::{Node, NodeEnum};
+use writ_model::{OpaqueReason, Relation, RelationKind};
+
+use crate::ddl::implicit_alter::is_total;
+use crate::masking::mask;
+use crate::analyzer::Analyzer;
+
+/// The use that the current statement makes of the data that it reads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum DataRetention {
+    /// The data is returned to the client, or stored in its masked form.
+    #[default]
+    Nothing,
+    /// PostgreSQL stores the expression and evaluates it later.
+    Code,
+    /// The rows are stored, or their values determine what happens to other rows.
+    Rows,
+}
+
+impl DataRetention {
+    /// Classifies expressions that PostgreSQL evaluates at once for every row. If one can fail, the
+    /// error would quote the value.
+    pub(crate) fn of<'n>(mut expressions: impl Iterator<Item = &'n Node>) -> Self {
+        if expressions.all(is_total) { Self::Code } else { Self::Rows }
+    }
+
+    /// Classifies a column or constraint that is added to a table.
+    pub(crate) fn of_element(element: Option<&Node>) -> Self {
+        match element.and_then(|element| element.node.as_ref()) {
+            Some(NodeEnum::Constraint(added)) => {
+                Self::of([&added.raw_expr, &added.where_clause].into_iter().flatten().map(|e| &**e))
+            }
+            Some(NodeEnum::ColumnDef(column)) => {
+                let mut parts = column.constraints.iter().map(|part| Self::of_element(Some(part)));
+                if parts.all(|part| part == Self::Code) { Self::Code } else { Self::Rows }
+            }
+            _ => Self::Rows,
+        }
+    }
+
+    /// Returns true inside a definition, where masks cannot be applied.
+    pub(crate) fn is_definition(&self) -> bool {
+        *self != Self::Nothing
+    }
+}
+
+impl Analyzer<'_> {
+    /// Runs `work` with `what` as the use of the data that is read.
+    pub(crate) fn keeping(&mut self, what: DataRetention, work: impl FnOnce(&mut Self)) {
+        let before = std::mem::replace(&mut self.keeping, what);
+        work(self);
+        self.keeping = before;
+    }
+
+    /// Records that a definition reads masked columns of a relation. Returns true if that can be
+    /// approved.
+    pub(crate) fn may_define(&mut self, relation: &Relation) -> bool {
+        let may = !self.in_body && self.keeping == DataRetention::Code;
+        if may {
+            let name = format!("{}.{}", relation.schema, relation.name);
+            self.defined_over.insert(OpaqueReason::Replacement(name));
+        }
+        may
+    }
+
+    /// Refuses the rewrite where one of `columns` is masked, or where the relation is a view that
+    /// shows masked columns.
+    pub(crate) fn refuse_masked(&mut self, relation: &Relation, columns: &[String], why: &str) {
+        let Some(masks) = self.masks else { return };
+        let masked = mask::of(self.catalog, masks, relation, false);
+        let view = relation.definition.is_some()
+            && self.view_reaches(relation, masks)
+            && (relation.kind == RelationKind::View || self.closed_store(relation, masks));
+        let columns: Vec<String> =
+            columns.iter().filter(|c| masked.contains_key(*c)).cloned().collect();
+        if (view || !columns.is_empty()) && !self.may_define(relation) {
+            self.refuse(format!("{}.{}: {why}", relation.schema, relation.name));
+        }
+    }
+
+    /// Records that a definition reads rows in a way that no rewrite can mask.
+    pub(crate) fn reads_rows(&mut self, relation: Option<&Relation>, columns: &[String]) {
+        let Some(relation) = relation else { return };
+        self.read(relation, columns, false);
+        self.refuse_masked(relation, columns, "a definition reads masked columns");
+    }
+}

@@ -1,0 +1,70 @@
+//! Analyses DDL on foreign tables.
+//!
+//! The name and options of a foreign column select the remote column that it shows. A developer
+//! could use that to expose a masked column under another name, without a mask. A masked principal
+//! therefore needs approval from someone with unmasked access to create a foreign table or to
+//! change its mapping (E3).
+
+use pg_query::{NodeEnum, protobuf as pb};
+use writ_model::{Relation, RelationKind};
+
+use crate::resolve::search_path::ResolvedRelation;
+use crate::resolve::scope::family;
+use crate::analyzer::Analyzer;
+
+use pb::AlterTableType as T;
+
+impl Analyzer<'_> {
+    /// Records DDL after which a foreign table may show different remote rows or columns.
+    pub(crate) fn shows_elsewhere(&mut self, definition: Option<&NodeEnum>) {
+        let is_foreign = |relation: &Relation| relation.kind == RelationKind::ForeignTable;
+        let named = match definition {
+            Some(NodeEnum::CreateForeignTableStmt(create)) => {
+                let name = create.base_stmt.as_ref().and_then(|base| base.relation.as_ref());
+                return self.shows(name.map_or("", |name| &name.relname));
+            }
+            Some(NodeEnum::AlterTableStmt(alter)) if alter.cmds.iter().any(points) => {
+                alter.relation.as_ref()
+            }
+            Some(NodeEnum::RenameStmt(rename))
+                if rename.rename_type() == pb::ObjectType::ObjectSchema =>
+            {
+                // The remote schema defaults to the local schema's name.
+                let mut relations = self.catalog.base().relations().iter();
+                if let Some(found) = relations.find(|r| r.schema == rename.subname && is_foreign(r))
+                {
+                    self.shows(&found.name);
+                }
+                None
+            }
+            Some(NodeEnum::RenameStmt(rename)) => rename.relation.as_ref(),
+            Some(NodeEnum::AlterObjectSchemaStmt(moved)) => moved.relation.as_ref(),
+            _ => None,
+        };
+        let Some(named) = named else { return };
+        if let ResolvedRelation::Relation(found) =
+            self.names.resolve(self.catalog, &named.schemaname, &named.relname)
+            && let Some(table) =
+                family(self.catalog, found, false).into_iter().find(|r| is_foreign(r))
+        {
+            self.shows(&table.name);
+        }
+    }
+
+    fn shows(&mut self, table: &str) {
+        if !self.planning {
+            self.replaces(format!("foreign table {table}"), None, None);
+        }
+    }
+}
+
+/// Returns true if an ALTER TABLE subcommand changes the remote source of a column.
+fn points(command: &pg_query::Node) -> bool {
+    match &command.node {
+        Some(NodeEnum::AlterTableCmd(command)) => matches!(
+            command.subtype(),
+            T::AtAddColumn | T::AtGenericOptions | T::AtAlterColumnGenericOptions
+        ),
+        _ => false,
+    }
+}

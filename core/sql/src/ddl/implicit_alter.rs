@@ -1,0 +1,218 @@
+//! Detects CREATE statements that affect existing relations, and classifies them as ALTER.
+//!
+//! For example, a policy hides rows, an index expression that fails blocks new rows, and a name in
+//! an earlier schema shadows a relation.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::facts::SessionEffect;
+use writ_model::{Relation, StatementKind as Kind};
+
+use crate::resolve::search_path::ResolvedRelation;
+use crate::resolve::overlay::creation_schema;
+use crate::syntax_tree::parse;
+use crate::analyzer::Analyzer;
+
+/// Operators that never fail on values of built-in types.
+const TOTAL_OPERATORS: [&str; 13] =
+    ["=", "<>", "!=", "<", "<=", ">", ">=", "||", "->", "->>", "#>", "#>>", "@>"];
+/// Functions that never fail on values of built-in types.
+const TOTAL_FUNCTIONS: [&str; 9] =
+    ["lower", "upper", "btrim", "ltrim", "rtrim", "length", "md5", "date_trunc", "to_tsvector"];
+
+impl Analyzer<'_> {
+    /// Records that DDL changes how a relation behaves for other sessions, and returns the
+    /// relation. Temporary relations and those that this query string creates are exempt.
+    pub(crate) fn alters(&mut self, relation: &pb::RangeVar) -> Option<Relation> {
+        let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
+        let ResolvedRelation::Relation(found) = found else { return None };
+        self.kind(Kind::Alter);
+        Some(found.clone())
+    }
+
+    /// Returns the statement kind for CREATE EXTENSION IF NOT EXISTS of an installed extension.
+    /// Dumps begin with this statement.
+    pub(crate) fn nothing_to_install(&self, statement: &NodeEnum) -> Option<Kind> {
+        let NodeEnum::CreateExtensionStmt(asked) = statement else { return None };
+        // Every database has it from the start.
+        let is_there = asked.extname == "plpgsql"
+            || self.catalog.behind().functions.iter().any(|function| {
+                function.extension.as_ref().is_some_and(|name| *name == asked.extname)
+            });
+        (asked.if_not_exists && is_there).then_some(Kind::Create)
+    }
+
+    /// Records an ALTER if a new index can block rows: it is UNIQUE, or its expression or predicate
+    /// can fail.
+    ///
+    /// Migrations create a table and its unique index together, so UNIQUE does not count while the
+    /// table's row estimate is zero.
+    pub(crate) fn index_alters(&mut self, relation: &pb::RangeVar, index: &pb::IndexStmt) {
+        let parts = index.index_params.iter().filter_map(|part| match &part.node {
+            Some(NodeEnum::IndexElem(element)) => element.expr.as_deref(),
+            _ => None,
+        });
+        let found = self.names.resolve(self.catalog, &relation.schemaname, &relation.relname);
+        let has_rows = matches!(found, ResolvedRelation::Relation(found) if found.row_estimate > 0.0);
+        if index.unique && has_rows || !parts.chain(index.where_clause.as_deref()).all(is_total) {
+            self.alters(relation);
+        }
+        self.takes_name_beside(relation, &index.idxname);
+    }
+
+    /// Records an ALTER if an expression of extended statistics can fail, because ANALYZE then
+    /// fails too.
+    pub(crate) fn statistics_alter(
+        &mut self,
+        relation: &pb::RangeVar,
+        stats: &pb::CreateStatsStmt,
+    ) {
+        let parts = stats.exprs.iter().filter_map(|part| match &part.node {
+            Some(NodeEnum::StatsElem(element)) => element.expr.as_deref(),
+            _ => None,
+        });
+        if !parts.into_iter().all(is_total) {
+            self.alters(relation);
+        }
+    }
+
+    /// Records an ALTER of the parents of a new table. A child's rows appear in its parent, and a
+    /// partition with its own constraints can reject the parent's rows.
+    pub(crate) fn parent_alters(&mut self, create: &pb::CreateStmt) {
+        if create.partbound.is_some()
+            && create.table_elts.is_empty()
+            && create.constraints.is_empty()
+        {
+            return;
+        }
+        for parent in &create.inh_relations {
+            if let Some(NodeEnum::RangeVar(parent)) = &parent.node {
+                self.alters(parent);
+            }
+        }
+    }
+
+    /// Records the name of a new index or key. Indexes share the namespace of tables, in their
+    /// table's schema.
+    pub(crate) fn takes_name_beside(&mut self, table: &pb::RangeVar, name: &str) {
+        if name.is_empty() {
+            return;
+        }
+        let schema = match self.names.resolve(self.catalog, &table.schemaname, &table.relname) {
+            ResolvedRelation::Relation(found) => found.schema.clone(),
+            _ => {
+                let temporary = table.relpersistence == "t";
+                creation_schema(&self.names, &table.schemaname, temporary, !self.names_changed)
+            }
+        };
+        self.covers(&schema, name);
+    }
+
+    /// Records the names of the keys and sequences that a table element creates.
+    pub(crate) fn keys_take_names(&mut self, table: &pb::RangeVar, element: &Node) {
+        match &element.node {
+            Some(NodeEnum::ColumnDef(column)) => {
+                column.constraints.iter().for_each(|part| self.keys_take_names(table, part));
+            }
+            Some(NodeEnum::Constraint(constraint)) => {
+                use pb::ConstrType as T;
+                let has_index = [T::ConstrPrimary, T::ConstrUnique, T::ConstrExclusion];
+                if has_index.contains(&constraint.contype()) {
+                    self.takes_name_beside(table, &constraint.conname);
+                }
+                for option in &constraint.options {
+                    if let Some(NodeEnum::DefElem(option)) = &option.node
+                        && option.defname == "sequence_name"
+                        && let Some(NodeEnum::List(name)) =
+                            option.arg.as_deref().and_then(|arg| arg.node.as_ref())
+                        && let Some(name) = parse::strings(&name.items).last()
+                    {
+                        self.takes_name_beside(table, name);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Analyses CREATE SCHEMA, and returns the schema's name. A schema named after a role comes
+    /// first in that role's search path, both for lookup and for new objects.
+    pub(crate) fn new_schema(&mut self, create: &pb::CreateSchemaStmt) -> String {
+        self.kind(Kind::Create);
+        self.effect(SessionEffect::Names);
+        let name = match (create.schemaname.as_str(), &create.authrole) {
+            ("", Some(role)) => self.role_of(role),
+            (name, _) => name.to_owned(),
+        };
+        let is_there = self.names.search_path.contains(&name);
+        if self.names.begins_with(&name) && !is_there {
+            self.kind(Kind::Alter);
+        }
+        name
+    }
+
+    /// Analyses CREATE SCHEMA together with the objects that it creates.
+    pub(crate) fn new_schema_with_elements(&mut self, create: &mut pb::CreateSchemaStmt) {
+        let schema = self.new_schema(create);
+        for element in &mut create.schema_elts {
+            stands_in(element, &schema);
+            self.statement(element);
+        }
+    }
+
+    /// Returns the name of the role that `role` refers to. CURRENT_USER and similar keywords are
+    /// all taken to mean the session's role.
+    fn role_of(&self, role: &pb::RoleSpec) -> String {
+        match role.roletype() {
+            pb::RoleSpecType::RolespecCstring => role.rolename.clone(),
+            _ => self.names.role.clone(),
+        }
+    }
+}
+
+/// Qualifies an element of CREATE SCHEMA with the new schema.
+fn stands_in(element: &mut Node, schema: &str) {
+    let relation = match &mut element.node {
+        Some(NodeEnum::CreateStmt(create)) => create.relation.as_mut(),
+        Some(NodeEnum::CreateSeqStmt(create)) => create.sequence.as_mut(),
+        Some(NodeEnum::ViewStmt(create)) => create.view.as_mut(),
+        Some(NodeEnum::IndexStmt(create)) => create.relation.as_mut(),
+        Some(NodeEnum::CreateTrigStmt(create)) => create.relation.as_mut(),
+        _ => None,
+    };
+    if let Some(relation) = relation.filter(|relation| relation.schemaname.is_empty()) {
+        schema.clone_into(&mut relation.schemaname);
+    }
+}
+
+/// Returns true if an expression cannot fail on any row.
+pub(crate) fn is_total(node: &Node) -> bool {
+    let all = |nodes: &[Node]| nodes.iter().all(is_total);
+    let part = |node: &Option<Box<Node>>| node.as_deref().is_none_or(is_total);
+    match &node.node {
+        None | Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => true,
+        Some(NodeEnum::NullTest(test)) => part(&test.arg),
+        Some(NodeEnum::BooleanTest(test)) => part(&test.arg),
+        Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
+        Some(NodeEnum::CoalesceExpr(parts)) => all(&parts.args),
+        Some(NodeEnum::List(list)) => all(&list.items),
+        // A cast of a constant fails at once or never, and every value can be cast to text.
+        Some(NodeEnum::TypeCast(cast)) => {
+            let names = cast.type_name.as_ref().map(|name| parse::strings(&name.names));
+            let is_text = names.is_some_and(|names| names.last().is_some_and(|n| n == "text"));
+            let constant = cast.arg.as_deref().and_then(parse::constant).is_some();
+            constant || is_text && part(&cast.arg)
+        }
+        Some(NodeEnum::AExpr(expression)) => {
+            let names = parse::strings(&expression.name);
+            names.iter().all(|name| TOTAL_OPERATORS.contains(&name.as_str()))
+                && part(&expression.lexpr)
+                && part(&expression.rexpr)
+        }
+        Some(NodeEnum::FuncCall(call)) => {
+            let name = parse::strings(&call.funcname);
+            let known = |name: &String| TOTAL_FUNCTIONS.contains(&name.as_str());
+            name.last().is_some_and(known) && all(&call.args)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,59 @@
+//! Recognises DROP and TRUNCATE of the session's own relations: its temporary relations, and those
+//! that the query string created.
+//!
+//! These statements remove nobody else's rows, so they do not count as destructive.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::StatementKind as Kind;
+use writ_model::facts::Extent;
+
+use crate::ddl::catalog_changes::is_relation;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::resolve::overlay::RowOrigin;
+use crate::syntax_tree::parse;
+use crate::analyzer::Analyzer;
+
+impl Analyzer<'_> {
+    /// Returns true if a DROP removes only the session's temporary relations, as DISCARD TEMP does.
+    /// This includes those that the query string created.
+    pub(crate) fn drops_own(&self, drop: &pb::DropStmt) -> bool {
+        let own = |object: &Node| {
+            let Some(NodeEnum::List(list)) = &object.node else { return false };
+            let parts = parse::strings(&list.items);
+            let (schema, name) = match parts.as_slice() {
+                [name] => ("", name),
+                [schema, name] => (schema.as_str(), name),
+                _ => return false,
+            };
+            match self.names.resolve(self.catalog, schema, name) {
+                ResolvedRelation::Temporary => true,
+                ResolvedRelation::Unknown => {
+                    let made = self.made(schema, name).filter(|made| made.content == RowOrigin::Own);
+                    let place = self.made_schema(name);
+                    made.is_some() && place.as_deref() == Some("pg_temp")
+                }
+                ResolvedRelation::Relation(_) | ResolvedRelation::System(_) => false,
+            }
+        };
+        !self.names_changed
+            && !self.definitions_changed
+            && is_relation(drop.remove_type())
+            && drop.behavior() != pb::DropBehavior::DropCascade
+            && drop.objects.iter().all(own)
+    }
+
+    /// Records a TRUNCATE of the session's own relations as a DELETE. Returns false, and records
+    /// nothing, if any relation is not the session's own.
+    pub(crate) fn empties_own(&mut self, relations: &[Node]) -> bool {
+        let is_own = |relation: &Node| match &relation.node {
+            Some(NodeEnum::RangeVar(relation)) => self.is_own(relation),
+            _ => false,
+        };
+        let all_own = relations.iter().all(is_own);
+        if all_own {
+            self.kind(Kind::Delete);
+            self.shown(Extent::Bounded, 0);
+        }
+        all_own
+    }
+}

@@ -1,0 +1,104 @@
+//! Recognises column type changes that preserve every value. They cannot fail or reveal a value, so
+//! migrations may apply them to masked columns.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::behind::{Hook, HookEvent};
+use writ_model::{Column, Relation};
+
+use crate::masking::mask_expressions::split_type;
+use crate::syntax_tree::parse;
+use crate::resolve::scope::family;
+use crate::analyzer::Analyzer;
+
+/// The integer types from narrow to wide, each with its name in the grammar and its name from
+/// `format_type`.
+const INTEGERS: [(&str, &str); 3] = [("int2", "smallint"), ("int4", "integer"), ("int8", "bigint")];
+const VARYING: &str = "character varying";
+
+impl Analyzer<'_> {
+    /// Returns true if `definition` gives `column` a type that holds all of its current values
+    /// unchanged.
+    pub(crate) fn only_widens(
+        &self,
+        relation: &Relation,
+        column: &Column,
+        definition: Option<&Node>,
+    ) -> bool {
+        if self.is_checked_by_users(relation) {
+            return false;
+        }
+        let Some(NodeEnum::ColumnDef(to)) = definition.and_then(|d| d.node.as_ref()) else {
+            return false;
+        };
+        let Some(type_name) = &to.type_name else { return false };
+        to.coll_clause.is_none()
+            && self.holds_all_of(&column.type_name, type_name)
+            && to
+                .raw_default
+                .as_deref()
+                .is_none_or(|using| is_cast_of(using, &column.name, type_name))
+    }
+
+    /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
+    /// generated columns or indexes.
+    fn is_checked_by_users(&self, relation: &Relation) -> bool {
+        let looks = |hook: &Hook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
+        let family = family(self.catalog, relation, false);
+        family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
+    }
+
+    fn holds_all_of(&self, from: &str, to: &pb::TypeName) -> bool {
+        if !to.array_bounds.is_empty() || to.setof || to.pct_type {
+            return false;
+        }
+        let name = match parse::strings(&to.names).as_slice() {
+            [schema, name] if schema == "pg_catalog" => name.clone(),
+            // Only if nothing can shadow the built-in type: no earlier schema in the path, and no
+            // new object.
+            [name]
+                if !self.has_changed()
+                    && !self.names.search_path.iter().skip(1).any(|s| s == "pg_catalog") =>
+            {
+                name.clone()
+            }
+            _ => return false,
+        };
+        let (base, most) = split_type(from);
+        let integer =
+            |name: &str| INTEGERS.iter().position(|(g, printed)| name == *g || name == *printed);
+        match (base, name.as_str(), to.typmods.as_slice()) {
+            (VARYING | "text", "text" | "varchar", []) => true,
+            (VARYING, "varchar", [length]) => {
+                matches!((most, integer_constant(length)), (Some(most), Some(length)) if most <= length)
+            }
+            (from, to, []) => integer(from).zip(integer(to)).is_some_and(|(from, to)| from <= to),
+            _ => false,
+        }
+    }
+}
+
+fn integer_constant(node: &Node) -> Option<usize> {
+    match node.node.as_ref()? {
+        NodeEnum::AConst(constant) => match constant.val.as_ref()? {
+            pb::a_const::Val::Ival(value) => usize::try_from(value.ival).ok(),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns true if `using` is the column itself, or a cast of it to exactly the new type.
+fn is_cast_of(using: &Node, column: &str, type_name: &pb::TypeName) -> bool {
+    match &using.node {
+        Some(NodeEnum::ColumnRef(named)) => parse::strings(&named.fields) == [column],
+        Some(NodeEnum::TypeCast(cast)) => {
+            let as_type = |t: &pb::TypeName| Node { node: Some(NodeEnum::TypeName(t.clone())) };
+            let same = cast
+                .type_name
+                .as_ref()
+                .is_some_and(|t| parse::same(&as_type(t), &as_type(type_name)));
+            same && cast.arg.as_deref().is_some_and(|arg| is_cast_of(arg, column, type_name))
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,42 @@
+//! Accumulates the lineage of an expression during traversal.
+
+use writ_model::lineage::{Derivation, SourceColumn, Value};
+
+/// The lineage collected so far for one expression.
+pub(super) struct LineageAccumulator {
+    pub(super) sources: Vec<SourceColumn>,
+    pub(super) unknown: bool,
+    pub(super) aggregate: bool,
+    /// True if an input value is already a transformation of other columns.
+    pub(super) made: bool,
+}
+
+impl LineageAccumulator {
+    pub(super) fn new() -> Self {
+        Self { sources: Vec::new(), unknown: false, aggregate: false, made: false }
+    }
+
+    pub(super) fn value(mut self, identity: bool) -> Value {
+        sort(&mut self.sources);
+        let derivation = match (self.unknown, self.aggregate, self.sources.is_empty()) {
+            (true, ..) => Derivation::Unknown,
+            (_, true, _) => Derivation::Aggregate,
+            (.., true) => Derivation::Constant,
+            _ if identity && !self.made => Derivation::Identity,
+            _ => Derivation::Transform,
+        };
+        Value { derivation, sources: self.sources }
+    }
+
+    pub(super) fn add(&mut self, value: &Value) {
+        self.sources.extend_from_slice(&value.sources);
+        self.unknown |= value.derivation == Derivation::Unknown;
+        self.aggregate |= value.derivation == Derivation::Aggregate;
+        self.made |= value.derivation == Derivation::Transform;
+    }
+}
+
+pub(super) fn sort<T: Ord>(items: &mut Vec<T>) {
+    items.sort_unstable();
+    items.dedup();
+}

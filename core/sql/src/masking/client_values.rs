@@ -1,0 +1,284 @@
+//! Recognises the forms of value expressions that clients write, and substitutes such values into
+//! the SQL that this crate generates.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+
+use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::masking::mask;
+use crate::syntax_tree::parse;
+
+/// The first parameter number that is used as a placeholder. No client has this many parameters.
+const PLACE: i32 = 1_000_000;
+
+/// Returns the placeholder parameter number for value `n`.
+pub(crate) fn place(n: usize) -> i32 {
+    i32::try_from(n).map_or(PLACE, |n| PLACE.saturating_add(n))
+}
+
+/// Returns true if an expression is safe to evaluate twice: it consists of constants, parameters
+/// and column references, and calls no function.
+pub(crate) fn is_steady(value: &Node) -> bool {
+    let all = |nodes: &[Node]| nodes.iter().all(is_steady);
+    match &value.node {
+        Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
+        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_steady),
+        Some(NodeEnum::CollateClause(collated)) => collated.arg.as_deref().is_some_and(is_steady),
+        Some(NodeEnum::CoalesceExpr(first)) => all(&first.args),
+        // The bulk update of ORMs: CASE WHEN id = 1 THEN … WHEN id = 2 THEN … END.
+        Some(NodeEnum::CaseExpr(case)) => {
+            let parts = [&case.arg, &case.defresult];
+            parts.into_iter().flatten().all(|part| is_steady(part)) && all(&case.args)
+        }
+        Some(NodeEnum::CaseWhen(when)) => {
+            [&when.expr, &when.result].into_iter().flatten().all(|part| is_steady(part))
+        }
+        Some(NodeEnum::AExpr(compared)) => {
+            [&compared.lexpr, &compared.rexpr].into_iter().flatten().all(|part| is_steady(part))
+        }
+        Some(NodeEnum::BoolExpr(parts)) => all(&parts.args),
+        Some(NodeEnum::NullTest(test)) => test.arg.as_deref().is_some_and(is_steady),
+        Some(NodeEnum::List(list)) => all(&list.items),
+        Some(NodeEnum::AArrayExpr(array)) => all(&array.elements),
+        Some(NodeEnum::SubLink(_)) => {
+            row_of(value).is_some_and(|row| matches!(row.as_slice(), [value] if is_steady(value)))
+        }
+        _ => false,
+    }
+}
+
+/// A visitor that searches an expression for constants, parameters, columns and subqueries.
+struct InputValueFinder(bool);
+
+impl Visitor for InputValueFinder {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            None => {}
+            Some(
+                NodeEnum::AConst(_)
+                | NodeEnum::ParamRef(_)
+                | NodeEnum::ColumnRef(_)
+                | NodeEnum::SelectStmt(_),
+            ) => self.0 = true,
+            // The analyser reports unknown nodes as opaque.
+            Some(inner) => drop(descend(inner, self)),
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, _: &mut pb::SelectStmt) {
+        self.0 = true;
+    }
+}
+
+/// Returns true if an expression contains a constant, a parameter, a column or a subquery.
+pub(crate) fn is_made_of_any(value: &Node) -> bool {
+    let mut values = InputValueFinder(false);
+    values.node(&mut value.clone());
+    values.0
+}
+
+/// Returns the values of `ROW(x, y)`, or of `(SELECT x, y)` without other clauses.
+pub(crate) fn row_of(value: &Node) -> Option<Vec<Node>> {
+    let select = match &value.node {
+        Some(NodeEnum::RowExpr(row)) => return Some(row.args.clone()),
+        Some(NodeEnum::SubLink(link)) => match &link.subselect.as_deref()?.node {
+            Some(NodeEnum::SelectStmt(select)) => select,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    let values = |targets: &[Node]| -> Option<Vec<Node>> {
+        let value = |target: &Node| match &target.node {
+            Some(NodeEnum::ResTarget(target)) => Some(Node::clone(target.val.as_deref()?)),
+            _ => None,
+        };
+        targets.iter().map(value).collect()
+    };
+    let alone = pb::SelectStmt { target_list: select.target_list.clone(), ..bare() };
+    (**select == alone).then(|| values(&select.target_list)).flatten()
+}
+
+/// Returns an empty `SELECT` as the parser produces it.
+fn bare() -> pb::SelectStmt {
+    parse::parse_query("SELECT").map_or_else(|_| pb::SelectStmt::default(), |select| *select)
+}
+
+/// Casts a bare NULL to `text`. The deparser would otherwise print a cast of it as `interval NULL`.
+fn with_a_type(value: &Node) -> Node {
+    let is_null = matches!(&value.node, Some(NodeEnum::AConst(constant)) if constant.isnull);
+    let typed = is_null.then(|| mask::expression("NULL::pg_catalog.text")).flatten();
+    typed.map_or_else(|| value.clone(), |node| Node { node: Some(node) })
+}
+
+/// Replaces placeholders by the client's expressions.
+struct PlaceholderFiller<'v> {
+    values: &'v [&'v Node],
+    /// Whether a real table is in scope. A client's expression could read its masked columns there.
+    sees_table: bool,
+    is_refused: bool,
+}
+
+impl Visitor for PlaceholderFiller<'_> {
+    fn node(&mut self, node: &mut Node) {
+        if let Some(NodeEnum::ParamRef(parameter)) = &node.node
+            && let Some(at) = parameter.number.checked_sub(PLACE)
+            && let Some(value) = usize::try_from(at).ok().and_then(|at| self.values.get(at))
+        {
+            self.is_refused |= self.sees_table;
+            *node = with_a_type(value);
+            return;
+        }
+        match node.node.as_mut() {
+            Some(NodeEnum::SelectStmt(select)) => self.select(select),
+            // SQL that this crate generated has no unknown nodes.
+            Some(inner) => drop(descend(inner, self)),
+            None => {}
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, select: &mut pb::SelectStmt) {
+        use crate::syntax_tree::visitor::Children;
+        let is_isolated = |item: &Node| matches!(&item.node, Some(NodeEnum::RangeSubselect(subquery)) if !subquery.lateral);
+        let outer = self.sees_table;
+        let inner = outer || !select.from_clause.iter().all(is_isolated);
+        for item in &mut select.from_clause {
+            self.sees_table = if is_isolated(item) { outer } else { inner };
+            self.node(item);
+        }
+        self.sees_table = inner;
+        select.target_list.children(self);
+        select.where_clause.children(self);
+        self.sees_table = outer;
+    }
+}
+
+/// Parses an expression that this crate wrote, and replaces `$1000000` and so on by `values`. Returns `None` if a value would be
+/// evaluated in the scope of a table that the expression reads (E7).
+pub(crate) fn filled(text: &str, values: &[&Node]) -> Option<Node> {
+    let mut expression = Node { node: Some(mask::expression(text)?) };
+    let mut places = PlaceholderFiller { values, sees_table: false, is_refused: false };
+    places.node(&mut expression);
+    (!places.is_refused).then_some(expression)
+}
+
+/// Splits `(a, b) = ROW(x, y)` or `(a, b) = (SELECT x, y)` into separate assignments.
+pub(crate) fn spread(targets: &mut [Node]) {
+    for target in targets {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let Some(Some(NodeEnum::MultiAssignRef(part))) = target.val.as_deref().map(|v| &v.node)
+        else {
+            continue;
+        };
+        let Some(row) = part.source.as_deref().and_then(row_of) else { continue };
+        let at = usize::try_from(part.colno).ok().and_then(|n| n.checked_sub(1));
+        if let Some(value) = at.and_then(|at| row.get(at)) {
+            target.val = Some(Box::new(value.clone()));
+        }
+    }
+}
+
+/// Returns the multi-column assignment `(a, b) = (SELECT …)` that `target` is part of.
+pub(crate) fn row_at(target: &Node) -> Option<&pb::MultiAssignRef> {
+    let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+    match &target.val.as_deref()?.node {
+        Some(NodeEnum::MultiAssignRef(part)) => Some(part),
+        _ => None,
+    }
+}
+
+/// The mutable version of `row_at`.
+pub(crate) fn row_at_mut(target: &mut Node) -> Option<&mut pb::MultiAssignRef> {
+    let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return None };
+    match target.val.as_deref_mut()?.node.as_mut() {
+        Some(NodeEnum::MultiAssignRef(part)) => Some(part),
+        _ => None,
+    }
+}
+
+/// Replaces the subquery in the FROM clause of `outer` by `query`. Both are of the form `(SELECT
+/// …)`.
+pub(crate) fn put_behind(outer: &mut Node, query: &Node) -> Option<()> {
+    let (Some(NodeEnum::SubLink(outer)), Some(NodeEnum::SubLink(query))) =
+        (outer.node.as_mut(), &query.node)
+    else {
+        return None;
+    };
+    let Some(NodeEnum::SelectStmt(select)) = outer.subselect.as_deref_mut()?.node.as_mut() else {
+        return None;
+    };
+    let Some(NodeEnum::RangeSubselect(from)) = select.from_clause.first_mut()?.node.as_mut() else {
+        return None;
+    };
+    from.subquery.clone_from(&query.subselect);
+    Some(())
+}
+
+/// Returns the alias and the VALUES list of `SELECT … FROM (VALUES …) AS v ORDER BY …`, which
+/// yields one row per list row. ORMs use this form to get inserted rows back in order.
+pub(crate) fn listed_behind(select: &pb::SelectStmt) -> Option<(&pb::Alias, &pb::SelectStmt)> {
+    let [Node { node: Some(NodeEnum::RangeSubselect(from)) }] = select.from_clause.as_slice()
+    else {
+        return None;
+    };
+    let Some(NodeEnum::SelectStmt(list)) = &from.subquery.as_deref()?.node else { return None };
+    let is_plain = |select: &pb::SelectStmt| {
+        let lists = [
+            &select.distinct_clause,
+            &select.group_clause,
+            &select.window_clause,
+            &select.locking_clause,
+        ];
+        let nodes = [
+            &select.where_clause,
+            &select.having_clause,
+            &select.limit_offset,
+            &select.limit_count,
+        ];
+        lists.into_iter().all(Vec::is_empty)
+            && nodes.into_iter().all(Option::is_none)
+            && select.into_clause.is_none()
+            && select.with_clause.is_none()
+            && select.larg.is_none()
+    };
+    let is_list = !list.values_lists.is_empty() && is_plain(list) && is_plain(select);
+    from.alias.as_ref().filter(|_| is_list).map(|alias| (alias, &**list))
+}
+
+/// Returns the expressions of a query's select list and ORDER BY clause.
+pub(crate) fn in_front(select: &pb::SelectStmt) -> impl Iterator<Item = &Node> {
+    select.target_list.iter().chain(&select.sort_clause).filter_map(|part| match &part.node {
+        Some(NodeEnum::ResTarget(target)) => target.val.as_deref(),
+        Some(NodeEnum::SortBy(sort)) => sort.node.as_deref(),
+        _ => Some(part),
+    })
+}
+
+/// Returns true if a reference is certainly a column. A qualified name that is not in `columns` may
+/// be a function call.
+pub(crate) fn is_column(named: &pb::ColumnRef, columns: &[String]) -> bool {
+    let name = named.fields.last().and_then(parse::string);
+    name.is_some_and(|name| named.fields.len() == 1 || columns.iter().any(|c| c == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_expressions_stay_out_of_the_scope_of_tables() {
+        let value = Node { node: mask::expression("ssn") };
+        for (text, is_built) in [
+            ("EXISTS (SELECT FROM t WHERE t.id = $1000000)", false),
+            ("EXISTS (SELECT FROM t WHERE t.id = (SELECT $1000000))", false),
+            ("EXISTS (SELECT FROM t, LATERAL (SELECT $1000000) v)", false),
+            ("EXISTS (SELECT FROM t JOIN (SELECT 1) v ON $1000000)", false),
+            ("EXISTS (SELECT FROM t, (SELECT $1000000 AS id) v WHERE t.id = v.id)", true),
+            ("EXISTS (SELECT FROM t) AND $1000000", true),
+        ] {
+            assert_eq!(filled(text, &[&value]).is_some(), is_built, "{text}");
+        }
+    }
+}

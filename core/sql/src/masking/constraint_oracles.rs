@@ -1,0 +1,108 @@
+//! Finds writes that can probe masked values through a constraint, which reveals by an error or a
+//! row count whether a value exists.
+//!
+//! - UNIQUE and EXCLUDE reveal values of the columns that they cover.
+//! - A foreign key reveals values of the referenced columns. When a referenced row is deleted or
+//!   updated, it reveals values of the referencing columns.
+//! - CHECK reveals values of the columns that the write leaves unchanged.
+
+use std::collections::BTreeSet;
+
+use writ_model::behind::{Key, KeyKind};
+use writ_model::{
+    Catalog, ColumnMasks, Relation, RelationUse, StatementFacts, StatementKind as Kind,
+};
+
+use crate::masking::mask;
+
+/// Returns the constraints through which `facts` can probe masked columns, as
+/// `schema.relation.constraint`.
+pub(crate) fn of(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    if masks.is_empty() {
+        return found;
+    }
+    for write in &facts.writes {
+        let Some(relation) = catalog.relation_by_oid(write.oid) else { continue };
+        for key in catalog.keys(relation.oid) {
+            if asks(catalog, masks, facts, write, key) {
+                let owner = catalog.relation_by_oid(key.relation).unwrap_or(relation);
+                found.insert(format!("{}.{}.{}", owner.schema, owner.name, key.name));
+            }
+        }
+    }
+    found
+}
+
+/// Returns true if `facts` remove values from a unique constraint on masked columns. Each may be a
+/// recent guess, whose successful insertion revealed that the value did not exist.
+pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+    let deletes = facts.kinds.contains(&Kind::Delete);
+    let changes = deletes || [Kind::Update, Kind::Merge].iter().any(|k| facts.kinds.contains(k));
+    let answers = |kind| matches!(kind, KeyKind::Primary | KeyKind::Unique | KeyKind::Exclusion);
+    changes
+        && !masks.is_empty()
+        && facts.writes.iter().any(|write| {
+            catalog.keys(write.oid).any(|key| {
+                let own = names(catalog, key.relation, &key.columns);
+                key.relation == write.oid
+                    && answers(key.kind)
+                    && (deletes || own.iter().any(|column| write.columns.contains(*column)))
+                    && any_masked(catalog, masks, key.relation, &own)
+            })
+        })
+}
+
+fn asks(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+    write: &RelationUse,
+    key: &Key,
+) -> bool {
+    let has = |kinds: &[Kind]| kinds.iter().any(|k| facts.kinds.contains(k));
+    let changes = has(&[Kind::Update, Kind::Merge]);
+    let stores = changes || has(&[Kind::Insert, Kind::CopyIn]);
+    let owns = key.relation == write.oid;
+    let (own, other) = (names(catalog, key.relation, &key.columns), || {
+        names(catalog, key.referenced, &key.referenced_columns)
+    });
+    let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
+    match key.kind {
+        KeyKind::Primary | KeyKind::Unique | KeyKind::Exclusion => {
+            stores && given(&own) && any_masked(catalog, masks, key.relation, &own)
+        }
+        KeyKind::Check => {
+            let left: Vec<&str> =
+                own.iter().filter(|c| !write.columns.contains(**c)).copied().collect();
+            changes && given(&own) && any_masked(catalog, masks, key.relation, &left)
+        }
+        // Only DDL can probe through this, not writes.
+        KeyKind::DefaultPartition => false,
+        KeyKind::Foreign => {
+            let other = other();
+            let points = owns && stores && given(&own);
+            let goes =
+                key.referenced == write.oid && (has(&[Kind::Delete]) || (changes && given(&other)));
+            (points && any_masked(catalog, masks, key.referenced, &other))
+                || (goes && any_masked(catalog, masks, key.relation, &own))
+        }
+    }
+}
+
+fn names<'a>(catalog: &'a Catalog, relation: u32, numbers: &[i16]) -> Vec<&'a str> {
+    let columns = catalog.relation_by_oid(relation).map_or(&[][..], |r| r.columns.as_slice());
+    columns.iter().filter(|c| numbers.contains(&c.number)).map(|c| c.name.as_str()).collect()
+}
+
+fn any_masked(catalog: &Catalog, masks: &ColumnMasks, relation: u32, columns: &[&str]) -> bool {
+    let masked = |relation: &Relation| {
+        let masked = mask::of(catalog.into(), masks, relation, false);
+        columns.iter().any(|c| masked.contains_key(*c))
+    };
+    catalog.relation_by_oid(relation).is_some_and(masked)
+}

@@ -1,0 +1,379 @@
+//! Equality filters on masked columns. If policy lets a principal match a column, `WHERE ssn = $1`
+//! compares the real value, while the rest of the statement still sees the mask.
+//!
+//! Only top-level conjuncts that compare the column with constants or parameters qualify. Such a
+//! filter reveals only whether rows with that value exist, which is what policy permitted. The
+//! filter is moved into the masking subselect, so it can use an index on the column.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::{ColumnRef, Relation};
+
+use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource, family};
+use crate::analyzer::Analyzer;
+use crate::masking::{mask_expressions, mask};
+use crate::syntax_tree::parse;
+
+/// The longest list of `IN (…)` that is matched.
+const VALUES_MAX: usize = 1_000;
+
+/// A type with built-in equality that reveals nothing but the result of the comparison.
+struct ComparableType {
+    /// The types of columns, as `format_type` prints them without modifiers.
+    columns: &'static [&'static str],
+    /// The type that the value is cast to. The column itself is then never converted, so no error
+    /// can quote it.
+    as_type: &'static str,
+    /// The types that the client may cast the value to. Other casts would select a different
+    /// comparison.
+    casts: &'static [&'static str],
+    /// True if a constant with a fractional part is a value of the type.
+    fractions: bool,
+}
+
+const fn comparable(
+    columns: &'static [&'static str],
+    as_type: &'static str,
+    casts: &'static [&'static str],
+) -> ComparableType {
+    ComparableType { columns, as_type, casts, fractions: false }
+}
+
+const TYPES: [ComparableType; 13] = [
+    comparable(&["text", "character varying"], "text", &["text", "varchar"]),
+    comparable(&["character", "bpchar"], "bpchar", &["text", "varchar", "bpchar"]),
+    comparable(&["uuid"], "uuid", &["uuid", "text", "varchar"]),
+    comparable(&["smallint", "integer", "bigint"], "int8", &["int2", "int4", "int8"]),
+    ComparableType {
+        columns: &["numeric"],
+        as_type: "numeric",
+        casts: &["numeric", "int2", "int4", "int8"],
+        fractions: true,
+    },
+    comparable(&["date"], "date", &["date", "text", "varchar"]),
+    comparable(&["timestamp", "timestamp without time zone"], "timestamp", &["timestamp"]),
+    comparable(&["timestamp with time zone"], "timestamptz", &["timestamptz"]),
+    comparable(&["bytea"], "bytea", &["bytea"]),
+    comparable(&["inet"], "inet", &["inet"]),
+    comparable(&["macaddr"], "macaddr", &["macaddr"]),
+    comparable(&["boolean"], "bool", &["bool"]),
+    comparable(&["oid"], "oid", &["oid"]),
+];
+
+fn comparable_type(type_name: &str) -> Option<&'static ComparableType> {
+    let base = mask_expressions::split_type(type_name).0;
+    TYPES.iter().find(|comparable| comparable.columns.contains(&base))
+}
+
+/// A condition on a column that may be matched.
+struct EqualityFilter {
+    alias: String,
+    /// The condition, rewritten to use the real column under its own name.
+    condition: Node,
+}
+
+impl Analyzer<'_> {
+    /// Moves the permitted equality filters from `condition` into the subselects of `from`.
+    pub(crate) fn match_filters(&self, condition: &mut Option<Box<Node>>, from: &mut [Node]) {
+        self.matching(condition, |matched| {
+            let mut places = from.iter_mut().filter_map(|item| subselect_of(item, &matched.alias));
+            match (places.next(), places.next()) {
+                (Some(place), None) => {
+                    add(place, matched.condition);
+                    true
+                }
+                _ => false,
+            }
+        });
+    }
+
+    /// Removes the permitted equality filters on a write's target from `condition`. The caller must
+    /// restore them with [`put_back`].
+    pub(crate) fn match_target(
+        &self,
+        condition: &mut Option<Box<Node>>,
+        target: &RangeEntry,
+    ) -> Vec<Node> {
+        let mut taken = Vec::new();
+        self.matching(condition, |matched| {
+            let own = matched.alias == target.alias;
+            if own {
+                taken.push(matched.condition);
+            }
+            own
+        });
+        taken
+    }
+
+    /// Passes each permitted equality filter in `condition` to `take`, and removes those that it
+    /// accepts.
+    fn matching(&self, condition: &mut Option<Box<Node>>, mut take: impl FnMut(EqualityFilter) -> bool) {
+        if !self.masks.is_some_and(writ_model::ColumnMasks::matches_any) {
+            return;
+        }
+        let Some(whole) = condition.take() else { return };
+        let mut parts = parts_of(*whole);
+        parts.retain(|part| !self.matched(part).is_some_and(&mut take));
+        *condition = together(parts);
+    }
+
+    fn matched(&self, part: &Node) -> Option<EqualityFilter> {
+        use pb::AExprKind as K;
+        let Some(NodeEnum::AExpr(compared)) = &part.node else { return None };
+        let names = parse::strings(&compared.name);
+        if !matches!(
+            names.iter().map(String::as_str).collect::<Vec<_>>()[..],
+            ["="] | ["pg_catalog", "="]
+        ) {
+            return None;
+        }
+        let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
+        let turned = compared.kind() == K::AexprOp && is_fixed(left);
+        let (column, value) = if turned { (right, left) } else { (left, right) };
+        let (entry, name, comparable) = self.matchable(column)?;
+        let alias = entry.alias.clone();
+        // A subselect has only one relation, but a write's condition can see others too.
+        let qualifier = entry.target.then_some(alias.as_str());
+        let equal = |value: &Node| {
+            let one = comparable.fits(value).then(|| cast(value, comparable.as_type))?;
+            Some(comparison(K::AexprOp, qualifier, &name, one))
+        };
+        let condition = match (compared.kind(), &value.node) {
+            (K::AexprOp, _) => equal(value)?,
+            // An array parameter could hold every possible value, which would amount to a range
+            // query.
+            (K::AexprOpAny, _) if listed(value)? <= VALUES_MAX => {
+                let all = cast(value, &format!("{}[]", comparable.as_type));
+                comparison(K::AexprOpAny, qualifier, &name, all)
+            }
+            (K::AexprIn, Some(NodeEnum::List(list))) if list.items.len() <= VALUES_MAX => {
+                let each: Option<Vec<Node>> = list.items.iter().map(equal).collect();
+                joined(pb::BoolExprType::OrExpr, each?)?
+            }
+            _ => return None,
+        };
+        Some(EqualityFilter { alias, condition })
+    }
+
+    /// Returns the entry of this level and the real column that `node` refers to, if that column is
+    /// masked and may be matched.
+    fn matchable(&self, node: &Node) -> Option<(&RangeEntry, String, &'static ComparableType)> {
+        let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
+        let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
+        let entries = &self.levels.last()?.entries;
+        let (entry, name) = match fields?[..] {
+            [name] => {
+                let mut hits = entries.iter().filter(|e| e.unqualified && e.hit(name) != ColumnLookup::None);
+                let only = hits.next()?;
+                hits.next().is_none().then_some((only, name))?
+            }
+            [table, name] => {
+                let mut named = entries.iter().filter(|e| e.alias == table);
+                let only = named.next()?;
+                named.next().is_none().then_some((only, name))?
+            }
+            _ => return None,
+        };
+        let ColumnLookup::Column(real) = entry.hit(name) else { return None };
+        if !entry.replaced && !entry.target {
+            return None;
+        }
+        let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
+        let relation = self.catalog.relation(schema, name)?;
+        let comparable = comparable_type(&relation.column(&real)?.type_name)?;
+        self.may_match(relation, &real, *only).then_some((entry, real, comparable))
+    }
+
+    fn may_match(&self, relation: &Relation, column: &str, only: bool) -> bool {
+        let Some(masks) = self.masks else { return false };
+        let sanctioned = |member: &&Relation| {
+            let masked = masks
+                .relation(&member.schema, &member.name)
+                .is_some_and(|columns| columns.contains_key(column));
+            let reference = ColumnRef {
+                schema: member.schema.clone(),
+                relation: member.name.clone(),
+                column: column.to_owned(),
+            };
+            !masked || masks.may_match(&reference)
+        };
+        relation.definition.is_none()
+            && mask::of(self.catalog, masks, relation, only).contains_key(column)
+            && family(self.catalog, relation, only).iter().all(sanctioned)
+    }
+}
+
+/// Restores the conditions that `match_target` removed.
+pub(crate) fn put_back(condition: &mut Option<Box<Node>>, taken: Vec<Node>) {
+    if taken.is_empty() {
+        return;
+    }
+    let mut parts = condition.take().map_or(Vec::new(), |whole| parts_of(*whole));
+    parts.extend(taken);
+    *condition = together(parts);
+}
+
+/// Returns true if `value` is a constant or a parameter, and `=` compares it with a column of
+/// `type_name` using that type's built-in equality.
+pub(crate) fn is_exact(type_name: &str, value: &Node) -> bool {
+    use pb::a_const::Val;
+    // The grammar parses an integer beyond 32 bits as a float, but PostgreSQL treats it as an
+    // integer.
+    let is_whole = match &value.node {
+        Some(NodeEnum::AConst(constant)) => match &constant.val {
+            Some(Val::Fval(number)) => {
+                number.fval.trim_start_matches('-').bytes().all(|b| b.is_ascii_digit())
+            }
+            _ => false,
+        },
+        _ => false,
+    };
+    is_fixed(value)
+        && comparable_type(type_name).is_some_and(|comparable| is_whole || comparable.fits(value))
+}
+
+/// Returns true if a cast to the built-in type `to` preserves every value of `type_name`.
+pub(crate) fn holds_all(type_name: &str, to: &pb::TypeName) -> bool {
+    let names = parse::strings(&to.names);
+    let is_whole = to.typmods.is_empty() && to.array_bounds.is_empty();
+    let name = match names.as_slice() {
+        [schema, name] if schema == "pg_catalog" => name.as_str(),
+        [name] => name.as_str(),
+        _ => return false,
+    };
+    let comparable = comparable_type(type_name).filter(|_| is_whole);
+    comparable
+        .is_some_and(|own| own.as_type == name || (own.as_type == "text" && name == "varchar"))
+}
+
+/// Returns true if `node` is a constant or a parameter, possibly with casts.
+pub(crate) fn is_fixed(node: &Node) -> bool {
+    match &node.node {
+        Some(NodeEnum::AConst(_) | NodeEnum::ParamRef(_)) => true,
+        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_fixed),
+        _ => false,
+    }
+}
+
+impl ComparableType {
+    /// Returns true if `value` can be cast to this type without changing it.
+    fn fits(&self, value: &Node) -> bool {
+        use pb::a_const::Val;
+        match &value.node {
+            Some(NodeEnum::ParamRef(_)) => true,
+            Some(NodeEnum::AConst(constant)) => match &constant.val {
+                Some(Val::Fval(_)) => self.fractions,
+                Some(_) => true,
+                None => !constant.isnull,
+            },
+            Some(NodeEnum::TypeCast(cast)) => {
+                let names = cast.type_name.as_ref().map(|t| parse::strings(&t.names));
+                let server = match names.as_deref() {
+                    Some([schema, name]) if schema == "pg_catalog" => Some(name),
+                    Some([name]) => Some(name),
+                    _ => None,
+                };
+                let scalar = cast.type_name.as_ref().is_some_and(|t| t.array_bounds.is_empty());
+                scalar
+                    && server.is_some_and(|name| self.casts.contains(&name.as_str()))
+                    && cast.arg.as_deref().is_some_and(|arg| self.fits(arg))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns an upper bound on the number of elements in an array literal.
+fn listed(value: &Node) -> Option<usize> {
+    parse::constant(value).map(|text| text.matches(',').count() + 1)
+}
+
+/// Casts `value` to a built-in type.
+fn cast(value: &Node, type_name: &str) -> Node {
+    let (element, array) = match type_name.strip_suffix("[]") {
+        Some(element) => (element, true),
+        None => (type_name, false),
+    };
+    let unbounded = Node { node: Some(NodeEnum::Integer(pb::Integer { ival: -1 })) };
+    let type_name = pb::TypeName {
+        names: vec![text("pg_catalog"), text(element)],
+        typemod: -1,
+        array_bounds: if array { vec![unbounded] } else { Vec::new() },
+        ..pb::TypeName::default()
+    };
+    let arg = Some(Box::new(value.clone()));
+    let cast = pb::TypeCast { arg, type_name: Some(type_name), location: 0 };
+    Node { node: Some(NodeEnum::TypeCast(Box::new(cast))) }
+}
+
+fn text(text: &str) -> Node {
+    Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) }
+}
+
+/// Returns the conjuncts of a condition.
+fn parts_of(condition: Node) -> Vec<Node> {
+    match condition.node {
+        Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
+            all.args.into_iter().flat_map(parts_of).collect()
+        }
+        _ => vec![condition],
+    }
+}
+
+fn together(parts: Vec<Node>) -> Option<Box<Node>> {
+    joined(pb::BoolExprType::AndExpr, parts).map(Box::new)
+}
+
+fn joined(how: pb::BoolExprType, mut parts: Vec<Node>) -> Option<Node> {
+    if parts.len() < 2 {
+        return parts.pop();
+    }
+    let all = pb::BoolExpr { xpr: None, boolop: how.into(), args: parts, location: 0 };
+    Some(Node { node: Some(NodeEnum::BoolExpr(Box::new(all))) })
+}
+
+fn comparison(kind: pb::AExprKind, qualifier: Option<&str>, column: &str, value: Node) -> Node {
+    let fields = qualifier.into_iter().chain([column]).map(text).collect();
+    let column = NodeEnum::ColumnRef(pb::ColumnRef { fields, location: 0 });
+    let compared = pb::AExpr {
+        kind: kind.into(),
+        name: vec![text("pg_catalog"), text("=")],
+        lexpr: Some(Box::new(Node { node: Some(column) })),
+        rexpr: Some(Box::new(value)),
+        ..pb::AExpr::default()
+    };
+    Node { node: Some(NodeEnum::AExpr(Box::new(compared))) }
+}
+
+fn add(query: &mut pb::SelectStmt, condition: Node) {
+    let before = query.where_clause.take().map(|c| *c);
+    query.where_clause = together(before.into_iter().chain([condition]).collect());
+}
+
+/// Returns the query of the subselect called `alias`, unless it is on the nullable side of an outer
+/// join.
+fn subselect_of<'n>(item: &'n mut Node, alias: &str) -> Option<&'n mut pb::SelectStmt> {
+    match item.node.as_mut()? {
+        NodeEnum::RangeSubselect(found) => {
+            if found.alias.as_ref().is_none_or(|a| a.aliasname != alias) {
+                return None;
+            }
+            match found.subquery.as_deref_mut()?.node.as_mut()? {
+                NodeEnum::SelectStmt(query) => Some(query),
+                _ => None,
+            }
+        }
+        NodeEnum::JoinExpr(join) if join.alias.is_none() => {
+            let (left, right) = match join.jointype() {
+                pb::JoinType::JoinInner => (true, true),
+                pb::JoinType::JoinLeft => (true, false),
+                pb::JoinType::JoinRight => (false, true),
+                _ => (false, false),
+            };
+            let left = join.larg.as_deref_mut().filter(|_| left);
+            let right = join.rarg.as_deref_mut().filter(|_| right);
+            left.and_then(|side| subselect_of(side, alias))
+                .or_else(|| right.and_then(|side| subselect_of(side, alias)))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,272 @@
+//! Keeps GROUP BY on a primary key valid after a table is replaced by a masked subselect.
+//!
+//! PostgreSQL lets a query select any column of a table whose primary key it groups by. A subselect
+//! has no key, so the selected columns are added to GROUP BY. Each has one value per group, so the
+//! groups do not change.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::behind::KeyKind;
+use writ_model::{Column, Relation, RelationKind};
+
+use crate::statements::tautologies::clauses;
+use crate::statements::dml::is_one;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::masking::mask::quoted;
+use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource};
+use crate::analyzer::Analyzer;
+use crate::masking::mask;
+use crate::syntax_tree::parse;
+
+/// Types without an equality operator, which PostgreSQL cannot group by.
+const UNGROUPABLE: [&str; 10] =
+    ["json", "xml", "point", "line", "lseg", "box", "path", "polygon", "circle", "txid_snapshot"];
+
+impl Analyzer<'_> {
+    /// Adds to GROUP BY the columns that are functionally dependent on a grouped primary key.
+    pub(crate) fn group_dependents(&mut self, select: &mut pb::SelectStmt) {
+        if self.masks.is_none() || select.group_clause.is_empty() {
+            return;
+        }
+        let Some(level) = self.levels.last().cloned() else { return };
+        let mut looked_through = 0;
+        for entry in level.entries.iter().filter(|e| e.replaced) {
+            let lists = select.group_clause.len() * (entry.cost() + select.target_list.len() / 8);
+            if !self.spend(lists + std::mem::take(&mut looked_through)) {
+                return;
+            }
+            let Some(relation) = self.keyed(entry) else { continue };
+            let items = select.group_clause.iter().flat_map(listed);
+            let grouped: BTreeSet<String> = items
+                .filter_map(|item| real(entry, grouped_by(item, select, &level.entries)?))
+                .collect();
+            // A column inside a grouping set has to stay NULL in the rows of the other sets.
+            let is_own = |item: &Node| {
+                grouped_by(item, select, &level.entries).is_some_and(|by| real(entry, by).is_some())
+            };
+            let in_sets = select.group_clause.iter().any(|item| is_in_set(item, &is_own));
+            if in_sets || !self.has_key_in(entry, relation, &grouped) {
+                continue;
+            }
+            let mut used = UsedColumnFinder { entry, columns: BTreeSet::new(), whole_row: false, nodes: 0 };
+            used.all_of(select);
+            looked_through = used.nodes * entry.cost();
+            if used.whole_row && relation.columns.iter().all(is_groupable) {
+                used.columns.extend(relation.columns.iter().map(|column| column.name.clone()));
+                let node = mask::expression(&format!("{}.*", quoted(&entry.alias)));
+                select.group_clause.push(Node { node });
+            }
+            for (at, column) in relation.columns.iter().enumerate() {
+                if !used.columns.contains(&column.name) || grouped.contains(&column.name) {
+                    continue;
+                }
+                let shown = entry.renames.get(at).unwrap_or(&column.name);
+                if is_groupable(column) {
+                    select.group_clause.push(reference(&entry.alias, shown));
+                } else {
+                    aggregate_outputs(&mut select.target_list, entry, column, shown);
+                }
+            }
+            let places = entry.places.iter().filter(|place| used.columns.contains(**place));
+            select.group_clause.extend(places.map(|place| reference(&entry.alias, place)));
+        }
+    }
+
+    /// Returns the table that an entry refers to, if it is a table.
+    fn keyed(&self, entry: &RangeEntry) -> Option<&Relation> {
+        let RangeSource::Relation { schema, name, .. } = &entry.source else { return None };
+        self.catalog.relation(schema, name).filter(|found| found.definition.is_none())
+    }
+
+    /// Returns true if `grouped` contains the whole unmasked primary key, and the entry includes no
+    /// rows of inheritance children.
+    fn has_key_in(&self, entry: &RangeEntry, relation: &Relation, grouped: &BTreeSet<String>) -> bool {
+        let Some(masks) = self.masks else { return false };
+        let only = matches!(entry.source, RangeSource::Relation { only: true, .. });
+        let partitioned = relation.kind == RelationKind::PartitionedTable;
+        if !only && !partitioned && !self.catalog.children(relation.oid).is_empty() {
+            return false;
+        }
+        let masked = mask::of(self.catalog, masks, relation, only);
+        let holds = |number: &i16| {
+            let column = relation.columns.iter().find(|c| c.number == *number);
+            column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
+        };
+        self.catalog.keys(relation.oid).any(|key| {
+            key.kind == KeyKind::Primary
+                && key.relation == relation.oid
+                && !key.columns.is_empty()
+                && key.columns.iter().all(holds)
+        })
+    }
+}
+
+/// Returns the expressions of a GROUP BY item: `GROUP BY (a, b)` means `GROUP BY a, b`.
+fn listed(item: &Node) -> &[Node] {
+    match &item.node {
+        Some(NodeEnum::RowExpr(row))
+            if row.row_format() == pb::CoercionForm::CoerceImplicitCast =>
+        {
+            &row.args
+        }
+        _ => std::slice::from_ref(item),
+    }
+}
+
+/// Returns whether `item` is a grouping set with an expression that is `wanted`.
+fn is_in_set(item: &Node, wanted: &dyn Fn(&Node) -> bool) -> bool {
+    let Some(NodeEnum::GroupingSet(set)) = &item.node else { return false };
+    set.content.iter().flat_map(listed).any(|inner| wanted(inner) || is_in_set(inner, wanted))
+}
+
+/// Returns the expression that a GROUP BY item stands for: the item itself, or the output column that it names or numbers.
+fn grouped_by<'n>(
+    item: &'n Node,
+    select: &'n pb::SelectStmt,
+    entries: &[Rc<RangeEntry>],
+) -> Option<&'n Node> {
+    let mut outputs = select.target_list.iter().filter_map(|target| match &target.node {
+        Some(NodeEnum::ResTarget(target)) => Some((&target.name, target.val.as_deref()?)),
+        _ => None,
+    });
+    match &item.node {
+        Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Ival(n)), .. })) => {
+            // A star has an unknown number of columns.
+            let mut single = outputs.map(|(_, value)| value).take_while(|value| is_one(value));
+            single.nth(usize::try_from(n.ival).ok()?.checked_sub(1)?)
+        }
+        Some(NodeEnum::ColumnRef(column)) => match parse::strings(&column.fields).as_slice() {
+            // An input column takes precedence over an output column of the same name.
+            [name] if entries.iter().all(|entry| entry.hit(name) == ColumnLookup::None) => {
+                outputs.find(|(alias, _)| *alias == name).map(|(_, value)| value)
+            }
+            _ => Some(item),
+        },
+        _ => None,
+    }
+}
+
+/// Returns the column of `entry` that `node` names. If another entry of the same query has an unqualified name too, the two are
+/// joined on it, or PostgreSQL reports the ambiguity.
+fn real(entry: &RangeEntry, node: &Node) -> Option<String> {
+    let Some(NodeEnum::ColumnRef(column)) = &node.node else { return None };
+    let fields: Option<Vec<&str>> = column.fields.iter().map(parse::string).collect();
+    let name = match fields?[..] {
+        [name] => name,
+        [.., table, name] if table == entry.alias => name,
+        _ => return None,
+    };
+    match entry.hit(name) {
+        ColumnLookup::Column(real) | ColumnLookup::System(real) => Some(real),
+        _ => None,
+    }
+}
+
+/// Takes a column that cannot be grouped from any row of its group, where the select list shows it or applies operators to it.
+fn aggregate_outputs(targets: &mut [Node], entry: &RangeEntry, column: &Column, shown: &str) {
+    let source = format!("{}.{}", quoted(&entry.alias), quoted(shown));
+    let first = mask::expression(&format!("(pg_catalog.array_agg({source}))[1]"));
+    let Some(first) = first.filter(|_| !column.type_name.ends_with(']')) else { return };
+    for target in targets {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+        let mut operands: Vec<&mut Node> = target.val.as_deref_mut().into_iter().collect();
+        let mut keeps_name = true;
+        while let Some(operand) = operands.pop() {
+            if real(entry, operand).as_ref() == Some(&column.name) {
+                operand.node = Some(first.clone());
+                if keeps_name && target.name.is_empty() {
+                    shown.clone_into(&mut target.name);
+                }
+                continue;
+            }
+            match operand.node.as_mut() {
+                Some(NodeEnum::TypeCast(cast)) => operands.extend(cast.arg.as_deref_mut()),
+                Some(NodeEnum::AExpr(operation)) => {
+                    keeps_name = false;
+                    operands.extend(operation.lexpr.as_deref_mut());
+                    operands.extend(operation.rexpr.as_deref_mut());
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+fn is_groupable(column: &Column) -> bool {
+    let element = column.type_name.split('[').next().unwrap_or_default();
+    !UNGROUPABLE.contains(&element)
+}
+
+fn reference(alias: &str, column: &str) -> Node {
+    let fields = [alias, column]
+        .map(|text| Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) });
+    Node { node: Some(NodeEnum::ColumnRef(pb::ColumnRef { fields: fields.into(), location: 0 })) }
+}
+
+/// A visitor that collects the columns of `entry` that a query selects or sorts by.
+struct UsedColumnFinder<'a> {
+    entry: &'a RangeEntry,
+    columns: BTreeSet<String>,
+    /// Whether the row is used as one value, as in `to_json(t)`.
+    whole_row: bool,
+    /// The number of nodes visited.
+    nodes: usize,
+}
+
+impl UsedColumnFinder<'_> {
+    fn all_of(&mut self, select: &pb::SelectStmt) {
+        select.target_list.clone().children(self);
+        select.having_clause.clone().children(self);
+        select.sort_clause.clone().children(self);
+        select.distinct_clause.clone().children(self);
+        select.window_clause.clone().children(self);
+    }
+
+    fn note(&mut self, column: &Node) {
+        if let Some(real) = real(self.entry, column) {
+            self.columns.insert(real);
+            return;
+        }
+        let Some(NodeEnum::ColumnRef(column)) = &column.node else { return };
+        let names = parse::strings(&column.fields);
+        let star = column.fields.last().is_some_and(|field| parse::string(field).is_none());
+        self.whole_row |= !star && names == [self.entry.alias.as_str()];
+        let here = match names.as_slice() {
+            [_] => true,
+            [table, _] => *table == self.entry.alias,
+            _ => false,
+        };
+        if let (true, true, RangeSource::Relation { columns: Some(all), .. }) =
+            (star, here, &self.entry.source)
+        {
+            self.columns.extend(all.iter().cloned());
+        }
+    }
+}
+
+impl Visitor for UsedColumnFinder<'_> {
+    fn node(&mut self, node: &mut Node) {
+        self.nodes += 1;
+        if let Some(NodeEnum::FuncCall(call)) = &node.node {
+            self.whole_row |= !call.args.iter().all(is_one);
+        }
+        match node.node.as_mut() {
+            Some(NodeEnum::ColumnRef(_)) => self.note(node),
+            Some(NodeEnum::SelectStmt(select)) => self.select(select),
+            Some(inner) => {
+                // The analyser reports unknown nodes as opaque. Here they are just not columns.
+                let _ = descend(inner, self);
+            }
+            None => {}
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    /// Visits a subquery, which can refer to the columns of the outer query.
+    fn select(&mut self, select: &mut pb::SelectStmt) {
+        clauses(select, self);
+    }
+}

@@ -1,0 +1,280 @@
+//! Keyed masks, computed with HMAC-SHA-256 from PostgreSQL's built-in functions.
+//!
+//! The key is held in two session settings, in hexadecimal: the HMAC key block with its inner
+//! padding, and with its outer padding. If a session lacks these settings, the masked value is
+//! NULL.
+
+use crate::masking::unkeyed_masks::in_range;
+use crate::masking::mask_expressions::{MaskInput, op};
+
+/// The settings that hold the mask key: its 64-byte block with HMAC's inner and outer padding, in
+/// hexadecimal. Set them at session startup, so that RESET restores them.
+pub const MASK_KEY_SETTINGS: [&str; 2] = ["writ.mask_key_inner", "writ.mask_key_outer"];
+
+/// The minimum length of a hash, in characters. Shorter columns are redacted, because their hashes
+/// would collide.
+const HASH_ROOM_MIN: usize = writ_model::mask::HASH_CHARACTERS_MIN as usize;
+/// The maximum length of a tokenised string, in characters. Longer strings are redacted, which
+/// bounds the work.
+const TOKEN_CHARACTERS_MAX: usize = 1_024;
+/// The magnitude from which numbers of an unbounded type are redacted instead of getting noise.
+const NOISE_MAX: &str = "1e30";
+/// Floating-point numbers closer to zero than this are redacted: noise could underflow.
+const NOISE_MIN: &str = "1e-30";
+const SECONDS_PER_DAY: u32 = 86_400;
+/// The number of noise steps in each direction.
+const NOISE_STEPS: u32 = 1_000_000;
+
+/// The domain separator of an HMAC. It keeps different masks of one value unrelated.
+#[derive(Debug, Clone, Copy)]
+enum HmacPurpose {
+    Hash,
+    Token,
+    Noise,
+    Shift,
+}
+
+impl HmacPurpose {
+    /// The byte that goes into the HMAC before the value.
+    fn prefix(self) -> &'static str {
+        match self {
+            Self::Hash => "01",
+            Self::Token => "02",
+            Self::Noise => "03",
+            Self::Shift => "04",
+        }
+    }
+}
+
+/// Returns SQL for the HMAC of `message`, a `bytea` expression. The key is read once per statement,
+/// not per row.
+fn hmac(purpose: HmacPurpose, message: &str) -> String {
+    let [inner, outer] = MASK_KEY_SETTINGS;
+    let read = |setting: &str, suffix: &str| {
+        let key = format!("NULLIF(pg_catalog.current_setting('{setting}', true), '')");
+        format!("(SELECT pg_catalog.decode({}, 'hex'))", op(&key, "||", &format!("'{suffix}'")))
+    };
+    let (inner, outer) = (read(inner, purpose.prefix()), read(outer, ""));
+    let digest = format!("pg_catalog.sha256({})", op(&inner, "||", message));
+    format!("pg_catalog.sha256({})", op(&outer, "||", &digest))
+}
+
+/// Returns SQL for a number from 0 to 2^63 - 1, taken from the first bytes of an HMAC.
+fn number_of(hmac: &str) -> String {
+    let digits = format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 8), 'hex')");
+    let bits = op("'x'::pg_catalog.text", "||", &digits);
+    op(&format!("({bits}::bit(64))::pg_catalog.int8"), "&", "9223372036854775807")
+}
+
+/// Returns SQL for a value's bytes, which are the same in every session and for every type that can
+/// hold the value. Returns `None` for types without keyed masks.
+fn bytes(column: &MaskInput<'_>) -> Option<String> {
+    let value = column.value;
+    Some(match column.base {
+        _ if column.is_text() => {
+            // To the server's own encoding: nothing is converted, and nothing can fail.
+            format!("pg_catalog.convert_to({}, pg_catalog.getdatabaseencoding())", column.text())
+        }
+        "smallint" | "integer" | "bigint" => {
+            format!("pg_catalog.int8send(({value})::pg_catalog.int8)")
+        }
+        "numeric" => format!("pg_catalog.numeric_send(pg_catalog.trim_scale({value}))"),
+        "real" | "double precision" => {
+            format!("pg_catalog.float8send(({value})::pg_catalog.float8)")
+        }
+        "date" => format!("pg_catalog.date_send({value})"),
+        "timestamp" | "timestamp without time zone" => {
+            format!("pg_catalog.timestamp_send({value})")
+        }
+        "timestamp with time zone" => format!("pg_catalog.timestamptz_send({value})"),
+        "uuid" => format!("pg_catalog.uuid_send({value})"),
+        "bytea" => value.to_owned(),
+        _ => return None,
+    })
+}
+
+/// Masks a value with a keyed hash.
+pub(crate) fn hash(column: &MaskInput<'_>, characters: u8) -> Option<String> {
+    let type_name = column.type_name;
+    let hmac = hmac(HmacPurpose::Hash, &bytes(column)?);
+    let hashed = match column.base {
+        _ if column.is_text() => {
+            let length = usize::from(characters);
+            let length = column.length_max().map_or(length, |max| max.min(length));
+            if length < HASH_ROOM_MIN {
+                return None;
+            }
+            format!("pg_catalog.left(pg_catalog.encode({hmac}, 'hex'), {length})")
+        }
+        "uuid" => uuid(&hmac),
+        "bytea" => hmac,
+        "bigint" => number_of(&hmac),
+        "integer" => op(&number_of(&hmac), "&", "2147483647"),
+        _ => return None,
+    };
+    Some(format!("({hashed})::{type_name}"))
+}
+
+fn uuid(hmac: &str) -> String {
+    format!("pg_catalog.encode(pg_catalog.substr({hmac}, 1, 16), 'hex')")
+}
+
+/// Masks a value with a token that replaces digits by digits and letters by letters. Non-ASCII
+/// letters become lower-case ASCII letters.
+pub(crate) fn token(column: &MaskInput<'_>) -> Option<String> {
+    let hmac = hmac(HmacPurpose::Token, &bytes(column)?);
+    match column.base {
+        _ if column.is_text() => Some(token_of_text(column, &hmac)),
+        "uuid" => Some(format!("({})::{}", uuid(&hmac), column.type_name)),
+        _ => token_of_integer(column, &hmac),
+    }
+}
+
+/// Masks an integer with a token that has the same sign and number of digits, and fits the type.
+fn token_of_integer(column: &MaskInput<'_>, hmac: &str) -> Option<String> {
+    let MaskInput { type_name, value, .. } = column;
+    let max = integer_bounds(column.base)?.1;
+    let wide = format!("({value})::pg_catalog.numeric");
+    let digits = format!("pg_catalog.length((pg_catalog.abs({wide}))::pg_catalog.text)");
+    let one = op(&digits, "=", "1");
+    let below = op(&wide, "<", "0");
+    let (low, high) = ("writ_range.low", "writ_range.high");
+    let width = op(&op(high, "-", low), "+", "1");
+    let chosen = op(low, "+", &op("writ_range.chosen", "%", &width));
+    Some(format!(
+        "(SELECT {}::{type_name} FROM (SELECT CASE WHEN {below} THEN -1 \
+         ELSE 1 END AS sign, CASE WHEN {one} THEN \
+         0::pg_catalog.numeric ELSE pg_catalog.rpad('1', {digits}, '0')::pg_catalog.numeric END AS low, \
+         LEAST(pg_catalog.rpad('9', {digits}, '9')::pg_catalog.numeric, {max}::pg_catalog.numeric) AS high, \
+         ({})::pg_catalog.numeric AS chosen) writ_range)",
+        op("writ_range.sign", "*", &chosen),
+        number_of(hmac)
+    ))
+}
+
+fn token_of_text(column: &MaskInput<'_>, hmac: &str) -> String {
+    const BYTE: &str = "writ_chosen.byte";
+    const CODE: &str = "writ_chosen.code";
+    let text = column.text();
+    let letter = |first: u8, count: u8| {
+        let chosen = op(BYTE, "%", &count.to_string());
+        format!("pg_catalog.chr({})", op(&first.to_string(), "+", &chosen))
+    };
+    let between = |first: u8, last: u8| {
+        let bound = |operator, byte: u8| op(CODE, operator, &byte.to_string());
+        format!("{} AND {}", bound(">=", first), bound("<=", last))
+    };
+    let character = format!(
+        "CASE WHEN {} THEN {} WHEN {} THEN {} WHEN {} OR {} THEN {} ELSE writ_chosen.letter END",
+        between(b'0', b'9'),
+        letter(b'0', 10),
+        between(b'A', b'Z'),
+        letter(b'A', 26),
+        between(b'a', b'z'),
+        op(CODE, ">", "127"),
+        letter(b'a', 26),
+    );
+    let place = op("writ_letters.place", "%", "32");
+    let long = op(&format!("pg_catalog.length({text})"), ">", &TOKEN_CHARACTERS_MAX.to_string());
+    format!(
+        "CASE WHEN {long} THEN {constant} WHEN {text} IS NULL THEN NULL::{type_name} ELSE COALESCE((SELECT \
+         (pg_catalog.string_agg({character}, '' ORDER BY writ_chosen.place))::{type_name} FROM (SELECT \
+         writ_letters.letter, writ_letters.place, pg_catalog.ascii(writ_letters.letter) AS code, \
+         pg_catalog.get_byte(writ_key.hmac, {place}::pg_catalog.int4) AS byte FROM (SELECT {hmac} AS hmac OFFSET 0) \
+         writ_key, pg_catalog.regexp_split_to_table({text}, '') WITH ORDINALITY AS writ_letters(letter, place)) \
+         writ_chosen WHERE writ_chosen.byte IS NOT NULL), {constant}) END",
+        constant = column.constant(),
+        type_name = column.type_name,
+    )
+}
+
+/// The least and the largest value of an integer type.
+fn integer_bounds(base: &str) -> Option<(i64, i64)> {
+    match base {
+        "smallint" => Some((i16::MIN.into(), i16::MAX.into())),
+        "integer" => Some((i32::MIN.into(), i32::MAX.into())),
+        "bigint" => Some((i64::MIN, i64::MAX)),
+        _ => None,
+    }
+}
+
+/// Masks a number by changing it by at most `percent` percent.
+pub(crate) fn noise(column: &MaskInput<'_>, percent: u8) -> Option<String> {
+    let MaskInput { type_name, value, base, .. } = column;
+    let hmac = hmac(HmacPurpose::Noise, &bytes(column)?);
+    // From 1 - percent to 1 + percent.
+    let spread = (NOISE_STEPS * 2 + 1).to_string();
+    let chosen = op(&op(&number_of(&hmac), "%", &spread), "-", &NOISE_STEPS.to_string());
+    let part = op(&format!("{chosen}::pg_catalog.numeric"), "*", &percent.to_string());
+    let factor = op("1", "+", &op(&part, "/", &format!("{NOISE_STEPS}00")));
+    let changed = op(&format!("({value})::pg_catalog.numeric"), "*", &factor);
+    let within = |changed: &str, least: &str, most: &str| {
+        format!(
+            "CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE (GREATEST(LEAST({changed}, {most}), \
+             {least}))::{type_name} END"
+        )
+    };
+    let in_bounds = |wide: &str, min: &str, some: &str| {
+        let size = format!("pg_catalog.abs({wide})");
+        format!(
+            "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} OR ({} AND {}) THEN {some} ELSE {} END",
+            op(wide, "=", "0"),
+            op(&size, "<", NOISE_MAX),
+            op(&size, ">", min),
+            column.constant()
+        )
+    };
+    if let Some((least, most)) = integer_bounds(base) {
+        let [least, most] = [least, most].map(|n| format!("'{n}'::pg_catalog.numeric"));
+        return Some(within(&format!("pg_catalog.round({changed}, 0)"), &least, &most));
+    }
+    match *base {
+        "numeric" => Some(match numeric_bounds(type_name) {
+            Some((least, most)) => within(&changed, &least, &most),
+            None => {
+                let rounded = format!("pg_catalog.round({changed}, pg_catalog.scale({value}))");
+                in_bounds(value, "0", &rounded)
+            }
+        }),
+        "real" | "double precision" => {
+            let wide = format!("({value})::pg_catalog.float8");
+            let changed = op(&wide, "*", &format!("{factor}::pg_catalog.float8"));
+            Some(in_bounds(&wide, NOISE_MIN, &format!("{changed}::{type_name}")))
+        }
+        _ => None,
+    }
+}
+
+/// The least and the largest value of `numeric(p,s)`.
+fn numeric_bounds(type_name: &str) -> Option<(String, String)> {
+    let inside = type_name.strip_prefix("numeric(")?.strip_suffix(')')?;
+    let (precision, scale) = inside.split_once(',')?;
+    let (precision, scale): (i32, i32) = (precision.parse().ok()?, scale.trim().parse().ok()?);
+    let whole = precision.checked_sub(scale)?;
+    let power = |ten: i32| format!("'1e{ten}'::pg_catalog.numeric");
+    let most = op(&power(whole), "-", &power(scale.checked_neg()?));
+    Some((format!("(OPERATOR(pg_catalog.-) {most})"), most))
+}
+
+/// Masks a date by shifting it by at most `days` days. Equal dates shift by the same amount.
+pub(crate) fn shift(column: &MaskInput<'_>, days: u16) -> Option<String> {
+    let MaskInput { type_name, value, base, .. } = column;
+    let by = |most: u32| {
+        let chosen = number_of(&hmac(HmacPurpose::Shift, &bytes(column)?));
+        let spread = (most * 2 + 1).to_string();
+        Some(op(&op(&chosen, "%", &spread), "-", &most.to_string()))
+    };
+    let days = u32::from(days);
+    let moved = match *base {
+        "date" => op(value, "+", &format!("{}::pg_catalog.int4", by(days)?)),
+        "timestamp" | "timestamp without time zone" | "timestamp with time zone" => {
+            // Shift by seconds, because days vary in length in a time zone. Drop fractions of a
+            // second, which would identify the row.
+            let seconds = format!("{}::pg_catalog.float8", by(days * SECONDS_PER_DAY)?);
+            let whole = format!("pg_catalog.date_trunc('second', {value})");
+            op(&whole, "+", &op(&seconds, "*", "'1 second'::pg_catalog.interval"))
+        }
+        _ => return None,
+    };
+    Some(in_range(column, &format!("{moved}::{type_name}")))
+}

@@ -1,0 +1,225 @@
+//! Builds the subselect that replaces a masked relation, with a mask in place of each masked
+//! column.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::{ColumnMask, MaskKind};
+use writ_model::{
+    Catalog, Column, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts,
+};
+
+use crate::masking::mask_expressions;
+use crate::masking::mask_expressions::value;
+use crate::masking::equality_filters::is_fixed;
+use crate::resolve::overlay::CatalogOverlay;
+use crate::resolve::scope::family;
+use crate::syntax_tree::parse;
+use crate::system_catalogs;
+
+/// Returns a relation's masks by column, including those of its partitions, parents and children.
+pub(crate) fn of(
+    catalog: CatalogOverlay<'_>,
+    masks: &ColumnMasks,
+    relation: &Relation,
+    only: bool,
+) -> BTreeMap<String, ColumnMask> {
+    let mut found = BTreeMap::new();
+    for member in family(catalog, relation, only) {
+        for (column, mask) in masks.relation(&member.schema, &member.name).into_iter().flatten() {
+            if relation.column(column).is_none() {
+                continue;
+            }
+            let together = |other: &mut ColumnMask| {
+                other.kind = other.kind.clone().and(mask.kind.clone());
+            };
+            found.entry(column.clone()).and_modify(together).or_insert_with(|| mask.clone());
+        }
+    }
+    found
+}
+
+/// Returns true if `facts` include a read of a masked column.
+pub(crate) fn touched(catalog: CatalogOverlay<'_>, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+    facts.reads.iter().any(|read| {
+        let Some(masked) = masks.relation(&read.schema, &read.name) else { return false };
+        let known = catalog.relation(&read.schema, &read.name).is_some();
+        // A masked column that the snapshot does not have may have another name now.
+        masked.keys().any(|c| read.columns.contains(c) || (!known && read.columns.contains("*")))
+    })
+}
+
+/// Returns whether the statement names a relation that the rewrite has to look at, whichever columns it uses.
+pub(crate) fn names_masked(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+    let is_inlined = |used: &RelationUse| {
+        let is_view = |r: &Relation| r.definition.is_some() && !r.is_system();
+        masks.is_restricted() && catalog.relation_by_oid(used.oid).is_some_and(is_view)
+    };
+    let mut used = facts.reads.iter().chain(&facts.writes);
+    used.any(|used| masks.relation(&used.schema, &used.name).is_some() || is_inlined(used))
+}
+
+/// Returns true if a row of the relation, as quoted in an error, may contain a masked value. A
+/// relation that is not in the snapshot may contain anything, unless it is temporary.
+pub(crate) fn rows_are(catalog: &Catalog, masks: &ColumnMasks, schema: &str, name: &str) -> bool {
+    if masks.is_empty() || schema.starts_with("pg_temp") {
+        return false;
+    }
+    catalog
+        .relation(schema, name)
+        .is_none_or(|found| !of(catalog.into(), masks, found, false).is_empty())
+}
+
+/// A relation with masked columns, as one FROM item reads it.
+pub(crate) struct MaskedSource<'a> {
+    pub(crate) relation: &'a Relation,
+    pub(crate) masked: &'a BTreeMap<String, ColumnMask>,
+    /// True if inheritance children are excluded (`ONLY`).
+    pub(crate) only: bool,
+    /// The system columns to pass through.
+    pub(crate) places: &'a [&'static str],
+    /// The masked columns whose masks are computed from their values. The other masks are constants, so the session's role
+    /// needs no privilege on a masked column that the statement does not read.
+    pub(crate) computed: BTreeSet<&'a String>,
+}
+
+impl MaskedSource<'_> {
+    /// Builds the subselect that replaces `written`. For a view, `inner` is its rewritten definition.
+    pub(crate) fn subselect(
+        &self,
+        inner: Option<Box<pb::SelectStmt>>,
+        written: &pb::RangeVar,
+    ) -> Result<NodeEnum, OpaqueReason> {
+        let query = match inner {
+            Some(view) if self.masked.is_empty() => view,
+            inner => {
+                let mut query = parse::parse_query(&self.text())?;
+                if let (Some(view), Some(from)) = (inner, query.from_clause.first_mut()) {
+                    from.node = Some(subquery(view, named(&self.relation.name)));
+                }
+                query
+            }
+        };
+        let alias = written.alias.clone().unwrap_or_else(|| named(&written.relname));
+        Ok(subquery(query, alias))
+    }
+
+    fn text(&self) -> String {
+        let relation = self.relation;
+        let table = qualified_name(relation);
+        let keys = system_catalogs::keys_of(&relation.schema, &relation.name);
+        let shown = |column: &Column| {
+            let name = quoted(&column.name);
+            match self.masked.get(&column.name) {
+                Some(mask) if !self.computed.contains(&column.name) => {
+                    format!("{} AS {name}", mask_expressions::constant_value(column, mask, &table))
+                }
+                // Even the presence of a statistic depends on the data, so show NULL.
+                Some(mask) if !keys.is_empty() && !column.not_null => {
+                    let mask = ColumnMask { kind: MaskKind::Null, ..mask.clone() };
+                    format!("{} AS {name}", value(column, &mask, &name))
+                }
+                Some(mask) => format!("{} AS {name}", value(column, mask, &name)),
+                None => name,
+            }
+        };
+        let places = self.places.iter().map(|place| (*place).to_owned());
+        let columns: Vec<String> = relation.columns.iter().map(shown).chain(places).collect();
+        let only = if self.only { "ONLY " } else { "" };
+        format!("SELECT {} FROM {only}{table}{}", columns.join(", "), order(relation, keys))
+    }
+}
+
+/// Moves a TABLESAMPLE clause into the masked subselect that it applies to. Returns `None` if the subselect does not read a
+/// table, or if an argument is not a constant: client expressions stay out of a real table's scope.
+pub(crate) fn sampled(sample: &pb::RangeTableSample) -> Option<NodeEnum> {
+    let mut subselect = sample.relation.as_deref()?.node.clone()?;
+    let NodeEnum::RangeSubselect(range) = &mut subselect else { return None };
+    let NodeEnum::SelectStmt(query) = range.subquery.as_deref_mut()?.node.as_mut()? else {
+        return None;
+    };
+    let [table @ Node { node: Some(NodeEnum::RangeVar(_)) }] = query.from_clause.as_mut_slice()
+    else {
+        return None;
+    };
+    if !sample.args.iter().chain(sample.repeatable.as_deref()).all(is_fixed) {
+        return None;
+    }
+    let inner = pb::RangeTableSample { relation: Some(Box::new(table.clone())), ..sample.clone() };
+    table.node = Some(NodeEnum::RangeTableSample(Box::new(inner)));
+    Some(subselect)
+}
+
+/// Keeps the client's conditions out of a view's definition, as `security_barrier` does. They could otherwise run on rows that
+/// the view hides. PostgreSQL never moves a condition into a query that has an OFFSET.
+pub(crate) fn behind_barrier(mut definition: Box<pb::SelectStmt>) -> Box<pb::SelectStmt> {
+    if definition.limit_offset.is_none() && definition.limit_count.is_none() {
+        definition.limit_offset = Some(Box::new(Node { node: expression("0") }));
+        definition.set_limit_option(pb::LimitOption::Count);
+    }
+    definition
+}
+
+fn named(name: &str) -> pb::Alias {
+    pb::Alias { aliasname: name.to_owned(), colnames: Vec::new() }
+}
+
+fn subquery(query: Box<pb::SelectStmt>, alias: pb::Alias) -> NodeEnum {
+    NodeEnum::RangeSubselect(Box::new(pb::RangeSubselect {
+        lateral: false,
+        subquery: Some(Box::new(Node { node: Some(NodeEnum::SelectStmt(query)) })),
+        alias: Some(alias),
+    }))
+}
+
+/// Returns the expression for an oid constant.
+pub(crate) fn oid(oid: u32) -> Option<NodeEnum> {
+    expression(&format!("{oid}::pg_catalog.oid"))
+}
+
+/// Returns the expression that replaces `written`, a reference to a masked column.
+pub(crate) fn value_of(written: &[String], column: &Column, mask: &ColumnMask) -> Option<NodeEnum> {
+    let parts: Vec<String> = written.iter().map(|part| quoted(part)).collect();
+    expression(&value(column, mask, &parts.join(".")))
+}
+
+/// Like `value_of`, for a role that may not read the column.
+pub(crate) fn constant_of(
+    relation: &Relation,
+    column: &Column,
+    mask: &ColumnMask,
+) -> Option<NodeEnum> {
+    expression(&mask_expressions::constant_value(column, mask, &qualified_name(relation)))
+}
+
+fn qualified_name(relation: &Relation) -> String {
+    format!("{}.{}", quoted(&relation.schema), quoted(&relation.name))
+}
+
+pub(crate) fn expression(text: &str) -> Option<NodeEnum> {
+    let query = parse::parse_query(&format!("SELECT {text}")).ok()?;
+    match query.target_list.into_iter().next()?.node? {
+        NodeEnum::ResTarget(target) => target.val?.node,
+        _ => None,
+    }
+}
+
+/// Quotes `name` as an SQL identifier.
+pub(crate) fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Returns whether the system columns of a relation may be shown. In the statistics catalogs they reveal the widths of samples.
+pub(crate) fn has_places(relation: &Relation) -> bool {
+    use writ_model::RelationKind as K;
+    matches!(relation.kind, K::Table | K::PartitionedTable | K::MaterializedView)
+        && system_catalogs::keys_of(&relation.schema, &relation.name).is_empty()
+}
+
+/// Returns an ORDER BY clause for a statistics catalog. The physical order of its rows depends on
+/// the widths of sampled values.
+fn order(relation: &Relation, keys: &[&str]) -> String {
+    let here: Vec<String> =
+        keys.iter().filter(|key| relation.column(key).is_some()).map(|key| quoted(key)).collect();
+    if here.is_empty() { String::new() } else { format!(" ORDER BY {}", here.join(", ")) }
+}

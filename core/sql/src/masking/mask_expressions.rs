@@ -1,0 +1,223 @@
+//! Builds the SQL expression for a masked value, using only built-in functions.
+//!
+//! - No value makes an expression fail, because an error would reveal something about the value
+//!   (E3).
+//! - No expression depends on a session setting such as `TimeZone` or `extra_float_digits`. A
+//!   client could vary the setting to learn more.
+//! - Functions and operators are schema-qualified, so a user-defined function of the same name
+//!   never receives an unmasked value.
+//! - The SQL never contains a key. Keyed masks read [`MASK_KEY_SETTINGS`], which the edge sets when
+//!   it connects.
+
+use writ_model::mask::ColumnMask;
+use writ_model::{Column, MaskKind};
+
+use crate::masking::{json_masks, hmac_masks, unkeyed_masks};
+
+/// A column to mask: its type as PostgreSQL prints it, and the expression for its value.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MaskInput<'a> {
+    /// The whole type, such as `character varying(11)`.
+    pub(crate) type_name: &'a str,
+    /// The type without its modifier.
+    pub(crate) base: &'a str,
+    /// The expression of the value.
+    pub(crate) value: &'a str,
+    /// What a redacted value of this type is, without quotes.
+    pub(crate) redacted: &'a str,
+}
+
+impl MaskInput<'_> {
+    /// The redacted value as an expression.
+    pub(crate) fn constant(&self) -> String {
+        format!("{}::{}", literal(self.redacted), self.type_name)
+    }
+
+    /// The length that the type declares, in characters.
+    pub(crate) fn length_max(&self) -> Option<usize> {
+        match self.base {
+            "name" => Some(NAME_BYTES_MAX),
+            "character varying" | "character" => split_type(self.type_name).1,
+            _ => None,
+        }
+    }
+
+    /// Returns true if the column has a string type.
+    pub(crate) fn is_text(&self) -> bool {
+        is_text(self.base)
+    }
+
+    /// Returns the value cast to `text`. Only for string types.
+    pub(crate) fn text(&self) -> String {
+        format!("({})::pg_catalog.text", self.value)
+    }
+}
+
+/// Returns true for a string type.
+pub(crate) fn is_text(type_name: &str) -> bool {
+    let base = split_type(type_name).0;
+    matches!(base, "text" | "character varying" | "character" | "bpchar" | "name" | "citext")
+}
+
+/// The longest `name`, in bytes.
+const NAME_BYTES_MAX: usize = 63;
+
+/// Returns the masked expression for a column that is referenced as `name`. The type is preserved,
+/// and NULL stays NULL.
+pub(crate) fn value(column: &Column, mask: &ColumnMask, name: &str) -> String {
+    let type_name = column.type_name.as_str();
+    if let Some(element) = type_name.strip_suffix("[]") {
+        return array(type_name, element, mask, name);
+    }
+    match of_scalar(type_name, mask, name) {
+        Some(masked) => masked,
+        // A typed NULL without the type's name: a domain may reject NULL, and the name may resolve
+        // differently in the client's session.
+        None => null_of(name),
+    }
+}
+
+/// Returns a mask that does not refer to the column, for a role that may not read it. `table` is the quoted, qualified name of
+/// the column's relation.
+pub(crate) fn constant_value(column: &Column, mask: &ColumnMask, table: &str) -> String {
+    match redacted(column, mask).filter(|_| mask.kind != MaskKind::Null) {
+        Some(text) => format!("{}::{}", literal(&text), column.type_name),
+        // A field of a NULL row has the column's type, and a domain does not check it.
+        None => format!("(NULL::{table}).{}", crate::masking::mask::quoted(&column.name)),
+    }
+}
+
+/// Returns the redacted value of a column as text, or `None` if it is NULL or an empty array.
+pub(crate) fn redacted(column: &Column, mask: &ColumnMask) -> Option<String> {
+    let (base, length) = split_type(&column.type_name);
+    constant(base, length, mask.tag.as_str()).filter(|_| !column.type_name.ends_with("[]"))
+}
+
+fn null_of(name: &str) -> String {
+    format!("(SELECT {name} WHERE false)")
+}
+
+/// Returns the masked expression for a built-in scalar type, or `None` for any other type.
+fn of_scalar(type_name: &str, mask: &ColumnMask, value: &str) -> Option<String> {
+    let (base, length) = split_type(type_name);
+    let redacted = constant(base, length, mask.tag.as_str())?;
+    let column = MaskInput { type_name, base, value, redacted: &redacted };
+    if mask.kind == MaskKind::Null {
+        return Some(format!("NULL::{type_name}"));
+    }
+    Some(by_kind(&column, &mask.kind).unwrap_or_else(|| redact(&column)))
+}
+
+/// Returns the masked expression, or `None` if the kind of mask does not apply to the type.
+fn by_kind(column: &MaskInput<'_>, kind: &MaskKind) -> Option<String> {
+    match kind {
+        MaskKind::Redact | MaskKind::Null => None,
+        MaskKind::Partial(part) => unkeyed_masks::partial(column, *part),
+        MaskKind::Bucket(size) => unkeyed_masks::bucket(column, *size),
+        MaskKind::Hash { characters } => hmac_masks::hash(column, *characters),
+        MaskKind::Token => hmac_masks::token(column),
+        MaskKind::Noise { percent } => hmac_masks::noise(column, *percent),
+        MaskKind::Shift { days } => hmac_masks::shift(column, *days),
+        MaskKind::Json { paths } => json_masks::json(column, paths),
+    }
+}
+
+fn redact(column: &MaskInput<'_>) -> String {
+    let MaskInput { type_name, value, .. } = column;
+    let some = column.constant();
+    format!("CASE WHEN {value} IS NULL THEN NULL::{type_name} ELSE {some} END")
+}
+
+/// Masks an array. `redact` empties it, because its length is data too. Other kinds mask each
+/// element.
+fn array(type_name: &str, element: &str, mask: &ColumnMask, name: &str) -> String {
+    const ELEMENT: &str = "writ_elements.element";
+    let (base, length) = split_type(element);
+    let masked = constant(base, length, mask.tag.as_str()).and_then(|redacted| {
+        let column = MaskInput { type_name: element, base, value: ELEMENT, redacted: &redacted };
+        by_kind(&column, &mask.kind)
+    });
+    match masked {
+        _ if mask.kind == MaskKind::Null => null_of(name),
+        // An empty slice keeps the type without naming it.
+        None => format!("({name})[1:0]"),
+        Some(masked) => format!(
+            "CASE WHEN {name} IS NULL THEN NULL::{type_name} ELSE COALESCE((SELECT \
+             pg_catalog.array_agg({masked} ORDER BY writ_elements.place) FROM pg_catalog.unnest({name}) \
+             WITH ORDINALITY AS writ_elements(element, place))::{type_name}, '{{}}'::{type_name}) END"
+        ),
+    }
+}
+
+/// Applies a built-in operator to `one` and `two`. The result is parenthesised, because all
+/// `OPERATOR(…)` forms have the same precedence.
+pub(crate) fn op(one: &str, operator: &str, two: &str) -> String {
+    format!("({one} OPERATOR(pg_catalog.{operator}) {two})")
+}
+
+/// Quotes `text` as an SQL string literal.
+pub(crate) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Returns the redacted constant for a type, or `None` if no constant is certain to be valid.
+fn constant(base: &str, length: Option<usize>, tag: &str) -> Option<String> {
+    let fixed = match base {
+        "text" | "character varying" | "character" | "bpchar" | "name" | "citext" => {
+            let look: String = look(tag).chars().take(length.unwrap_or(usize::MAX)).collect();
+            return Some(look);
+        }
+        "\"char\"" => "*",
+        "smallint" | "integer" | "bigint" | "real" | "double precision" | "numeric" | "money"
+        | "oid" => "0",
+        "boolean" => "false",
+        "date" => "1900-01-01",
+        "timestamp" | "timestamp without time zone" => "1900-01-01 00:00:00",
+        "timestamp with time zone" => "1900-01-01 00:00:00+00",
+        "time" | "time without time zone" => "00:00:00",
+        "time with time zone" => "00:00:00+00",
+        "interval" => "0",
+        "uuid" => "00000000-0000-0000-0000-000000000000",
+        "bytea" | "tsvector" => "",
+        "json" | "jsonb" => "\"***\"",
+        "inet" => "0.0.0.0",
+        "cidr" => "0.0.0.0/0",
+        "macaddr" => "00:00:00:00:00:00",
+        "point" => "(0,0)",
+        "xml" => "<masked/>",
+        _ => return None,
+    };
+    Some(fixed.to_owned())
+}
+
+/// Splits a type such as `character varying(11)` into its base name and its length.
+pub(crate) fn split_type(type_name: &str) -> (&str, Option<usize>) {
+    // `citext` is a string type, in whichever schema the extension is installed.
+    if type_name.ends_with(".citext") {
+        return ("citext", None);
+    }
+    let Some((base, rest)) = type_name.split_once('(') else {
+        let length = if type_name == "character" { Some(1) } else { None };
+        return (type_name, length);
+    };
+    let Some((inside, after)) = rest.split_once(')') else { return (type_name, None) };
+    let base = match (base.trim_end(), after.trim()) {
+        ("timestamp", "with time zone") => "timestamp with time zone",
+        ("time", "with time zone") => "time with time zone",
+        (base, _) => base,
+    };
+    (base, inside.parse().ok())
+}
+
+/// Returns the redacted string for a tag.
+fn look(tag: &str) -> &'static str {
+    let leaf = tag.rsplit('.').next().unwrap_or(tag);
+    match leaf {
+        "email" | "e_mail" => "***@***.***",
+        "ssn" | "national_id" | "tax_id" => "***-**-****",
+        "phone" | "phone_number" => "***-***-****",
+        "card" | "credit_card" | "card_number" | "pan" => "****-****-****-****",
+        "ip" | "ip_address" => "0.0.0.0",
+        _ => "***",
+    }
+}

@@ -1,0 +1,165 @@
+//! Refuses inserted rows that consist of masks, if the table holds real values.
+
+use std::collections::BTreeMap;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::ColumnMask;
+use writ_model::{MaskKind, Relation};
+
+use super::{MaskedAssignment, GIVEN, MASKS_AS_DATA, EvaluationSite, as_text, given_text, inner, unbounded};
+use crate::statements::dml::assigned;
+use crate::masking::client_values::{filled, listed_behind, place};
+use crate::masking::mask_expressions;
+use crate::masking::mask_expressions::literal;
+use crate::masking::mask::quoted;
+use crate::syntax_tree::parse;
+use crate::analyzer::Analyzer;
+
+impl Analyzer<'_> {
+    /// Rewrites an INSERT so that it fails on a row that consists of masks, if the table holds real
+    /// values.
+    pub(crate) fn refuse_new_masks(
+        &mut self,
+        insert: &mut pb::InsertStmt,
+        relation: Option<&Relation>,
+    ) {
+        let Some(relation) = relation else { return };
+        let masked = self.masks_of_target(relation);
+        let named = assigned(&insert.cols);
+        let columns: Vec<String> = match named.is_empty() {
+            true => relation.columns.iter().map(|c| c.name.clone()).collect(),
+            false => named,
+        };
+        let keys = match insert.on_conflict_clause.as_deref() {
+            None => Some(Vec::new()),
+            Some(conflict) => conflict_keys(conflict),
+        };
+        let (Some(keys), false) = (keys, masked.is_empty()) else { return };
+        let Some(Some(NodeEnum::SelectStmt(select))) =
+            insert.select_stmt.as_deref_mut().map(|s| &mut s.node)
+        else {
+            return;
+        };
+        let mut row_of = |cells: &[Node]| {
+            let (at, text, values) = new_row(relation, &masked, &columns, &keys, cells)?;
+            let expression = filled(&text, &values.iter().collect::<Vec<_>>())?;
+            self.is_changed = true;
+            Some((at, expression))
+        };
+        if let Some(cells) = cells_behind(select) {
+            if let Some((at, expression)) = row_of(&cells)
+                && let Some(Some(NodeEnum::ResTarget(target))) =
+                    select.target_list.get_mut(at).map(|target| &mut target.node)
+            {
+                target.val = Some(Box::new(expression));
+            }
+            return;
+        }
+        for row in &mut select.values_lists {
+            let Some(NodeEnum::List(row)) = row.node.as_mut() else { continue };
+            if let Some((at, expression)) = row_of(&row.items)
+                && let Some(cell) = row.items.get_mut(at)
+            {
+                *cell = expression;
+            }
+        }
+    }
+}
+
+/// Returns the select list of a query that reads its rows from a VALUES subquery.
+fn cells_behind(select: &pb::SelectStmt) -> Option<Vec<Node>> {
+    listed_behind(select)?;
+    let cell = |target: &Node| {
+        let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+        let value = Node::clone(target.val.as_deref()?);
+        let is_star = match &value.node {
+            Some(NodeEnum::ColumnRef(column)) => {
+                column.fields.last().and_then(parse::string).is_none()
+            }
+            _ => false,
+        };
+        (!is_star).then_some(value)
+    };
+    select.target_list.iter().map(cell).collect()
+}
+
+/// Returns the columns of the conflict target of ON CONFLICT, or `None` if they are unknown.
+fn conflict_keys(conflict: &pb::OnConflictClause) -> Option<Vec<String>> {
+    let infer = conflict.infer.as_deref()?;
+    let name = |element: &Node| match &element.node {
+        Some(NodeEnum::IndexElem(element)) if !element.name.is_empty() => {
+            Some(element.name.clone())
+        }
+        _ => None,
+    };
+    let names: Option<Vec<String>> = infer.index_elems.iter().map(name).collect();
+    names.filter(|names| !names.is_empty() && infer.where_clause.is_none())
+}
+
+/// Builds the check for a row that may consist of masks. Returns the index of the cell to replace,
+/// the SQL that replaces it, and the values of its placeholders.
+fn new_row(
+    relation: &Relation,
+    masked: &BTreeMap<String, ColumnMask>,
+    columns: &[String],
+    keys: &[String],
+    cells: &[Node],
+) -> Option<(usize, String, Vec<Node>)> {
+    let mut values = Vec::new();
+    let (mut same, mut real, mut first) = (Vec::new(), Vec::new(), None);
+    for (at, (name, cell)) in columns.iter().zip(cells).enumerate() {
+        let (Some(column), Some(mask)) = (relation.column(name), masked.get(name)) else {
+            continue;
+        };
+        let back = MaskedAssignment { at, column: column.clone(), mask, seen: EvaluationSite::Anywhere };
+        let shown = mask_expressions::redacted(column, mask).filter(|_| mask.kind == MaskKind::Redact);
+        let (Some(shown), false) = (shown, back.is_ordinary()) else { continue };
+        let may_be = match inner(cell) {
+            Some(NodeEnum::ParamRef(_) | NodeEnum::ColumnRef(_)) => true,
+            _ => given_text(cell).is_some_and(|text| text == shown),
+        };
+        if !may_be {
+            continue;
+        }
+        let as_text = as_text(&column.type_name);
+        let constant = format!("({}::{}){as_text}", literal(&shown), unbounded(&column.type_name));
+        let value = back.typed(&format!("${}", place(values.len())));
+        same.push(format!("(({value}){as_text} IS NOT DISTINCT FROM {constant})"));
+        real.push(format!("((writ_kept.{}){as_text} IS DISTINCT FROM {constant})", quoted(name)));
+        first.get_or_insert((at, value));
+        values.push(cell.clone());
+    }
+    let (at, value) = first?;
+    let table = format!("{}.{} AS writ_kept", quoted(&relation.schema), quoted(&relation.name));
+    let mut conditions = vec![
+        format!("({})", same.join(" OR ")),
+        format!("EXISTS (SELECT FROM {table} WHERE {})", real.join(" OR ")),
+    ];
+    if !keys.is_empty() {
+        // The row may exist already, in which case it is updated. The client's expressions go into
+        // a subquery without LATERAL, which cannot see the table beside it (E7).
+        let (mut given, mut met) = (Vec::new(), Vec::new());
+        for key in keys {
+            let cell = cells.get(columns.iter().position(|column| column == key)?)?;
+            let type_name = unbounded(&relation.column(key)?.type_name);
+            let name = quoted(key);
+            given.push(format!("(${})::{type_name} AS {name}", place(values.len())));
+            met.push(format!("writ_kept.{name} = {GIVEN}.{name}"));
+            values.push(cell.clone());
+        }
+        conditions.push(format!(
+            "NOT EXISTS (SELECT FROM (SELECT {}) AS {GIVEN}, {table} WHERE {})",
+            given.join(", "),
+            met.join(" AND ")
+        ));
+    }
+    // Not a constant: that would fail before anything is compared.
+    let fails = format!(
+        "(({} OPERATOR(pg_catalog.||) pg_catalog.left(pg_catalog.random()::pg_catalog.text, 0))::pg_catalog.int4 IS NULL)",
+        literal(MASKS_AS_DATA)
+    );
+    let all = conditions.join(" AND ");
+    let text =
+        format!("CASE WHEN CASE WHEN {all} THEN {fails} ELSE false END THEN NULL ELSE {value} END");
+    Some((at, text, values))
+}

@@ -1,0 +1,415 @@
+//! Prevents masks from being written back over real values.
+//!
+//! Forms and ORMs write all columns of a record. A user who was shown `***`, edits another field
+//! and saves would overwrite the real value with `***`. So an assigned value that equals the mask
+//! of the current value leaves the column unchanged. A new row that consists of masks is refused if
+//! the table holds real values (docs/masking.md).
+//!
+//! PostgreSQL compares each value, row by row, with the expression that masks the column. This
+//! works for every form of value and every kind of mask. It reveals nothing new, because the client
+//! has already seen the mask. A value that may differ between evaluations (a call, a subquery) is
+//! evaluated once, in its own subquery.
+
+mod inserts;
+
+use std::collections::BTreeMap;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::ColumnMask;
+use writ_model::{Column, MaskKind, Relation, StatementFacts, StatementKind};
+
+use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::masking::client_values;
+use crate::masking::client_values::{filled, place};
+use crate::masking::mask_expressions;
+use crate::masking::mask;
+use crate::masking::mask::quoted;
+use crate::syntax_tree::parse;
+use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource};
+use crate::analyzer::Analyzer;
+
+/// The text in PostgreSQL's invalid-value error when it rejects a new row that consists of masks.
+pub const MASKS_AS_DATA: &str = "writ: masks would be stored as data";
+/// The alias of the subquery that supplies the values to compare.
+const GIVEN: &str = "writ_given";
+
+/// An assigned value that may be a mask which the client is writing back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MaskWriteBack {
+    /// The column.
+    pub column: String,
+    /// The parameter that supplies the value. `None` means that the value is a literal equal to the
+    /// mask.
+    pub parameter: Option<u32>,
+    /// The mask as text, or `None` if it differs from row to row.
+    pub mask: Option<String>,
+    /// True if the mask is also an ordinary value, such as 0. Without other masks beside it, such a
+    /// value is taken as intended.
+    pub ordinary: bool,
+}
+
+/// The place where an assigned value can be evaluated for the comparison.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EvaluationSite {
+    /// Anywhere, because every evaluation gives the same result.
+    Anywhere,
+    /// Once, in its own subquery.
+    Once,
+    /// In the subquery of `(a, b) = (SELECT …)`, as the column with this number.
+    InRow(i32),
+}
+
+/// One assignment to a masked column.
+struct MaskedAssignment<'m> {
+    at: usize,
+    column: Column,
+    mask: &'m ColumnMask,
+    seen: EvaluationSite,
+}
+
+impl MaskedAssignment<'_> {
+    /// Returns the SQL for this assignment's value, number `n`, inside the assignment `from`.
+    /// Returns `None` if it is not available there.
+    fn given(&self, n: usize, from: &MaskedAssignment<'_>) -> Option<String> {
+        let own = self.at == from.at;
+        match (self.seen, from.seen) {
+            (EvaluationSite::Anywhere, _) => Some(format!("${}", place(n))),
+            (EvaluationSite::Once, _) => own.then(|| format!("{GIVEN}.c1")),
+            (EvaluationSite::InRow(column), EvaluationSite::InRow(other)) => {
+                let first = |at: usize, column: i32| {
+                    i64::try_from(at).ok().map(|at| at - i64::from(column))
+                };
+                (first(self.at, column) == first(from.at, other))
+                    .then(|| format!("{GIVEN}.c{column}"))
+            }
+            (EvaluationSite::InRow(_), _) => None,
+        }
+    }
+
+    /// Casts a value to the column's type.
+    fn typed(&self, value: &str) -> String {
+        format!("({value})::{}", unbounded(&self.column.type_name))
+    }
+
+    /// Returns a condition that is true if `value` equals the mask of the column in the row
+    /// `alias`.
+    fn comparison(&self, value: &str, alias: &str) -> String {
+        let typed = self.typed(value);
+        if is_of_users(&self.column.type_name) {
+            // The mask is NULL, which a domain may reject. The dead branch gives a parameter its
+            // type.
+            return format!("(CASE WHEN false THEN {typed} IS NULL ELSE {value} IS NULL END)");
+        }
+        let name = format!("{}.{}", quoted(alias), quoted(&self.column.name));
+        let shown = mask_expressions::value(&self.column, self.mask, &name);
+        let as_text = as_text(&self.column.type_name);
+        format!("(({typed}){as_text} IS NOT DISTINCT FROM ({shown}){as_text})")
+    }
+
+    fn is_ordinary(&self) -> bool {
+        match self.mask.kind {
+            MaskKind::Null | MaskKind::Bucket(_) => true,
+            MaskKind::Redact => match mask_expressions::redacted(&self.column, self.mask) {
+                Some(text) => {
+                    matches!(
+                        text.as_str(),
+                        "" | "0" | "false" | "00:00:00" | "00:00:00+00" | "(0,0)"
+                    )
+                }
+                None => true,
+            },
+            _ => false,
+        }
+    }
+
+    /// Returns true if `value` is a string literal that differs from the mask.
+    fn surely_differs(&self, value: &Node) -> bool {
+        let is_text = mask_expressions::is_text(&self.column.type_name) && self.mask.kind == MaskKind::Redact;
+        let given = given_text(value).filter(|_| is_text);
+        given.is_some_and(|given| mask_expressions::redacted(&self.column, self.mask) != Some(given))
+    }
+
+    fn written(&self, value: &Node) -> Option<MaskWriteBack> {
+        let mask = match self.mask.kind {
+            MaskKind::Redact => mask_expressions::redacted(&self.column, self.mask),
+            _ => None,
+        };
+        let parameter = match inner(value) {
+            Some(NodeEnum::ParamRef(parameter)) => Some(u32::try_from(parameter.number).ok()?),
+            Some(NodeEnum::AConst(_))
+                if mask.is_some() && mask.as_deref() == given_text(value).as_deref() =>
+            {
+                None
+            }
+            _ => return None,
+        };
+        let (column, ordinary) = (self.column.name.clone(), self.is_ordinary());
+        Some(MaskWriteBack { column, parameter, mask, ordinary })
+    }
+}
+
+/// Strips the casts from a value.
+fn inner(value: &Node) -> Option<&NodeEnum> {
+    match value.node.as_ref()? {
+        NodeEnum::TypeCast(cast) => inner(cast.arg.as_deref()?),
+        other => Some(other),
+    }
+}
+
+/// The text of a constant.
+fn given_text(value: &Node) -> Option<String> {
+    use pb::a_const::Val;
+    let Some(NodeEnum::AConst(constant)) = inner(value) else { return None };
+    match constant.val.as_ref()? {
+        Val::Sval(text) => Some(text.sval.clone()),
+        Val::Ival(number) => Some(number.ival.to_string()),
+        Val::Fval(number) => Some(number.fval.clone()),
+        Val::Boolval(yes) => Some(yes.boolval.to_string()),
+        Val::Bsval(_) => None,
+    }
+}
+
+/// Strips the modifier from a type name. A cast would silently truncate a value that the assignment
+/// rejects.
+fn unbounded(type_name: &str) -> String {
+    if let Some(element) = type_name.strip_suffix("[]") {
+        return format!("{}[]", unbounded(element));
+    }
+    match mask_expressions::split_type(type_name).0 {
+        "character" => "bpchar".to_owned(),
+        // Keep the extension's schema.
+        "citext" => type_name.to_owned(),
+        // Without its length it would be one bit.
+        "bit" => type_name.to_owned(),
+        base => base.to_owned(),
+    }
+}
+
+/// Returns true for a user-defined type that is not an array. Its values are masked as NULL.
+fn is_of_users(type_name: &str) -> bool {
+    type_name.contains('.') && !type_name.ends_with("[]") && !mask_expressions::is_text(type_name)
+}
+
+/// Returns the cast, if any, that lets values of a type be compared with built-in equality.
+fn as_text(type_name: &str) -> &'static str {
+    let base = mask_expressions::split_type(type_name.trim_end_matches("[]")).0;
+    let has_equality =
+        !type_name.contains('.') && !matches!(base, "json" | "xml" | "point" | "citext");
+    if has_equality { "" } else { "::pg_catalog.text" }
+}
+
+/// A visitor that collects the column references of an expression.
+#[derive(Default)]
+struct ColumnRefCollector(Vec<Vec<String>>);
+
+impl Visitor for ColumnRefCollector {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            Some(NodeEnum::ColumnRef(column)) => self.0.push(parse::strings(&column.fields)),
+            // A subquery has its own scope.
+            None | Some(NodeEnum::SelectStmt(_)) => {}
+            Some(inner) => drop(descend(inner, self)),
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, _: &mut pb::SelectStmt) {}
+}
+
+/// Returns true if a statement inserts or updates masked columns.
+pub(crate) fn may_come_back(masks: &writ_model::ColumnMasks, facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let writes = [K::Insert, K::Update, K::Merge].iter().any(|kind| facts.kinds.contains(kind));
+    writes
+        && facts.writes.iter().any(|write| {
+            let masked = masks.relation(&write.schema, &write.name);
+            masked
+                .is_some_and(|columns| columns.keys().any(|column| write.columns.contains(column)))
+        })
+}
+
+impl Analyzer<'_> {
+    /// Rewrites a SET list so that a masked column keeps its value if its mask is written back.
+    pub(crate) fn keep_masked(
+        &mut self,
+        targets: &mut [Node],
+        relation: Option<&Relation>,
+        entry: &RangeEntry,
+    ) {
+        let Some(relation) = relation else { return };
+        self.refuse_masks_of_others(targets, relation);
+        let masked = self.masks_of_target(relation);
+        if masked.is_empty() {
+            return;
+        }
+        let backs = backs(targets, relation, &masked);
+        let values: Vec<Node> =
+            backs.iter().filter_map(|back| value_at(targets, back.at)).collect();
+        let values: Vec<&Node> = values.iter().collect();
+        let mut rows: BTreeMap<usize, BTreeMap<i32, String>> = BTreeMap::new();
+        for (n, back) in backs.iter().enumerate() {
+            let Some(text) = kept(&backs, n, &entry.alias) else { continue };
+            match back.seen {
+                EvaluationSite::Anywhere => self.put(targets, back.at, &text, &values),
+                EvaluationSite::Once => {
+                    let value = back.typed(&format!("${}", place(n)));
+                    let text =
+                        format!("(SELECT {text} FROM (SELECT {value} AS c1 OFFSET 0) AS {GIVEN})");
+                    self.put(targets, back.at, &text, &values);
+                }
+                EvaluationSite::InRow(column) => {
+                    let before = usize::try_from(column).unwrap_or_default();
+                    let first = (back.at + 1).saturating_sub(before);
+                    rows.entry(first).or_default().insert(column, text);
+                }
+            }
+            self.kept.extend(values.get(n).and_then(|value| back.written(value)));
+        }
+        for (first, texts) in rows {
+            self.put_row(targets, first, &texts, &values);
+        }
+    }
+
+    /// Adds the comparisons to a multi-column assignment from a subquery, which starts at target
+    /// `first`.
+    fn put_row(
+        &mut self,
+        targets: &mut [Node],
+        first: usize,
+        texts: &BTreeMap<i32, String>,
+        values: &[&Node],
+    ) {
+        let source = targets.get(first).and_then(client_values::row_at).and_then(|part| {
+            let names: Vec<String> = (1..=part.ncolumns).map(|n| format!("c{n}")).collect();
+            let list = (1..=part.ncolumns).zip(&names).map(|(n, name)| {
+                texts.get(&n).cloned().unwrap_or_else(|| format!("{GIVEN}.{name}"))
+            });
+            let list: Vec<String> = list.collect();
+            let text = format!(
+                "(SELECT {} FROM (SELECT) AS {GIVEN} ({}))",
+                list.join(", "),
+                names.join(", ")
+            );
+            let mut looked_at = filled(&text, values)?;
+            client_values::put_behind(&mut looked_at, part.source.as_deref()?)?;
+            Some((looked_at, usize::try_from(part.ncolumns).ok()?))
+        });
+        let Some((source, count)) = source else { return self.refuse("cannot check the values that are assigned to masked columns") };
+        self.is_changed = true;
+        for target in targets.iter_mut().skip(first).take(count) {
+            if let Some(part) = client_values::row_at_mut(target) {
+                part.source = Some(Box::new(source.clone()));
+            }
+        }
+    }
+
+    fn put(&mut self, targets: &mut [Node], at: usize, text: &str, values: &[&Node]) {
+        let Some(expression) = filled(text, values) else {
+            return self.refuse("cannot check the value that is assigned to a masked column");
+        };
+        self.is_changed = true;
+        if let Some(NodeEnum::ResTarget(target)) = targets.get_mut(at).and_then(|t| t.node.as_mut())
+        {
+            target.val = Some(Box::new(expression));
+        }
+    }
+
+    /// Refuses assignments from masked columns of other relations, which would overwrite every row
+    /// with masks.
+    fn refuse_masks_of_others(&mut self, targets: &[Node], relation: &Relation) {
+        let Some(masks) = self.masks else { return };
+        for target in targets {
+            let Some(NodeEnum::ResTarget(target)) = &target.node else { continue };
+            let mut named = ColumnRefCollector::default();
+            if let Some(value) = target.val.as_deref() {
+                named.node(&mut value.clone());
+            }
+            for fields in named.0 {
+                let (table, column) = match fields.as_slice() {
+                    [column] => (None, column),
+                    [.., table, column] => (Some(table), column),
+                    [] => continue,
+                };
+                let entries =
+                    self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
+                let others =
+                    entries.iter().filter(|e| !e.target && table.is_none_or(|t| e.alias == *t));
+                let hidden = others.filter_map(|entry| match (&entry.source, entry.hit(column)) {
+                    (RangeSource::Relation { schema, name, only, .. }, ColumnLookup::Column(real)) => {
+                        let found = self.catalog.relation(schema, name)?;
+                        mask::of(self.catalog, masks, found, *only)
+                            .contains_key(&real)
+                            .then(|| format!("{name}.{real}"))
+                    }
+                    _ => None,
+                });
+                if let Some(source) = hidden.into_iter().next() {
+                    return self.refuse(format!(
+                        "{}.{} would be overwritten with masks, because {source} is masked for you",
+                        relation.name, target.name
+                    ));
+                }
+            }
+        }
+    }
+}
+
+fn value_at(targets: &[Node], at: usize) -> Option<Node> {
+    match &targets.get(at)?.node {
+        Some(NodeEnum::ResTarget(target)) => target.val.as_deref().cloned(),
+        _ => None,
+    }
+}
+
+fn backs<'m>(
+    targets: &[Node],
+    relation: &Relation,
+    masked: &'m BTreeMap<String, ColumnMask>,
+) -> Vec<MaskedAssignment<'m>> {
+    let back = |(at, target): (usize, &Node)| {
+        let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+        let value = target.val.as_deref().filter(|_| target.indirection.is_empty())?;
+        let seen = match &value.node {
+            Some(NodeEnum::SetToDefault(_)) => return None,
+            Some(NodeEnum::MultiAssignRef(part)) => EvaluationSite::InRow(part.colno),
+            _ if client_values::is_steady(value) => EvaluationSite::Anywhere,
+            // `now()` cannot be a mask that the client was shown.
+            _ if !client_values::is_made_of_any(value) => return None,
+            _ => EvaluationSite::Once,
+        };
+        let (column, mask) = (relation.column(&target.name)?.clone(), masked.get(&target.name)?);
+        let back = MaskedAssignment { at, column, mask, seen };
+        (!back.surely_differs(value)).then_some(back)
+    };
+    targets.iter().enumerate().filter_map(back).collect()
+}
+
+/// The maximum number of other columns that are checked to decide whether an ordinary value is a
+/// mask. Without a limit, the SQL would grow quadratically for wide records.
+const OTHERS_MAX: usize = 8;
+
+/// Returns the expression that replaces value `n`, or `None` if the value is always taken as
+/// intended.
+fn kept(backs: &[MaskedAssignment<'_>], n: usize, alias: &str) -> Option<String> {
+    let back = backs.get(n)?;
+    let seen = back.given(n, back)?;
+    let own = back.comparison(&seen, alias);
+    let condition = if back.is_ordinary() {
+        let others = backs.iter().enumerate().filter(|(other, _)| *other != n);
+        // A mask that is not an ordinary value is the strongest evidence.
+        let (ordinary, telling): (Vec<_>, Vec<_>) = others.partition(|(_, b)| b.is_ordinary());
+        let others = telling.into_iter().chain(ordinary).take(OTHERS_MAX);
+        let others =
+            others.filter_map(|(n, other)| Some(other.comparison(&other.given(n, back)?, alias)));
+        let others: Vec<String> = others.collect();
+        if others.is_empty() {
+            return None;
+        }
+        format!("{own} AND ({})", others.join(" OR "))
+    } else {
+        own
+    };
+    let name = format!("{}.{}", quoted(alias), quoted(&back.column.name));
+    Some(format!("CASE WHEN {condition} THEN {name} ELSE {} END", back.typed(&seen)))
+}

@@ -1,0 +1,78 @@
+//! Checks materialized views over masked relations. They hold the unmasked data that was read at
+//! their last refresh.
+
+use std::collections::BTreeSet;
+
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::lineage::SourceColumn;
+use writ_model::{ColumnMasks, Relation, RelationKind, RelationUse, StatementFacts};
+
+use crate::lineage::{self, ViewExpansion};
+use crate::masking::mask;
+use crate::analyzer::Analyzer;
+
+impl Analyzer<'_> {
+    /// Returns true if reads of a materialized view must be refused.
+    ///
+    /// The view is readable only if every column that derives from a masked column is masked
+    /// itself, and its set of rows does not depend on masked columns. Anything unknown causes a
+    /// refusal (E2).
+    pub(crate) fn closed_store(&self, view: &Relation, masks: &ColumnMasks) -> bool {
+        let facts = self.facts_below(view);
+        let definition = view.definition.as_deref();
+        let lineage =
+            definition.and_then(|d| lineage::of_definition(d, self.catalog.base(), ViewExpansion::All));
+        let (Some((columns, below)), true) = (lineage, facts.opaque.is_empty()) else {
+            return true;
+        };
+        let own = mask::of(self.catalog, masks, view, false);
+        let is_masked = |source: &SourceColumn| {
+            let Some(relation) = self.catalog.relation_by_oid(source.relation) else { return true };
+            let masked = mask::of(self.catalog, masks, relation, false);
+            relation
+                .columns
+                .iter()
+                .any(|c| c.number == source.column && masked.contains_key(&c.name))
+        };
+        if below.partial || columns.len() != view.columns.len() {
+            return true;
+        }
+        if below.uses.iter().any(|(_, source)| is_masked(source)) {
+            return true;
+        }
+        let mut followed = BTreeSet::new();
+        for (column, made) in view.columns.iter().zip(&columns) {
+            let unknown = made.value.derivation == writ_model::lineage::Derivation::Unknown;
+            let hidden = own.contains_key(&column.name);
+            if !hidden && (unknown || made.value.sources.iter().any(is_masked)) {
+                return true;
+            }
+            followed.extend(made.value.sources.iter().copied());
+        }
+        // Reads that the lineage does not show, such as those in a function body.
+        facts.reads.iter().any(|read| {
+            let Some(relation) = self.catalog.relation_by_oid(read.oid) else { return false };
+            if relation.kind == RelationKind::MaterializedView {
+                // Its base relations are followed.
+                return false;
+            }
+            let read = relation.columns.iter().filter(|c| read.columns.contains(&c.name));
+            read.map(|c| SourceColumn { relation: relation.oid, column: c.number }).any(|source| {
+                is_masked(&source) && !followed.contains(&source) && relation.oid != view.oid
+            })
+        })
+    }
+
+    /// Returns the further relations that function bodies may have read when a materialized view
+    /// was refreshed. The search path of that refresh is unknown.
+    pub(crate) fn read_when_filled(&self, facts: &StatementFacts) -> Vec<RelationUse> {
+        let runs_text = |name: &String| {
+            let mut named = self.catalog.functions_named(name.rsplit('.').next().unwrap_or(name));
+            named.any(|f| f.oid >= FIRST_USER_OID && !self.has_fixed_names(f.oid))
+        };
+        match facts.functions.iter().any(runs_text) {
+            true => facts.reads.iter().flat_map(|read| self.read_elsewhere(read)).collect(),
+            false => Vec::new(),
+        }
+    }
+}

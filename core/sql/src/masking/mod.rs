@@ -1,0 +1,16 @@
+//! Rewrites statements to read masked values, and finds ways in which they could leak masked data.
+
+pub(crate) mod client_values;
+pub(crate) mod constraint_oracles;
+pub(crate) mod equality_filters;
+pub(crate) mod group_by;
+pub(crate) mod hmac_masks;
+pub(crate) mod json_masks;
+pub(crate) mod mask;
+pub(crate) mod mask_expressions;
+pub(crate) mod mask_write_back;
+pub(crate) mod materialized_views;
+pub(crate) mod ordering_leaks;
+pub(crate) mod self_assignment;
+pub(crate) mod system_columns;
+pub(crate) mod unkeyed_masks;

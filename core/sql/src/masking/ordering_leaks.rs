@@ -1,0 +1,135 @@
+//! Finds statements that would reveal how masked values compare, through row order or through a
+//! trigger (E3).
+//!
+//! A single-column index is used only by queries that name the column, and those see its mask. A
+//! multi-column or partial index can also serve queries that omit the masked column, and returns
+//! their rows in its order.
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::behind::{HookEvent, KeyKind};
+use writ_model::{
+    Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
+};
+
+use crate::statements::dml::all_columns;
+use crate::builtin_functions::is_system_schema;
+use crate::analyzer::Analyzer;
+use crate::masking::mask;
+use crate::syntax_tree::parse;
+
+/// The built-in trigger function that skips updates which do not change the row.
+const SUPPRESSING: &str = "suppress_redundant_updates_trigger";
+
+impl Analyzer<'_> {
+    fn compares(&mut self, relation: &Relation, columns: impl IntoIterator<Item = String>) {
+        if self.planning {
+            return;
+        }
+        self.facts.compares.insert(RelationUse {
+            oid: relation.oid,
+            schema: relation.schema.clone(),
+            name: relation.name.clone(),
+            columns: columns.into_iter().collect(),
+            through_view: false,
+        });
+    }
+
+    /// Records the row order that a new index exposes.
+    pub(crate) fn index_order(&mut self, relation: &Relation, index: &pb::IndexStmt) {
+        let column = |node: &Node| match &node.node {
+            Some(NodeEnum::IndexElem(element)) => element.name.clone(),
+            _ => String::new(),
+        };
+        let params = index.index_params.iter().chain(&index.index_including_params);
+        let columns: BTreeSet<String> = params.map(column).collect();
+        if columns.len() > 1 || index.where_clause.is_some() {
+            self.compares(relation, columns);
+        }
+    }
+
+    /// Records the row order that CLUSTER exposes: by the primary key if that index is named,
+    /// otherwise by any column.
+    pub(crate) fn cluster_order(&mut self, relation: &Relation, index: &str) {
+        let catalog = self.catalog;
+        let primary = catalog.keys(relation.oid).find(|key| {
+            key.relation == relation.oid && key.kind == KeyKind::Primary && key.name == index
+        });
+        let by = |number: i16| primary.is_none_or(|key| key.columns.contains(&number));
+        let columns = relation.columns.iter().filter(|c| by(c.number)).map(|c| c.name.clone());
+        self.compares(relation, columns);
+    }
+
+    /// Records that the rows of any relation may be reordered.
+    pub(crate) fn any_order(&mut self) {
+        let any = RelationUse {
+            oid: 0,
+            schema: String::new(),
+            name: String::new(),
+            columns: BTreeSet::new(),
+            through_view: false,
+        };
+        self.facts.compares.insert(any);
+    }
+
+    /// Records a new trigger that calls a built-in function.
+    pub(crate) fn trigger_compares(&mut self, relation: &pb::RangeVar, function: &[Node]) {
+        let name = parse::strings(function);
+        let Some(last) = name.last() else { return };
+        let catalog = self.catalog;
+        let mut own = catalog.functions_named(last).filter(|f| is_system_schema(&f.schema));
+        if last != SUPPRESSING && own.next().is_none() {
+            return;
+        }
+        if let Some(found) = self.mention_one(relation) {
+            self.compares(&found, all_columns(Some(&found)));
+        }
+    }
+}
+
+/// Returns a reason for each relation in which the statement would reveal how masked values
+/// compare.
+pub(crate) fn of(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> BTreeSet<OpaqueReason> {
+    let masked = |told: &&RelationUse| match catalog.relation_by_oid(told.oid) {
+        Some(relation) => {
+            let masked = mask::of(catalog.into(), masks, relation, false);
+            told.columns.iter().any(|column| masked.contains_key(column))
+        }
+        // Any relation, or one that the snapshot does not have.
+        None => masks.hides_data(),
+    };
+    let named = |told: &RelationUse| match told.oid {
+        0 => OpaqueReason::Comparison("all tables".to_owned()),
+        _ => OpaqueReason::Comparison(format!("{}.{}", told.schema, told.name)),
+    };
+    facts.compares.iter().filter(masked).map(named).collect()
+}
+
+/// Returns the triggers that reveal whether a masked column already had the assigned value. They
+/// exclude unchanged rows from the row count.
+pub(crate) fn suppressed(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> Vec<String> {
+    let changes = [StatementKind::Update, StatementKind::Merge, StatementKind::Insert];
+    if !changes.iter().any(|kind| facts.kinds.contains(kind)) {
+        return Vec::new();
+    }
+    let answers = |write: &&RelationUse| {
+        let Some(relation) = catalog.relation_by_oid(write.oid) else { return false };
+        let suppresses = catalog.hooks(write.oid).any(|hook| {
+            let function = catalog.function_by_oid(hook.function);
+            hook.event == HookEvent::Trigger && function.is_some_and(|f| f.name == SUPPRESSING)
+        });
+        let masked = mask::of(catalog.into(), masks, relation, false);
+        suppresses && write.columns.iter().any(|column| masked.contains_key(column))
+    };
+    let named = |write: &RelationUse| format!("{}.{}.{SUPPRESSING}", write.schema, write.name);
+    facts.writes.iter().filter(answers).map(named).collect()
+}

@@ -1,0 +1,145 @@
+//! Allows a masked column to be assigned its own value, as in `SET name = COALESCE($1, name)`.
+//!
+//! The value stays unchanged and nothing is revealed, so a masked principal may do this. Any
+//! computation or condition on the value counts as a normal read. The exception is a test for NULL,
+//! which the mask reveals anyway.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::ColumnMask;
+use writ_model::{Column, MaskKind, Relation};
+
+use crate::syntax_tree::visitor::Children;
+use crate::resolve::scope::{RangeEntry, RangeSource};
+use crate::analyzer::Analyzer;
+use crate::masking::{client_values, mask_expressions, equality_filters};
+use crate::syntax_tree::parse;
+
+/// The location that marks a temporary placeholder for the column's own value. No real location is
+/// negative like this.
+const ASIDE: i32 = -9;
+
+/// Finds the parts of an expression that can become its result unchanged.
+struct PassThroughParts<'c> {
+    column: &'c Column,
+    /// True if the mask already reveals whether the value is NULL.
+    shows_null: bool,
+}
+
+impl PassThroughParts<'_> {
+    fn each(&self, node: &mut Node, take: &mut dyn FnMut(&mut Node)) {
+        match node.node.as_mut() {
+            Some(NodeEnum::ColumnRef(_) | NodeEnum::AConst(_)) => take(node),
+            Some(NodeEnum::TypeCast(cast)) => {
+                let type_name = cast.type_name.as_ref();
+                let same =
+                    type_name.is_some_and(|to| equality_filters::holds_all(&self.column.type_name, to));
+                cast.arg
+                    .as_deref_mut()
+                    .filter(|_| same)
+                    .into_iter()
+                    .for_each(|arg| self.each(arg, take));
+            }
+            Some(NodeEnum::CollateClause(collated)) => {
+                collated.arg.iter_mut().for_each(|arg| self.each(arg, take));
+            }
+            Some(NodeEnum::CoalesceExpr(first)) => {
+                // Every argument but the last is tested for NULL.
+                let skipped = if self.shows_null { 0 } else { first.args.len().saturating_sub(1) };
+                first.args.iter_mut().skip(skipped).for_each(|arg| self.each(arg, take));
+            }
+            Some(NodeEnum::CaseExpr(case)) => {
+                case.defresult.iter_mut().for_each(|result| self.each(result, take));
+                for when in &mut case.args {
+                    if let Some(NodeEnum::CaseWhen(when)) = when.node.as_mut() {
+                        when.result.iter_mut().for_each(|result| self.each(result, take));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Analyzer<'_> {
+    /// Analyses the SET list of a write, and protects its masked columns from write-back.
+    pub(crate) fn assignments(
+        &mut self,
+        targets: &mut [Node],
+        relation: Option<&Relation>,
+        entry: &RangeEntry,
+    ) {
+        client_values::spread(targets);
+        let mut aside = Vec::new();
+        self.each_own_part(targets, relation, &mut |node, column| {
+            if is_own(node, column, entry) {
+                let nothing = pb::AConst { isnull: true, location: ASIDE, val: None };
+                let nothing = Node { node: Some(NodeEnum::AConst(nothing)) };
+                aside.push(std::mem::replace(node, nothing));
+            }
+        });
+        targets.iter_mut().for_each(|target| target.children(self));
+        let mut aside = aside.into_iter();
+        self.each_own_part(targets, relation, &mut |node, _| {
+            let is_aside = matches!(&node.node, Some(NodeEnum::AConst(c)) if c.location == ASIDE);
+            if let Some(own) = is_aside.then(|| aside.next()).flatten() {
+                *node = own;
+            }
+        });
+        self.keep_masked(targets, relation, entry);
+    }
+
+    /// Returns true if `name IS NULL` tests a masked column of the write's target whose mask
+    /// already reveals NULLs.
+    pub(crate) fn tests_what_is_shown(&mut self, test: &pb::NullTest) -> bool {
+        let (Some(_), Some(tested)) = (self.masks, test.arg.as_deref()) else { return false };
+        let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
+        let Some(target) = entries.iter().find(|entry| entry.target) else { return false };
+        let RangeSource::Relation { schema, name, .. } = &target.source else { return false };
+        let Some(relation) = self.catalog.relation(schema, name) else { return false };
+        let masked = self.masks_of_target(relation);
+        let shown = |column: &&Column| {
+            masked.get(&column.name).is_some_and(|mask| shows_null(column, mask))
+                && is_own(tested, &column.name, target)
+        };
+        relation.columns.iter().any(|column| shown(&column))
+    }
+
+    fn each_own_part(
+        &mut self,
+        targets: &mut [Node],
+        relation: Option<&Relation>,
+        take: &mut dyn FnMut(&mut Node, &str),
+    ) {
+        let Some(relation) = relation else { return };
+        let masked = self.masks_of_target(relation);
+        for target in targets {
+            let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { continue };
+            let Some(column) = relation.column(&target.name) else { continue };
+            let shows_null = masked.get(&target.name).is_some_and(|mask| shows_null(column, mask));
+            if let Some(value) = target.val.as_deref_mut().filter(|_| target.indirection.is_empty())
+            {
+                let parts = PassThroughParts { column, shows_null };
+                parts.each(value, &mut |node| take(node, &column.name));
+            }
+        }
+    }
+}
+
+/// Returns true if a column's mask is NULL exactly when the value is NULL.
+fn shows_null(column: &Column, mask: &ColumnMask) -> bool {
+    mask.kind != MaskKind::Null && mask_expressions::redacted(column, mask).is_some()
+}
+
+/// Returns true if `value` is a reference to `column` of the write's target.
+fn is_own(value: &Node, column: &str, target: &RangeEntry) -> bool {
+    let Some(NodeEnum::ColumnRef(named)) = &value.node else { return false };
+    let named: Option<Vec<&str>> = named.fields.iter().map(parse::string).collect();
+    match named.as_deref() {
+        Some([name]) => *name == column,
+        Some([table, name]) => *table == target.alias && *name == column,
+        Some([schema, table, name]) => {
+            [*schema, *table, *name] == [&target.schema, &target.alias, column]
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,156 @@
+//! Passes system columns through the subselect that replaces a masked table. Tools open a table
+//! with `SELECT t.*, ctid`.
+//!
+//! The subselect includes the system columns that the query names. `*` is then expanded, so that it
+//! does not include them.
+
+use std::rc::Rc;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::parse;
+use crate::resolve::scope::{RangeEntry, RangeSource, WRITTEN_COLUMN_COST};
+use crate::analyzer::Analyzer;
+
+/// The system columns that are passed through: a row's location and version. SECURITY.md describes
+/// what they reveal about masked values. `xmax` is excluded, because it reveals which row a new
+/// foreign key value refers to.
+pub(crate) const SHOWN: [&str; 3] = ["ctid", "xmin", "tableoid"];
+
+/// A visitor that collects the system columns that a query names, at any depth.
+#[derive(Default)]
+struct SystemColumnFinder(Vec<&'static str>);
+
+impl Visitor for SystemColumnFinder {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            Some(NodeEnum::ColumnRef(column)) => {
+                let last = column.fields.last().and_then(parse::string).unwrap_or_default();
+                let known = SHOWN.into_iter().find(|name| *name == last);
+                self.0.extend(known.filter(|name| !self.0.contains(name)));
+            }
+            Some(NodeEnum::SelectStmt(select)) => self.select(select),
+            Some(inner) => drop(descend(inner, self)),
+            None => {}
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, select: &mut pb::SelectStmt) {
+        select.target_list.children(self);
+        select.from_clause.children(self);
+        select.where_clause.children(self);
+        select.group_clause.children(self);
+        select.having_clause.children(self);
+        select.sort_clause.children(self);
+        select.distinct_clause.children(self);
+        select.window_clause.children(self);
+    }
+}
+
+/// Returns true if a FROM item has a join that merges columns, which `*` shows only once.
+fn merges(item: &Node) -> bool {
+    match &item.node {
+        Some(NodeEnum::JoinExpr(join)) => {
+            let sides = [join.larg.as_deref(), join.rarg.as_deref()];
+            join.is_natural
+                || !join.using_clause.is_empty()
+                || sides.into_iter().flatten().any(merges)
+        }
+        _ => false,
+    }
+}
+
+impl Analyzer<'_> {
+    /// Records the system columns that a query needs from the relations in its FROM clause. Returns
+    /// those of the enclosing query.
+    pub(crate) fn ask_places(&mut self, select: &mut pb::SelectStmt) -> Vec<&'static str> {
+        let mut asked = SystemColumnFinder::default();
+        if self.masks.is_some() && !select.from_clause.is_empty() {
+            asked.select(select);
+        }
+        std::mem::replace(&mut self.places, asked.0)
+    }
+
+    /// Analyses the FROM or USING list of a write with the system columns that its condition needs,
+    /// as in `DELETE FROM t a USING t b WHERE a.ctid < b.ctid`.
+    pub(crate) fn ranges_of_write(&mut self, items: &mut [Node], condition: Option<&mut Node>) {
+        let mut asked = SystemColumnFinder::default();
+        if let Some(condition) = condition.filter(|_| self.masks.is_some() && !items.is_empty()) {
+            asked.node(condition);
+        }
+        let around = std::mem::replace(&mut self.places, asked.0);
+        items.iter_mut().for_each(|item| self.range(item));
+        self.places = around;
+    }
+
+    /// Expands each `*` that would otherwise include the added system columns.
+    pub(crate) fn write_out_stars(&mut self, select: &mut pb::SelectStmt) {
+        let entries = self.levels.last().map(|level| level.entries.clone()).unwrap_or_default();
+        if entries.iter().all(|entry| entry.places.is_empty()) {
+            return;
+        }
+        let merged = select.from_clause.iter().any(merges);
+        let mut list = Vec::new();
+        for target in std::mem::take(&mut select.target_list) {
+            let covered = match star_of(&target).filter(|_| self.afford()) {
+                None => Vec::new(),
+                Some(None) => entries.iter().filter(|e| e.unqualified).cloned().collect(),
+                Some(Some(alias)) => entries.iter().filter(|e| e.alias == alias).cloned().collect(),
+            };
+            if covered.iter().all(|entry: &Rc<RangeEntry>| entry.places.is_empty()) {
+                list.push(target);
+                continue;
+            }
+            if !self.spend(covered.iter().map(|entry| entry.width() * WRITTEN_COLUMN_COST).sum()) {
+                list.push(target);
+                continue;
+            }
+            let columns: Option<Vec<Vec<Node>>> =
+                covered.iter().map(|entry| columns(entry)).collect();
+            match columns.filter(|_| !merged) {
+                Some(columns) => list.extend(columns.into_iter().flatten()),
+                None => {
+                    self.refuse("system columns cannot be combined with `*` over this join; list the columns instead");
+                    list.push(target);
+                }
+            }
+        }
+        select.target_list = list;
+    }
+}
+
+/// Returns `Some` if an output column is `*`, with its qualifier if it has one.
+fn star_of(target: &Node) -> Option<Option<String>> {
+    let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+    let Some(NodeEnum::ColumnRef(column)) = &target.val.as_deref()?.node else { return None };
+    match column.fields.as_slice() {
+        [star] if parse::string(star).is_none() => Some(None),
+        [.., alias, star] if parse::string(star).is_none() => {
+            Some(parse::string(alias).map(str::to_owned))
+        }
+        _ => None,
+    }
+}
+
+/// Returns all columns of an entry as output columns, or `None` if they are unknown.
+fn columns(entry: &RangeEntry) -> Option<Vec<Node>> {
+    let RangeSource::Relation { columns: Some(columns), .. } = &entry.source else { return None };
+    let renamed = entry.renames.iter().chain(columns.iter().skip(entry.renames.len()));
+    Some(renamed.map(|name| output(&entry.alias, name)).collect())
+}
+
+fn output(alias: &str, column: &str) -> Node {
+    let text =
+        |text: &str| Node { node: Some(NodeEnum::String(pb::String { sval: text.to_owned() })) };
+    let reference = pb::ColumnRef { fields: vec![text(alias), text(column)], location: 0 };
+    let target = pb::ResTarget {
+        name: String::new(),
+        indirection: Vec::new(),
+        val: Some(Box::new(Node { node: Some(NodeEnum::ColumnRef(reference)) })),
+        location: 0,
+    };
+    Node { node: Some(NodeEnum::ResTarget(Box::new(target))) }
+}

@@ -1,0 +1,135 @@
+//! Masks that need no key: partial strings, and buckets of numbers and dates.
+
+use writ_model::mask::{BucketSize, Part};
+
+use crate::masking::mask_expressions::{MaskInput, literal, op};
+
+/// The number of stars that replace the hidden part. It is fixed, so that the length is hidden too.
+const STARS: usize = 4;
+/// The characters of a host name. They are tried in this order, so frequent ones come first.
+const HOST_CHARACTERS: &str = ".eaoincmtrslhdugpykfbwv-xzjq0123456789EAOINCMTRSLHDUGPYKFBWVXZJQ";
+/// The largest magnitude of a floating-point number that is bucketed. Beyond it, adjacent values
+/// are more than 1 apart.
+const FLOAT_BUCKET_MAX: &str = "1e15";
+
+/// Masks a string except for `part`.
+pub(crate) fn partial(column: &MaskInput<'_>, part: Part) -> Option<String> {
+    if !column.is_text() {
+        return None;
+    }
+    match part {
+        Part::Ends { first, last } => ends(column, usize::from(first), usize::from(last)),
+        Part::Domain => Some(domain(column)),
+    }
+}
+
+/// Shows the first and last characters of a string. If that would reveal more than half of it, the
+/// string is redacted.
+fn ends(column: &MaskInput<'_>, first: usize, last: usize) -> Option<String> {
+    let MaskInput { type_name, .. } = column;
+    let shown = first + last;
+    let room = column.length_max().map_or(STARS, |max| max.saturating_sub(shown).min(STARS));
+    let mut parts = Vec::new();
+    let text = column.text();
+    if first > 0 {
+        parts.push(format!("pg_catalog.left({text}, {first})"));
+    }
+    parts.push(literal(&"*".repeat(room)));
+    if last > 0 {
+        parts.push(format!("pg_catalog.right({text}, {last})"));
+    }
+    let joined = parts.into_iter().reduce(|one, two| op(&one, "||", &two))?;
+    let short = op(&format!("pg_catalog.length({text})"), "<", &(shown * 2).to_string());
+    let constant = column.constant();
+    Some(format!("CASE WHEN {short} THEN {constant} ELSE {joined}::{type_name} END"))
+}
+
+/// Shows the part after the only `@`, if that part looks like a host name.
+fn domain(column: &MaskInput<'_>) -> String {
+    let MaskInput { type_name, value, .. } = column;
+    let text = column.text();
+    let part = |number: u8| format!("pg_catalog.split_part({text}, '@', {number})");
+    let host = part(2);
+    let rest = format!("pg_catalog.ltrim({host}, {})", literal(HOST_CHARACTERS));
+    let conditions = [op(&host, "<>", "''"), op(&rest, "=", "''"), op(&part(3), "=", "''")];
+    format!(
+        "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} THEN {}::{type_name} ELSE {} END",
+        conditions.join(" AND "),
+        op("'***@'", "||", &host),
+        column.constant()
+    )
+}
+
+/// Masks a value with the start of its bucket.
+pub(crate) fn bucket(column: &MaskInput<'_>, size: BucketSize) -> Option<String> {
+    match (size, size.unit()) {
+        (BucketSize::Multiple(multiple), _) => number(column, multiple),
+        (_, Some(unit)) => date(column, unit),
+        _ => None,
+    }
+}
+
+/// Rounds a number towards zero, so that the result always fits the type.
+fn number(column: &MaskInput<'_>, multiple: u32) -> Option<String> {
+    let MaskInput { type_name, value, .. } = column;
+    let max = match column.base {
+        "smallint" => u32::from(i16::MAX.unsigned_abs()),
+        "integer" => i32::MAX.unsigned_abs(),
+        "bigint" | "numeric" => u32::MAX,
+        "real" | "double precision" => return Some(float(column, multiple)),
+        _ => return None,
+    };
+    if multiple > max {
+        // The bucket is larger than any value of the type.
+        return None;
+    }
+    let rest = op(value, "%", &format!("{multiple}::{}", column.base));
+    Some(format!("{}::{type_name}", op(value, "-", &rest)))
+}
+
+fn float(column: &MaskInput<'_>, multiple: u32) -> String {
+    let MaskInput { type_name, value, .. } = column;
+    let wide = format!("({value})::pg_catalog.float8");
+    let by = format!("{multiple}::pg_catalog.float8");
+    let size = format!("pg_catalog.abs({wide})");
+    // Below 1 there is only the bucket of 0, and a division could underflow.
+    let small = format!("{} AND {}", op(&size, ">=", "1"), op(&size, "<", FLOAT_BUCKET_MAX));
+    let whole = format!("pg_catalog.trunc({})", op(&wide, "/", &by));
+    format!(
+        "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {small} THEN {}::{type_name} ELSE {} END",
+        op(&whole, "*", &by),
+        column.constant()
+    )
+}
+
+/// Truncates a date or timestamp to `unit`. Timestamps with a time zone are truncated in UTC,
+/// because a client could otherwise move the bucket boundaries.
+fn date(column: &MaskInput<'_>, unit: &str) -> Option<String> {
+    let MaskInput { type_name, value, .. } = column;
+    let unit = literal(unit);
+    let cut = match column.base {
+        "date" | "timestamp" | "timestamp without time zone" => {
+            format!("pg_catalog.date_trunc({unit}, ({value})::pg_catalog.timestamp)")
+        }
+        "timestamp with time zone" => format!("pg_catalog.date_trunc({unit}, {value}, 'UTC')"),
+        _ => return None,
+    };
+    Some(in_range(column, &format!("({cut})::{type_name}")))
+}
+
+/// Returns SQL that yields `some` for dates in the years 1 to 9998, and the redacted value
+/// otherwise. Dates near the limits of their type cannot be shifted.
+pub(crate) fn in_range(column: &MaskInput<'_>, some: &str) -> String {
+    let MaskInput { type_name, value, .. } = column;
+    let zone = if column.base == "timestamp with time zone" { " 00:00:00+00" } else { "" };
+    let bound = |year: &str, operator: &str| {
+        let date = literal(&format!("{year}-01-01{zone}"));
+        op(value, operator, &format!("{date}::{type_name}"))
+    };
+    format!(
+        "CASE WHEN {value} IS NULL THEN NULL::{type_name} WHEN {} AND {} THEN {some} ELSE {} END",
+        bound("0001", ">="),
+        bound("9999", "<"),
+        column.constant()
+    )
+}

@@ -1,0 +1,369 @@
+//! Resolves column references, and records the columns that they read.
+//!
+//! A mistake here must not expose data (E7). Relations in FROM are replaced whatever this module finds. For the two cases that
+//! have no replacement, it does not rely on its own choice between scopes:
+//!
+//! - In function bodies and views, a name counts as a read of everything that it could mean in any enclosing scope.
+//! - A name that could mean a masked column of a write's target is either qualified with the inner relation that was chosen for
+//!   it, so that PostgreSQL cannot choose otherwise, or it counts as a read of the target.
+//!
+//! The rewrite changes how a name is written only if the new spelling matches exactly the same entries. Otherwise PostgreSQL
+//! could bind it to something that was never analysed.
+
+use std::rc::Rc;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::OpaqueReason;
+
+use crate::resolve::scope::{RangeEntry, ColumnLookup, RangeSource, UNKNOWN_ALIAS};
+use crate::analyzer::{COMPARISONS_MAX, Analyzer};
+use crate::masking::mask;
+use crate::syntax_tree::parse;
+
+/// The entries in scope that match a name, innermost first.
+#[derive(Default)]
+pub(crate) struct EntryMatches {
+    /// The entries that PostgreSQL may choose.
+    pub(crate) likely: Vec<Rc<RangeEntry>>,
+    /// The entries that an inner one shadows, according to this analysis.
+    shadowed: Vec<Rc<RangeEntry>>,
+}
+
+impl EntryMatches {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<RangeEntry>> {
+        self.likely.iter().chain(&self.shadowed)
+    }
+}
+
+/// The columns in scope that match an unqualified name.
+#[derive(Default)]
+struct ColumnMatches {
+    entries: EntryMatches,
+    /// Whether the name is certain to be a column, and therefore not a whole row.
+    is_column: bool,
+    /// Whether an entry with unknown columns, or the select list, may supply the name.
+    may_be_other: bool,
+}
+
+impl Analyzer<'_> {
+    /// Resolves a column reference in an expression.
+    pub(crate) fn column(&mut self, column: &mut pb::ColumnRef) {
+        if !self.afford() {
+            return;
+        }
+        let fields = parse::strings(&column.fields);
+        let Some((last, qualifier)) = fields.split_last() else { return };
+        let star = column.fields.last().is_some_and(|n| parse::string(n).is_none());
+        match qualifier {
+            [] if star => self.star(),
+            [] => self.unqualified(column, last),
+            [.., table] => {
+                let schema = qualifier.len().checked_sub(2).and_then(|at| qualifier.get(at));
+                let entries = self.entries_named(schema.map(String::as_str), table);
+                let Some(nearest) = entries.likely.first() else {
+                    return self.opaque(OpaqueReason::UnknownColumn(fields.join(".")));
+                };
+                self.qualified(&entries, (!star).then_some(last), &fields);
+                // A subselect has no schema: the qualifier that named one must go.
+                if nearest.replaced && qualifier.len() > 1 {
+                    if self.find_entries(None, table).0.all().count() != entries.all().count() {
+                        self.refuse(format!("table name {table} is ambiguous; give one of the tables an alias"));
+                    }
+                    column.fields.drain(..qualifier.len() - 1);
+                }
+            }
+        }
+    }
+
+    /// Charges the budget for comparing one name with all entries in scope. Returns false if the
+    /// budget is exhausted.
+    pub(crate) fn afford(&mut self) -> bool {
+        let level = |level: &crate::resolve::scope::QueryLevel| {
+            1 + level.entries.iter().map(|entry| entry.cost()).sum::<usize>()
+        };
+        self.spend(self.levels.iter().map(level).sum())
+    }
+
+    /// Charges `work` to the query string's budget. Call it before any work that grows faster than
+    /// the input. Returns false, and marks the statement as opaque, if the budget is exhausted.
+    pub(crate) fn spend(&mut self, work: usize) -> bool {
+        self.comparisons = self.comparisons.saturating_add(work);
+        let affordable = self.comparisons <= COMPARISONS_MAX;
+        if !affordable {
+            let reason = OpaqueReason::Limit("too many column references across too many relations".into());
+            if self.masks.is_some() {
+                // E3: the skipped work may have applied a mask.
+                self.refusal.get_or_insert_with(|| reason.clone());
+            }
+            self.opaque(reason);
+        }
+        affordable
+    }
+
+    fn star(&mut self) {
+        let Some(level) = self.levels.last() else { return };
+        for entry in level.entries.clone().iter().filter(|e| e.unqualified) {
+            self.read_row(entry);
+        }
+    }
+
+    /// Resolves `alias.name`, or `alias.*` if `name` is `None`.
+    fn qualified(&mut self, entries: &EntryMatches, name: Option<&str>, written: &[String]) {
+        let Some(nearest) = entries.likely.first() else { return };
+        // PostgreSQL reads `x.f` as the call `f(x)` if x has no column f.
+        // PL/pgSQL does not: a variable has the field, or the function fails.
+        let variables = self.levels.iter().filter(|l| l.has_variables).flat_map(|l| &l.entries);
+        let is_variable = |entry| variables.clone().any(|variable| Rc::ptr_eq(variable, entry));
+        let may_call = !entries.all().all(is_variable);
+        let is_function = name.is_some_and(|name| {
+            may_call && !Self::is_proven_column(entries, name) && self.attribute_call(name)
+        });
+        let is_trusted = |entry: &&Rc<RangeEntry>| !entry.target || nearest.replaced;
+        let shadowed = entries.shadowed.iter();
+        let counted: Vec<&Rc<RangeEntry>> = shadowed
+            .filter(|e| self.counts_all_meanings || (self.masks.is_some() && !is_trusted(e)))
+            .collect();
+        for (at, entry) in entries.likely.iter().chain(counted).enumerate() {
+            match name.map(|name| entry.hit(name)) {
+                None => self.read_row(entry),
+                Some(ColumnLookup::Column(column)) => {
+                    self.read_column(entry, &column, (at == 0).then_some(written));
+                }
+                Some(ColumnLookup::Maybe | ColumnLookup::Derived) => {}
+                Some(ColumnLookup::System(column)) if !is_function && !self.is_type(&column) => {
+                    self.system_column(entry, &column, at == 0);
+                }
+                // A function of the whole row, or a cast of it.
+                Some(ColumnLookup::System(_) | ColumnLookup::None) => self.read_entry(entry, None),
+            }
+        }
+        let lacks = |name: &&str| entries.likely.iter().all(|entry| entry.hit(name) == ColumnLookup::None);
+        if let Some(name) = name.filter(lacks).filter(|_| !is_function) {
+            self.opaque(OpaqueReason::UnknownColumn(format!("{}.{name}", nearest.alias)));
+        }
+    }
+
+    /// Returns whether every entry that the qualifier could mean is known to have the column `name`.
+    fn is_proven_column(entries: &EntryMatches, name: &str) -> bool {
+        let has_column = |entry: &Rc<RangeEntry>| match entry.hit(name) {
+            ColumnLookup::Column(_) => !matches!(entry.source, RangeSource::Relation { columns: None, .. }),
+            ColumnLookup::Derived => true,
+            ColumnLookup::System(_) | ColumnLookup::Maybe | ColumnLookup::None => false,
+        };
+        entries.all().all(has_column)
+    }
+
+    /// Records a use of the whole row as one value.
+    fn read_row(&mut self, entry: &RangeEntry) {
+        if !entry.places.is_empty() {
+            self.refuse("system columns cannot be combined with a whole-row reference to a masked relation");
+        }
+        self.read_entry(entry, None);
+    }
+
+    /// Records a read of a column. In RETURNING, a masked column of the target is replaced by its mask if the target is the
+    /// nearest match. `nearest` is then the reference as the client wrote it, which the mask repeats.
+    fn read_column(&mut self, entry: &RangeEntry, column: &str, nearest: Option<&[String]>) {
+        if let (true, Some(written)) = (self.returning && entry.target, nearest)
+            && let Some(masked) = self.masked_value(entry, column, written)
+        {
+            self.replacement = Some(masked);
+            let shown = RangeEntry { target: false, ..entry.clone() };
+            self.read_entry(&shown, Some(column));
+            return;
+        }
+        self.read_entry(entry, Some(column));
+    }
+
+    fn masked_value(&self, entry: &RangeEntry, column: &str, written: &[String]) -> Option<NodeEnum> {
+        let masks = self.masks?;
+        let RangeSource::Relation { schema, name, only, .. } = &entry.source else { return None };
+        let relation = self.catalog.relation(schema, name)?;
+        if relation.definition.is_some() {
+            return None;
+        }
+        let mask = mask::of(self.catalog, masks, relation, *only).remove(column)?;
+        match masks.is_restricted() {
+            true => mask::constant_of(relation, relation.column(column)?, &mask),
+            false => mask::value_of(written, relation.column(column)?, &mask),
+        }
+    }
+
+    fn system_column(&mut self, entry: &RangeEntry, column: &str, is_nearest: bool) {
+        // PostgreSQL requires the SELECT privilege here, even on the target of a write.
+        if let RangeSource::Relation { schema, name, only, .. } = &entry.source
+            && let Some(relation) = self.catalog.relation(schema, name)
+        {
+            self.read(relation, &[], *only);
+        }
+        match entry.oid {
+            _ if !is_nearest => {}
+            Some(oid) if column == "tableoid" => self.replacement = mask::oid(oid),
+            _ if entry.places.contains(&column) => {}
+            _ if entry.replaced => {
+                self.refuse(format!("{column}: a masked relation has no system columns"));
+            }
+            _ => {}
+        }
+    }
+
+    /// Resolves a name without a qualifier. PostgreSQL looks for a column in all scopes first, and then for a whole row.
+    fn unqualified(&mut self, reference: &mut pb::ColumnRef, name: &str) {
+        let columns = self.columns_named(name);
+        let mut rows = self.find_entries(None, name).0;
+        // An entry's own column of that name always takes precedence over its whole row.
+        let has_column = |e: &Rc<RangeEntry>| {
+            let is_listed = matches!(e.source, RangeSource::Relation { columns: Some(_), .. });
+            e.unqualified && is_listed && matches!(e.hit(name), ColumnLookup::Column(_))
+        };
+        rows.likely.retain(|entry| !has_column(entry));
+        rows.shadowed.retain(|entry| !has_column(entry));
+        if columns.is_column {
+            rows.shadowed.append(&mut rows.likely);
+        } else if !rows.likely.is_empty() {
+            self.entry(None, name);
+        } else if columns.entries.likely.is_empty() && !columns.may_be_other {
+            self.opaque(OpaqueReason::UnknownColumn(name.to_owned()));
+        }
+        let exposes_target = self.masks.is_some()
+            && (rows.shadowed.iter().any(|entry| self.is_masked_target(entry, None))
+                || columns.entries.shadowed.iter().any(|e| self.is_masked_target(e, Some(name))));
+        let counts_shadowed =
+            self.counts_all_meanings || (exposes_target && !self.pin(reference, &columns, name));
+        let counted = |matches: &EntryMatches| -> Vec<Rc<RangeEntry>> {
+            let shadowed = matches.shadowed.iter().filter(|_| counts_shadowed);
+            matches.likely.iter().chain(shadowed).cloned().collect()
+        };
+        for (at, entry) in counted(&columns.entries).iter().enumerate() {
+            match entry.hit(name) {
+                ColumnLookup::Column(column) => {
+                    self.read_column(entry, &column, (at == 0).then_some(&[name.to_owned()]));
+                }
+                ColumnLookup::System(column) => self.system_column(entry, &column, at == 0),
+                ColumnLookup::Derived | ColumnLookup::Maybe | ColumnLookup::None => {}
+            }
+        }
+        for entry in counted(&rows) {
+            self.read_row(&entry);
+        }
+    }
+
+    fn columns_named(&mut self, name: &str) -> ColumnMatches {
+        let mut found = ColumnMatches::default();
+        let mut outermost = self.levels.len();
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+            let mut is_here = false;
+            found.may_be_other |= level.outputs && !found.is_column;
+            for entry in level.entries.iter().filter(|e| e.unqualified) {
+                match entry.hit(name) {
+                    ColumnLookup::None => continue,
+                    ColumnLookup::Maybe if found.is_column => continue,
+                    _ if found.is_column => {
+                        found.entries.shadowed.push(Rc::clone(entry));
+                        continue;
+                    }
+                    ColumnLookup::Maybe => found.may_be_other = true,
+                    hit => {
+                        // Joins hide system columns, and views have none.
+                        is_here |= !matches!(hit, ColumnLookup::System(_));
+                        found.entries.likely.push(Rc::clone(entry));
+                    }
+                }
+                outermost = depth;
+            }
+            found.is_column |= is_here && !found.may_be_other && !level.partly_visible;
+        }
+        self.reaches(outermost);
+        found
+    }
+
+    /// Returns whether `entry` cannot be replaced and has the masked column `column`. `None` stands for any column.
+    fn is_masked_target(&self, entry: &RangeEntry, column: Option<&str>) -> bool {
+        let (Some(masks), true) = (self.masks, entry.target) else { return false };
+        let RangeSource::Relation { schema, name, .. } = &entry.source else { return false };
+        let Some(relation) = self.catalog.relation(schema, name) else { return false };
+        let masked = mask::of(self.catalog, masks, relation, false);
+        relation.definition.is_some()
+            || match column.map(|column| entry.hit(column)) {
+                Some(ColumnLookup::Column(column)) => masked.contains_key(&column),
+                Some(_) => false,
+                None => !masked.is_empty(),
+            }
+    }
+
+    /// Binds a name to the inner entry that was chosen for it, so that it cannot mean the target. Returns whether it could.
+    fn pin(&mut self, reference: &mut pb::ColumnRef, columns: &ColumnMatches, name: &str) -> bool {
+        let ([entry], true) = (columns.entries.likely.as_slice(), columns.is_column) else {
+            return false;
+        };
+        // The rewrite wrote this entry's select list, so the column is there.
+        if entry.replaced {
+            return true;
+        }
+        let namesakes = self.find_entries(None, &entry.alias).0;
+        let is_nearest = namesakes.likely.first().is_some_and(|first| Rc::ptr_eq(first, entry));
+        let is_other_target = |other: &Rc<RangeEntry>| other.target && !Rc::ptr_eq(other, entry);
+        let has_name = !entry.alias.is_empty() && entry.alias != UNKNOWN_ALIAS;
+        if !has_name || !is_nearest || namesakes.all().any(is_other_target) {
+            return false;
+        }
+        // If the column is missing after all, PostgreSQL reads the qualified name as a call.
+        self.attribute_call(name);
+        let alias = pb::String { sval: entry.alias.clone() };
+        reference.fields.insert(0, Node { node: Some(NodeEnum::String(alias)) });
+        self.is_changed = true;
+        true
+    }
+
+    /// Returns the entry whose whole row `name` is, if the name has no other meaning that is known.
+    pub(crate) fn sole_row(&mut self, name: &str) -> Option<Rc<RangeEntry>> {
+        let is_column = self.columns_named(name).entries.all().next().is_some();
+        let rows = self.entries_named(None, name);
+        rows.likely.first().filter(|_| !is_column && rows.all().count() == 1).cloned()
+    }
+
+    /// Returns the nearest entry of that name.
+    pub(crate) fn entry(&mut self, schema: Option<&str>, alias: &str) -> Option<Rc<RangeEntry>> {
+        self.entries_named(schema, alias).likely.into_iter().next()
+    }
+
+    /// Returns all entries of that name, and marks the current query as correlated with the nearest one.
+    pub(crate) fn entries_named(&mut self, schema: Option<&str>, alias: &str) -> EntryMatches {
+        let (found, nearest_depth) = self.find_entries(schema, alias);
+        self.reaches(nearest_depth);
+        found
+    }
+
+    fn find_entries(&self, schema: Option<&str>, alias: &str) -> (EntryMatches, usize) {
+        let named = |e: &&Rc<RangeEntry>| e.alias == alias && schema.is_none_or(|s| s == e.schema);
+        let (mut found, mut nearest_depth) = (EntryMatches::default(), self.levels.len());
+        let mut is_settled = false;
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|(_, l)| !l.hidden) {
+            let is_unknown = |e: &&Rc<RangeEntry>| schema.is_none() && e.alias == UNKNOWN_ALIAS;
+            found.shadowed.extend(level.entries.iter().filter(is_unknown).cloned());
+            let mut here = level.entries.iter().rev().filter(named).cloned().peekable();
+            if here.peek().is_none() {
+                continue;
+            }
+            if found.likely.is_empty() {
+                nearest_depth = depth;
+            }
+            if is_settled { &mut found.shadowed } else { &mut found.likely }.extend(here);
+            is_settled |= !level.partly_visible;
+        }
+        (found, nearest_depth)
+    }
+
+    /// Marks the queries nested in level `depth` as correlated: they run again for each of its
+    /// rows.
+    fn reaches(&mut self, depth: usize) {
+        self.levels.iter_mut().skip(depth + 1).for_each(|level| level.correlated = true);
+    }
+
+    /// Adds an entry to the current level.
+    pub(crate) fn push(&mut self, entry: RangeEntry) {
+        if let Some(level) = self.levels.last_mut() {
+            level.entries.push(Rc::new(entry));
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Finds every catalog object that a query string may depend on, directly or indirectly. An
+//! approval covers this set (C4).
+//!
+//! Names are not resolved here. Every word of the SQL counts as a name in every schema where it
+//! could be looked up, and so does every word of each definition that is found. The result
+//! therefore includes anything that a name may resolve to later, such as another overload or a
+//! relation earlier in the search path. It does not rely on modelling PostgreSQL's lookup
+//! correctly.
+//!
+//! Including too much is cheap: if such an object changes, the approval has to be requested again.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use writ_model::behind::{Cast, Domain, Operator};
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::{Catalog, Function, Relation, RelationKind, StatementFacts};
+
+use crate::NameContext;
+
+/// The characters that operators are written with.
+const OPERATOR_CHARACTERS: &str = "+-*/<>=~!@#%^&|`?";
+
+/// The user-defined objects that a query string may depend on. Built-in objects never change, so
+/// they are omitted.
+#[derive(Debug, Default)]
+pub struct CatalogDependencies<'c> {
+    /// Relations, by oid.
+    pub relations: BTreeMap<u32, &'c Relation>,
+    /// Functions, by oid.
+    pub functions: BTreeMap<u32, &'c Function>,
+    /// Operators.
+    pub operators: Vec<&'c Operator>,
+    /// Casts that call functions.
+    pub casts: Vec<&'c Cast>,
+    /// Domains and ranges.
+    pub domains: Vec<&'c Domain>,
+}
+
+/// Returns all objects that `texts` may depend on. `facts` are their statement facts.
+#[must_use]
+pub fn reached<'c>(
+    texts: &[&str],
+    facts: &StatementFacts,
+    catalog: &'c Catalog,
+    names: &NameContext,
+) -> CatalogDependencies<'c> {
+    let mut search = DependencySearch {
+        catalog,
+        path: names.path().map(str::to_owned).collect(),
+        words: HashSet::new(),
+        signs: HashSet::new(),
+        odd: MultiWordNames::of(catalog),
+        unseen: false,
+        found: CatalogDependencies::default(),
+    };
+    texts.iter().for_each(|text| search.read(text));
+    // The dependencies of temporary views and triggers are not in the catalog.
+    search.unseen |= names.temp_active.iter().any(|name| search.words.contains(name));
+    for used in facts.reads.iter().chain(&facts.writes) {
+        search.relation(used.oid);
+    }
+    if !facts.defines.is_empty() {
+        // Event triggers: only a superuser makes them, and what they call is not followed.
+        let fired = catalog.hooks(0).filter_map(|hook| catalog.function_by_oid(hook.function));
+        search.found.functions.extend(fired.map(|function| (function.oid, function)));
+    }
+    search.run();
+    search.found
+}
+
+/// Returns the relations that `text` names directly, either through the search path or with a
+/// schema qualifier.
+#[must_use]
+pub fn named_relations<'c>(text: &str, catalog: &'c Catalog, names: &NameContext) -> Vec<&'c Relation> {
+    use RelationKind as K;
+    let has_rows = |relation: &&Relation| match relation.kind {
+        K::Table | K::PartitionedTable | K::View | K::MaterializedView | K::ForeignTable => true,
+        K::Sequence | K::CompositeType | K::Other => false,
+    };
+    let plain = text.replace('"', "").to_lowercase();
+    let path: Vec<&str> = names.path().collect();
+    let is_meant = |relation: &&Relation| {
+        let full = format!("{}.{}", relation.schema, relation.name).to_lowercase();
+        path.contains(&relation.schema.as_str()) || plain.contains(&full)
+    };
+    let mut said: BTreeSet<String> = words(text).flat_map(forms).collect();
+    said.extend(MultiWordNames::of(catalog).within(text));
+    let named = said.iter().flat_map(|name| catalog.relations_named(name));
+    let of_users = named.filter(|relation| relation.oid >= FIRST_USER_OID);
+    of_users.filter(has_rows).filter(is_meant).collect()
+}
+
+fn is_word(character: char) -> bool {
+    character.is_alphanumeric() || character == '_'
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c| !is_word(c)).filter(|word| !word.is_empty())
+}
+
+/// Returns the names that a word can stand for: as written, and folded to lower case.
+fn forms(word: &str) -> [String; 2] {
+    [word.to_owned(), word.to_ascii_lowercase()]
+}
+
+/// The catalog's names that are not a single word, such as `"order items"`. They are searched for
+/// as substrings.
+struct MultiWordNames<'c>(BTreeSet<&'c str>);
+
+impl<'c> MultiWordNames<'c> {
+    fn of(catalog: &'c Catalog) -> Self {
+        let relations = catalog.relations().iter().flat_map(|r| [r.schema.as_str(), &r.name]);
+        let functions = catalog.functions().iter().map(|function| function.name.as_str());
+        Self(relations.chain(functions).filter(|name| !name.chars().all(is_word)).collect())
+    }
+
+    fn within(&self, text: &str) -> Vec<String> {
+        // Inside of quotes a quote is written twice.
+        let quoted = |name: &str| name.contains('"') && text.contains(&name.replace('"', "\"\""));
+        let found = self.0.iter().filter(|name| text.contains(**name) || quoted(name));
+        found.map(|name| (*name).to_owned()).collect()
+    }
+}
+
+struct DependencySearch<'c> {
+    catalog: &'c Catalog,
+    path: Vec<String>,
+    words: HashSet<String>,
+    /// Runs of characters that operators are written with.
+    signs: HashSet<String>,
+    odd: MultiWordNames<'c>,
+    /// True if code runs whose body is not in the catalog. It may use any view and any function.
+    unseen: bool,
+    found: CatalogDependencies<'c>,
+}
+
+impl<'c> DependencySearch<'c> {
+    /// Collects the words and operators of a query string or a definition.
+    fn read(&mut self, text: &str) {
+        self.words.extend(words(text).flat_map(forms));
+        self.words.extend(self.odd.within(text));
+        let signs = text.split(|c| !OPERATOR_CHARACTERS.contains(c)).filter(|run| !run.is_empty());
+        self.signs.extend(signs.map(str::to_owned));
+        // Names in escapes are not found as words.
+        self.unseen |= ["u&\"", "u&'", "U&\"", "U&'"].iter().any(|escape| text.contains(escape));
+    }
+
+    /// Returns true if names may be looked up in `schema`, given the words collected so far.
+    fn is_seen(&self, schema: &str) -> bool {
+        self.path.iter().any(|of_path| of_path == schema) || self.words.contains(schema)
+    }
+
+    /// Repeats the lookup until it finds nothing new. Each definition can add more words.
+    fn run(&mut self) {
+        loop {
+            let before = self.size();
+            self.look_up();
+            if self.size() == before {
+                return;
+            }
+        }
+    }
+
+    fn size(&self) -> (usize, usize, usize, usize, bool) {
+        let CatalogDependencies { relations, functions, operators, casts, domains } = &self.found;
+        let others = operators.len() + casts.len() + domains.len();
+        (self.words.len() + self.signs.len(), relations.len(), functions.len(), others, self.unseen)
+    }
+
+    fn look_up(&mut self) {
+        let catalog = self.catalog;
+        let (mut relations, mut functions) = (Vec::new(), Vec::new());
+        for word in &self.words {
+            let named = catalog.relations_named(word).filter(|r| self.is_seen(&r.schema));
+            relations.extend(named.map(|relation| relation.oid));
+            let named = catalog.functions_named(word).filter(|f| self.is_seen(&f.schema));
+            functions.extend(named.map(|function| function.oid));
+        }
+        if self.unseen {
+            // Omit tables: where they are created often, every approval would be invalidated.
+            let views = catalog.relations().iter().filter(|r| r.definition.is_some());
+            relations.extend(views.map(|view| view.oid));
+            functions.extend(catalog.functions().iter().map(|function| function.oid));
+        }
+        relations.into_iter().for_each(|oid| self.relation(oid));
+        functions.into_iter().for_each(|oid| self.function(oid));
+        self.operators();
+        self.types();
+    }
+
+    /// Adds a relation, its implicit code, and the relations that change with it.
+    fn relation(&mut self, oid: u32) {
+        let catalog = self.catalog;
+        let mut next = vec![oid];
+        while let Some(oid) = next.pop() {
+            let Some(relation) = catalog.relation_by_oid(oid).filter(|_| oid >= FIRST_USER_OID)
+            else {
+                continue;
+            };
+            if self.found.relations.insert(oid, relation).is_some() {
+                continue;
+            }
+            self.read(relation.definition.as_deref().unwrap_or_default());
+            // The server's own types are printed without a schema.
+            let types = relation.columns.iter().map(|column| column.type_name.as_str());
+            types.filter(|name| name.contains('.')).for_each(|name| self.read(name));
+            catalog.hooks(oid).for_each(|hook| self.function(hook.function));
+            next.extend(catalog.children(oid));
+            next.extend(catalog.dependences(oid).map(|dependence| dependence.source));
+            let acting = catalog.keys(oid).filter(|key| key.acts && key.referenced == oid);
+            next.extend(acting.map(|key| key.relation));
+        }
+    }
+
+    fn function(&mut self, oid: u32) {
+        let catalog = self.catalog;
+        let Some(function) = catalog.function_by_oid(oid).filter(|_| oid >= FIRST_USER_OID) else {
+            return;
+        };
+        if self.found.functions.insert(oid, function).is_some() {
+            return;
+        }
+        let Some(known) = catalog.body(oid) else {
+            self.unseen = true;
+            return;
+        };
+        match &known.body {
+            Some(body) => self.read(body),
+            // C code looks nothing up by name, and an aggregate's support functions are added
+            // below.
+            None => self.unseen |= !matches!(function.language.as_str(), "c" | "internal"),
+        }
+        self.read(known.defaults.as_deref().unwrap_or_default());
+        known.settings.iter().for_each(|setting| self.read(setting));
+        known.support.iter().for_each(|below| self.function(*below));
+    }
+
+    fn operators(&mut self) {
+        let catalog = self.catalog;
+        let written = |name: &str| self.signs.iter().any(|run| run.contains(name));
+        let all = catalog.behind().operators.iter();
+        let found: Vec<&Operator> =
+            all.filter(|o| self.is_seen(&o.schema) && written(&o.name)).collect();
+        found.iter().for_each(|operator| self.function(operator.function));
+        self.found.operators = found;
+    }
+
+    fn types(&mut self) {
+        let behind = self.catalog.behind();
+        let named = |name: &str| {
+            words(name).last().is_some_and(|last| self.words.contains(last)) || !name.contains('.')
+        };
+        let casts: Vec<&Cast> =
+            behind.casts.iter().filter(|c| named(&c.source) && named(&c.target)).collect();
+        let domains: Vec<&Domain> = behind.domains.iter().filter(|d| named(&d.name)).collect();
+        casts.iter().for_each(|cast| self.function(cast.function));
+        for domain in &domains {
+            self.read(&domain.base);
+            domain.functions.iter().for_each(|function| self.function(*function));
+        }
+        (self.found.casts, self.found.domains) = (casts, domains);
+    }
+}

@@ -1,0 +1,116 @@
+//! Determines the output column names of a query, as far as they follow from the SQL alone.
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+
+use crate::statements::dml::is_one;
+use crate::syntax_tree::visitor::{Children, Visitor};
+use crate::syntax_tree::parse;
+use crate::resolve::scope::ColumnLookup;
+use crate::analyzer::Analyzer;
+
+/// Returns the names that a query's output is certain to have. It may have more, because `*` and
+/// most expressions are not resolved.
+pub(crate) fn sure(select: &pb::SelectStmt) -> Vec<String> {
+    // The first arm of a set operation names the columns.
+    let mut first = select;
+    while let Some(left) = first.larg.as_deref() {
+        first = left;
+    }
+    if let Some(Some(NodeEnum::List(row))) = first.values_lists.first().map(|row| &row.node) {
+        return (1..=row.items.len()).map(|at| format!("column{at}")).collect();
+    }
+    first.target_list.iter().filter_map(name).collect()
+}
+
+/// Like `sure`, for a statement in WITH or FROM.
+pub(crate) fn sure_of(query: Option<&Node>) -> Vec<String> {
+    match query.map(|q| &q.node) {
+        Some(Some(NodeEnum::SelectStmt(select))) => sure(select),
+        _ => Vec::new(),
+    }
+}
+
+fn name(target: &Node) -> Option<String> {
+    let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+    let value = target.val.as_deref()?;
+    if !target.name.is_empty() {
+        // PostgreSQL ignores the alias in `p.* AS name`.
+        return is_one(value).then(|| target.name.clone());
+    }
+    match &value.node {
+        Some(NodeEnum::ColumnRef(column)) => {
+            column.fields.last().and_then(parse::string).map(str::to_owned)
+        }
+        Some(NodeEnum::FuncCall(call)) => {
+            call.funcname.last().and_then(parse::string).map(str::to_owned)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the name if an item of ORDER BY, GROUP BY or DISTINCT ON is an unqualified name.
+fn bare(item: &Node) -> Option<&str> {
+    let item = match &item.node {
+        Some(NodeEnum::SortBy(sort)) => sort.node.as_deref()?,
+        _ => item,
+    };
+    match &item.node {
+        Some(NodeEnum::ColumnRef(column)) => match column.fields.as_slice() {
+            [only] => parse::string(only),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+impl Analyzer<'_> {
+    /// Analyses the items of ORDER BY or DISTINCT ON, where an unqualified name matches an output
+    /// column first.
+    pub(crate) fn ordered(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
+        for item in items {
+            match bare(item) {
+                Some(name) if outputs.contains(name) => {
+                    if let Some(NodeEnum::SortBy(sort)) = &item.node {
+                        self.operator(&sort.use_op);
+                    }
+                }
+                Some(_) => self.outputs(|walk| walk.node(item)),
+                None => item.children(self),
+            }
+        }
+    }
+
+    /// Analyses the items of GROUP BY, where an unqualified name matches an input column first, and
+    /// then an output column.
+    pub(crate) fn grouped(&mut self, items: &mut [Node], outputs: &BTreeSet<String>) {
+        for item in items {
+            if let Some(NodeEnum::GroupingSet(set)) = item.node.as_mut() {
+                self.grouped(&mut set.content, outputs);
+                continue;
+            }
+            match bare(item) {
+                Some(_) if !self.afford() => {}
+                Some(name) if self.is_here(name) => item.children(self),
+                Some(name) if outputs.contains(name) && !self.may_be_here(name) => {}
+                Some(_) => self.outputs(|walk| walk.node(item)),
+                None => item.children(self),
+            }
+        }
+    }
+
+    fn is_here(&self, name: &str) -> bool {
+        let sure = |hit| matches!(hit, ColumnLookup::Column(_) | ColumnLookup::System(_) | ColumnLookup::Derived);
+        self.here(name).any(sure)
+    }
+
+    fn may_be_here(&self, name: &str) -> bool {
+        self.here(name).any(|hit| hit != ColumnLookup::None)
+    }
+
+    fn here(&self, name: &str) -> impl Iterator<Item = ColumnLookup> {
+        let entries = self.levels.last().map_or(&[][..], |l| l.entries.as_slice());
+        entries.iter().filter(|e| e.unqualified).map(move |e| e.hit(name))
+    }
+}

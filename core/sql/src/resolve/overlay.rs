@@ -1,0 +1,267 @@
+//! The catalog as each statement of a query string sees it: the snapshot, overlaid with what
+//! earlier statements created, altered, renamed or dropped.
+//!
+//! After a change that cannot be tracked exactly, the analyser treats every name as unknown (E2).
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use writ_model::{Catalog, Function, Relation};
+
+use crate::resolve::search_path::NameContext;
+
+/// The maximum number of relation changes that are tracked for one query string. After that, later
+/// statements are opaque.
+pub(crate) const CHANGES_MAX: usize = 256;
+
+/// The definition of one relation after a statement.
+#[derive(Debug)]
+struct RelationChange {
+    oid: u32,
+    /// The new definition, or `None` if the relation was dropped.
+    relation: Option<Relation>,
+    next: RelationChangeList,
+}
+
+/// An append-only list of the changes of one query string. Entries never move, so references to
+/// resolved relations stay valid.
+#[derive(Debug, Default)]
+pub(crate) struct RelationChangeList(OnceCell<Box<RelationChange>>);
+
+/// The catalog snapshot with the changes applied.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CatalogOverlay<'a> {
+    base: &'a Catalog,
+    changes: Option<&'a RelationChangeList>,
+}
+
+impl<'a> From<&'a Catalog> for CatalogOverlay<'a> {
+    fn from(base: &'a Catalog) -> Self {
+        Self { base, changes: None }
+    }
+}
+
+impl<'a> CatalogOverlay<'a> {
+    /// Returns true if the query string changed a relation of the snapshot.
+    pub(crate) fn has_changes(self) -> bool {
+        self.changes.is_some_and(|c| c.0.get().is_some())
+    }
+
+    /// Creates an overlay that records its changes in `changes`.
+    pub(crate) fn new(base: &'a Catalog, changes: &'a RelationChangeList) -> Self {
+        Self { base, changes: Some(changes) }
+    }
+
+    fn changes(self) -> impl Iterator<Item = &'a RelationChange> {
+        let first = self.changes.and_then(|c| c.0.get());
+        std::iter::successors(first, |change| change.next.0.get()).map(|c| &**c)
+    }
+
+    /// Returns the latest definition of a relation that the query string changed. The inner `None`
+    /// means that it was dropped.
+    fn changed(self, oid: u32) -> Option<Option<&'a Relation>> {
+        self.changes().filter(|c| c.oid == oid).last().map(|c| c.relation.as_ref())
+    }
+
+    /// Records the new definition of a relation. Returns false if there are too many changes
+    /// already.
+    pub(crate) fn change(self, oid: u32, relation: Option<Relation>) -> bool {
+        let Some(mut end) = self.changes else { return false };
+        let mut count = 0;
+        while let Some(change) = end.0.get() {
+            end = &change.next;
+            count += 1;
+        }
+        let change = RelationChange { oid, relation, next: RelationChangeList::default() };
+        count < CHANGES_MAX && end.0.set(Box::new(change)).is_ok()
+    }
+
+    pub(crate) fn relation(self, schema: &str, name: &str) -> Option<&'a Relation> {
+        let named = |r: &&Relation| r.schema == schema && r.name == name;
+        let is_newest = |c: &&RelationChange| {
+            let newest = self.changed(c.oid).flatten();
+            newest.zip(c.relation.as_ref()).is_some_and(|(a, b)| std::ptr::eq(a, b))
+        };
+        let of_text = || {
+            let mut all = self.changes().filter(|c| c.relation.as_ref().filter(named).is_some());
+            all.find(is_newest).and_then(|c| c.relation.as_ref())
+        };
+        match self.base.relation(schema, name) {
+            Some(found) => self.newest(found).filter(named).or_else(of_text),
+            None => of_text(),
+        }
+    }
+
+    fn newest(self, found: &'a Relation) -> Option<&'a Relation> {
+        self.changed(found.oid).unwrap_or(Some(found))
+    }
+
+    pub(crate) fn relation_by_oid(self, oid: u32) -> Option<&'a Relation> {
+        self.newest(self.base.relation_by_oid(oid)?)
+    }
+
+    /// Returns the children of a relation in the snapshot. Changes to inheritance are not tracked.
+    pub(crate) fn children(self, oid: u32) -> &'a [u32] {
+        self.base.children(oid)
+    }
+
+    /// Returns true if a relation has no parents and no children.
+    pub(crate) fn stands_alone(self, relation: &Relation) -> bool {
+        relation.parents.is_empty() && self.base.children(relation.oid).is_empty()
+    }
+
+    pub(crate) fn column_names(self, relation: &Relation) -> Arc<[String]> {
+        self.base.column_names(relation)
+    }
+
+    pub(crate) fn relations(self) -> impl Iterator<Item = &'a Relation> {
+        self.base.relations().iter().filter_map(move |r| self.newest(r))
+    }
+
+    /// Returns true if the snapshot includes implicit code.
+    pub(crate) fn knows_behind(self) -> bool {
+        self.base.knows_behind()
+    }
+
+    /// Returns the snapshot without the changes.
+    pub(crate) fn base(self) -> &'a Catalog {
+        self.base
+    }
+
+    pub(crate) fn body(self, function: u32) -> Option<&'a writ_model::behind::FunctionBody> {
+        self.base.body(function)
+    }
+
+    pub(crate) fn hooks(self, relation: u32) -> impl Iterator<Item = &'a writ_model::behind::Hook> {
+        self.base.hooks(relation)
+    }
+
+    pub(crate) fn keys(self, relation: u32) -> impl Iterator<Item = &'a writ_model::behind::Key> {
+        self.base.keys(relation)
+    }
+
+    pub(crate) fn dependences(
+        self,
+        relation: u32,
+    ) -> impl Iterator<Item = &'a writ_model::behind::Dependence> {
+        self.base.dependences(relation)
+    }
+
+    pub(crate) fn behind(self) -> &'a writ_model::behind::Behind {
+        self.base.behind()
+    }
+
+    pub(crate) fn operators_named(
+        self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a writ_model::behind::Operator> {
+        self.base.operators_named(name)
+    }
+
+    pub(crate) fn function_by_oid(self, oid: u32) -> Option<&'a Function> {
+        self.base.function_by_oid(oid)
+    }
+
+    pub(crate) fn functions_named(self, name: &str) -> impl Iterator<Item = &'a Function> {
+        self.base.functions_named(name)
+    }
+}
+
+/// The origin of the rows in a relation that the query string creates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RowOrigin {
+    /// Only rows that this query string writes. It cannot read unmasked values, so the rows contain
+    /// none.
+    Own,
+    /// Possibly rows from elsewhere. The relation is a foreign table, or it may have existed
+    /// without the snapshot knowing, so that `IF NOT EXISTS` did nothing. It may be written but not
+    /// read.
+    Unsure,
+}
+
+/// A relation that the query string creates.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CreatedRelation {
+    pub(crate) content: RowOrigin,
+    /// True if a write to the relation has further effects, through a view definition or a trigger.
+    pub(crate) hooked: bool,
+}
+
+/// The relations that the query string creates, by schema and name. An empty schema means that it
+/// is unknown.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CreatedRelations(BTreeMap<(String, String), CreatedRelation>);
+
+impl CreatedRelations {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn insert(&mut self, schema: &str, name: &str, made: CreatedRelation) {
+        self.0.insert((schema.to_owned(), name.to_owned()), made);
+    }
+
+    /// Returns the created relation that a name may refer to. An unqualified name is looked up in
+    /// `path`, if that is known.
+    pub(crate) fn get(&self, schema: &str, name: &str, path: Option<&[&str]>) -> Option<CreatedRelation> {
+        self.find(schema, name, path).map(|(_, made)| *made)
+    }
+
+    /// Returns the schema of the created relation that an unqualified name may refer to, if it is
+    /// known.
+    pub(crate) fn schema_of(&self, name: &str, path: Option<&[&str]>) -> Option<&str> {
+        let found = self.find("", name, path);
+        found.map(|((schema, _), _)| schema.as_str()).filter(|schema| !schema.is_empty())
+    }
+
+    fn find(
+        &self,
+        schema: &str,
+        name: &str,
+        path: Option<&[&str]>,
+    ) -> Option<(&(String, String), &CreatedRelation)> {
+        let schema = plain(schema);
+        // The server's name for the temporary schema of a session has a number.
+        let holds = |path: &[&str], s: &str| path.iter().any(|of_path| plain(of_path) == s);
+        let seen = |s: &str| s.is_empty() || path.is_none_or(|p| holds(p, s));
+        let fits = |s: &str| if schema.is_empty() { seen(s) } else { s == schema };
+        self.0.iter().find(|((s, n), _)| n == name && fits(s))
+    }
+
+    /// Records that writes to a created relation have further effects.
+    pub(crate) fn hook(&mut self, schema: &str, name: &str) {
+        let schema = plain(schema);
+        for ((s, n), made) in &mut self.0 {
+            made.hooked |= n == name && (s == schema || schema.is_empty());
+        }
+    }
+
+    /// Removes the relation that a name refers to, and returns it with its schema. Returns `None`
+    /// unless the name matches exactly one created relation.
+    pub(crate) fn remove(&mut self, schema: &str, name: &str) -> Option<(String, CreatedRelation)> {
+        let schema = plain(schema);
+        let fits = |k: &&(String, String)| k.1 == name && (k.0 == schema || schema.is_empty());
+        let mut named = self.0.keys().filter(fits);
+        let key = match (named.next(), named.next()) {
+            (Some(only), None) => only.clone(),
+            _ => return None,
+        };
+        self.0.remove(&key).map(|made| (key.0, made))
+    }
+}
+
+fn plain(schema: &str) -> &str {
+    if schema.starts_with("pg_temp") { "pg_temp" } else { schema }
+}
+
+/// Returns the schema in which `schema.name` is created. `schema` is empty for an unqualified name.
+pub(crate) fn creation_schema(names: &NameContext, schema: &str, temporary: bool, sure: bool) -> String {
+    if temporary || schema.starts_with("pg_temp") {
+        return "pg_temp".to_owned();
+    }
+    if !schema.is_empty() || !sure {
+        return schema.to_owned();
+    }
+    names.creation_schema().to_owned()
+}

@@ -1,0 +1,134 @@
+//! Maps writes to a view onto its base relation.
+//!
+//! PostgreSQL updates a view automatically only if it is a simple view of one relation. Any other
+//! view needs a trigger or a rule, which is opaque anyway.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::ColumnMask;
+use writ_model::{Relation, RelationKind};
+
+use crate::statements::dml::all_columns;
+use crate::resolve::search_path::{NameContext, ResolvedRelation};
+use crate::statements::query::alias_of;
+use crate::analyzer::{VIEW_DEPTH_MAX, Analyzer};
+use crate::syntax_tree::{limits, parse};
+use crate::masking::mask;
+
+/// The base relation of a simple view, and the base column of each view column.
+pub(crate) struct ViewBase {
+    pub(crate) base: Relation,
+    only: bool,
+    columns: Vec<Option<String>>,
+}
+
+impl ViewBase {
+    /// Returns the base columns of the columns `names` of `view`.
+    pub(crate) fn columns_of(&self, view: &Relation, names: &[String]) -> Vec<String> {
+        let at = |name: &String| view.columns.iter().position(|c| c.name == *name);
+        let below = |name| self.columns.get(at(name)?)?.clone();
+        names.iter().filter_map(below).collect()
+    }
+}
+
+impl Analyzer<'_> {
+    /// Records the writes to the base relation that result from writing `columns` of a view.
+    pub(crate) fn write_below(&mut self, view: &Relation, columns: &[String]) {
+        self.follow_view(view);
+        if self.too_deep {
+            return;
+        }
+        let Some(below) = self.below(view) else { return self.write_all_below(view) };
+        let named = if self.removing {
+            all_columns(Some(&below.base))
+        } else {
+            below.columns_of(view, columns)
+        };
+        self.view_depth += 1;
+        self.write(&below.base, &named, below.only);
+        self.view_depth -= 1;
+    }
+
+    /// Returns the masks of a write's target. For a view, these include the masks of its base
+    /// columns.
+    pub(crate) fn masks_of_target(&mut self, relation: &Relation) -> BTreeMap<String, ColumnMask> {
+        let Some(masks) = self.masks else { return BTreeMap::new() };
+        let mut found = mask::of(self.catalog, masks, relation, false);
+        let goes_on = relation.kind == RelationKind::View && self.view_depth < VIEW_DEPTH_MAX;
+        if let Some(below) = goes_on.then(|| self.below(relation)).flatten() {
+            self.view_depth += 1;
+            let masked = self.masks_of_target(&below.base);
+            self.view_depth -= 1;
+            let made_of = below.columns.iter().map(|base| masked.get(base.as_ref()?));
+            let named = relation.columns.iter().zip(made_of);
+            found.extend(named.filter_map(|(c, mask)| Some((c.name.clone(), mask?.clone()))));
+        }
+        found
+    }
+
+    /// Returns true if a write to a view may read `columns`. They must be unmasked base columns,
+    /// and the view's row filter must not use masked columns.
+    pub(crate) fn may_look_below(&mut self, view: &Relation, columns: &[String]) -> bool {
+        let Some(masks) = self.masks else { return true };
+        let Some(below) = self.below(view).filter(|below| below.base.definition.is_none()) else {
+            return false;
+        };
+        let masked = mask::of(self.catalog, masks, &below.base, false);
+        let is_open = |name: &String| {
+            let at = view.columns.iter().position(|column| column.name == *name);
+            let base = at.and_then(|at| below.columns.get(at)?.as_ref());
+            base.is_some_and(|base| !masked.contains_key(base))
+        };
+        columns.iter().all(is_open)
+            && rows_of(view).is_some_and(|rows| !self.view_reaches(&rows, masks))
+    }
+
+    pub(crate) fn below(&mut self, view: &Relation) -> Option<ViewBase> {
+        let definition = view.definition.as_ref()?;
+        limits::check(definition).ok()?;
+        let select = parse::parse_query(definition).ok()?;
+        let [Node { node: Some(NodeEnum::RangeVar(from)) }] = select.from_clause.as_slice() else {
+            return None;
+        };
+        let of_definition = NameContext { search_path: Vec::new(), ..Names::default() };
+        let names = std::mem::replace(&mut self.names, Cow::Owned(of_definition));
+        let changed = std::mem::replace(&mut self.names_changed, false);
+        self.view_depth += 1;
+        let found = self.resolve(from);
+        self.view_depth -= 1;
+        self.names_changed = changed;
+        self.names = names;
+        let ResolvedRelation::Relation(base) = found else { return None };
+        let (_, renames) = alias_of(from.alias.as_ref());
+        let columns = select.target_list.iter().map(|t| base_column(t, base, &renames)).collect();
+        Some(ViewBase { base: base.clone(), only: !from.inh, columns })
+    }
+}
+
+/// Returns the column of `base` that an output column refers to, if it is a plain column reference.
+fn base_column(target: &Node, base: &Relation, renames: &[String]) -> Option<String> {
+    let Some(NodeEnum::ResTarget(target)) = &target.node else { return None };
+    let Some(NodeEnum::ColumnRef(pb::ColumnRef { fields, .. })) = &target.val.as_deref()?.node
+    else {
+        return None;
+    };
+    let name = parse::string(fields.last()?)?;
+    let found = match renames.iter().position(|r| r == name) {
+        Some(at) => base.columns.get(at),
+        None => base.columns.iter().skip(renames.len()).find(|c| c.name == name),
+    };
+    found.map(|c| c.name.clone())
+}
+
+/// Returns a copy of `view` that selects the same rows but none of their columns.
+fn rows_of(view: &Relation) -> Option<Relation> {
+    let mut tree = parse::parse(view.definition.as_deref()?).ok()?;
+    let [pb::RawStmt { stmt: Some(statement), .. }] = tree.stmts.as_mut_slice() else {
+        return None;
+    };
+    let Some(NodeEnum::SelectStmt(select)) = statement.node.as_mut() else { return None };
+    select.target_list = parse::parse_query("SELECT 1").ok()?.target_list;
+    Some(Relation { definition: Some(parse::print(tree).ok()?), ..view.clone() })
+}

@@ -1,0 +1,597 @@
+//! Finds the code that a statement runs implicitly: operators, casts, domain checks, and the
+//! defaults, checks, row security policies and triggers of the relations that it uses.
+//!
+//! Code that is not known to be harmless makes the statement opaque (E2) under the function's name.
+//! A policy that permits that function therefore permits its implicit calls too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::behind::{Domain, Hook, HookEvent, Key, Operator};
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
+
+use crate::syntax_tree::parse;
+use crate::analyzer::Analyzer;
+
+/// Functions that build values of a row type from documents.
+const POPULATING: &[&str] = &[
+    "json_populate_record",
+    "json_populate_recordset",
+    "jsonb_populate_record",
+    "jsonb_populate_recordset",
+    "populate_record",
+];
+
+/// Returns true if a function builds rows of the type of its first argument.
+pub(crate) fn makes_rows(name: &str) -> bool {
+    POPULATING.contains(&name)
+}
+
+/// The constructs that can run implicit code, collected until the end of the query string.
+#[derive(Default)]
+pub(crate) struct ImplicitCodeUses {
+    /// The unqualified names of the types that are used.
+    types: BTreeSet<String>,
+    /// The column types of the tables that the query string creates. They count only if something
+    /// is written.
+    made: BTreeSet<String>,
+    /// True if column values may be coerced to a common type with other values.
+    mixing: bool,
+    /// True if any column may get its default value.
+    defaults: bool,
+    /// True if an object is created, altered or dropped.
+    defines: bool,
+}
+
+/// Returns true if `node` is a type modifier that PostgreSQL accepts.
+fn is_modifier(node: &Node) -> bool {
+    matches!(node.node, Some(NodeEnum::AConst(_) | NodeEnum::ColumnRef(_)))
+}
+
+impl Analyzer<'_> {
+    /// Records a use of a type name.
+    pub(crate) fn see_type(&mut self, name: &pb::TypeName) {
+        if !name.typmods.iter().all(is_modifier) {
+            // PostgreSQL rejects this, and the deparser aborts the process on it if its assertions
+            // are enabled.
+            let why = "type modifiers must be simple constants or identifiers";
+            self.opaque(OpaqueReason::Syntax(why.to_owned()));
+        }
+        if let Some(name) = name.names.last().and_then(parse::string)
+            && self.tracks_types()
+        {
+            self.seen.types.insert(name.to_owned());
+        }
+    }
+
+    /// Records the column types of a new table.
+    pub(crate) fn see_columns(&mut self, elements: &[Node]) {
+        for element in elements {
+            if let Some(NodeEnum::ColumnDef(column)) = &element.node
+                && let Some(name) = column.type_name.as_ref().and_then(|t| t.names.last())
+            {
+                self.seen.made.extend(parse::string(name).map(str::to_owned));
+            }
+        }
+    }
+
+    /// Records a call, which may be a function-style cast.
+    pub(crate) fn see_call(&mut self, name: &str) {
+        self.seen.mixing |= makes_rows(name);
+        if self.tracks_types() {
+            self.seen.types.insert(name.to_owned());
+        }
+    }
+
+    /// Records that several expressions are coerced to a common type.
+    pub(crate) fn see_mixing(&mut self) {
+        self.seen.mixing = true;
+    }
+
+    /// Records that any column may get its default value.
+    pub(crate) fn see_defaults(&mut self) {
+        self.seen.defaults = true;
+    }
+
+    /// Records that an object is created, altered or dropped, which fires event triggers.
+    pub(crate) fn see_definition(&mut self) {
+        self.seen.defines = true;
+    }
+
+    /// Records that indexes are rebuilt by a statement that does not name their table.
+    pub(crate) fn rebuild_any(&mut self) {
+        let catalog = self.catalog;
+        for hook in catalog.behind().hooks.iter().filter(|hook| hook.event == HookEvent::Write) {
+            match catalog.relation_by_oid(hook.relation) {
+                Some(relation) => self.hook_runs(relation, hook),
+                None => self.run(hook.function),
+            }
+        }
+    }
+
+    /// Returns true if implicit code resolves names as intended: the search path is the role's
+    /// default or unambiguous, and no temporary relation shadows a relation or a type.
+    fn finds_its_names(&self) -> bool {
+        if self.names_changed || self.has_defined() || !self.names.standard_conforming_strings {
+            return false;
+        }
+        let catalog = self.catalog.base();
+        // System catalogs can be shadowed too: the temporary schema comes before `pg_catalog`.
+        let hides = |name: &String| {
+            name.starts_with("pg_")
+                || catalog.relations_named(name).next().is_some()
+                || self.is_type(name)
+        };
+        if self.names.temp_relations.iter().any(hides) {
+            return false;
+        }
+        self.names.has_default_path() || self.names_are_unique()
+    }
+
+    /// Returns true if a user-defined function may create temporary relations. The session would
+    /// treat such a relation as its own, although it may hold data from elsewhere.
+    fn makes_temporary(&self, function: u32, seen: &mut BTreeSet<u32>) -> bool {
+        if function < FIRST_USER_OID || !seen.insert(function) {
+            return false;
+        }
+        let catalog = self.catalog.base();
+        let Some(text) = catalog.body(function).and_then(|body| body.body.as_deref()) else {
+            return false;
+        };
+        let text = text.to_lowercase();
+        let letter = |c: char| c.is_alphanumeric() || c == '_';
+        let words: Vec<&str> = text.split(|c| !letter(c)).filter(|word| !word.is_empty()).collect();
+        let makes = |pair: &[&str]| {
+            matches!(
+                pair,
+                ["create" | "replace" | "local" | "global" | "into", "temp" | "temporary"]
+            )
+        };
+        words.windows(2).any(makes)
+            || words.iter().any(|word| word.starts_with("pg_temp"))
+            || words.into_iter().any(|word| {
+                let mut named = catalog.functions_named(word);
+                named.any(|function| self.makes_temporary(function.oid, seen))
+            })
+    }
+
+    /// Returns true if no object in the schemas of the search path shares its name with an object
+    /// elsewhere.
+    fn names_are_unique(&self) -> bool {
+        let catalog = self.catalog.base();
+        let path: Vec<&str> = self.names.path().filter(|s| !s.starts_with("pg_temp")).collect();
+        let is_here = |schema: &String| schema != "pg_catalog" && path.contains(&schema.as_str());
+        let own = |f: &&Function| catalog.body(f.oid).is_none_or(|body| body.extension.is_none());
+        // An extension's operators are for its own types, and resolve the same way with the default
+        // path.
+        let of_extension = |operator: &Operator| {
+            let body = catalog.body(operator.function);
+            self.names.begins_with(&operator.schema)
+                && body.is_some_and(|body| body.extension.is_some())
+        };
+        let mut relations = catalog.relations().iter().filter(|r| is_here(&r.schema));
+        let mut functions = catalog.functions().iter().filter(|f| is_here(&f.schema)).filter(own);
+        path.first() == Some(&"pg_catalog")
+            && relations.all(|r| catalog.relations_named(&r.name).count() == 1)
+            && functions.all(|f| catalog.functions_named(&f.name).count() == 1)
+            && catalog.behind().operators.iter().filter(|o| is_here(&o.schema)).all(of_extension)
+            && !self.lacks_meanings(&path)
+    }
+
+    /// Returns true if the search path omits a default schema that overrides built-in behaviour:
+    /// functions with the names of built-in ones, or the comparison of `citext`.
+    fn lacks_meanings(&self, path: &[&str]) -> bool {
+        let catalog = self.catalog.base();
+        let is_left_out = |schema: &String| {
+            schema != "pg_catalog"
+                && self.names.begins_with(schema)
+                && !path.contains(&schema.as_str())
+        };
+        let folds = |relation: &Relation| {
+            relation.columns.iter().any(|column| column.type_name.ends_with("citext"))
+        };
+        let functions = || catalog.functions().iter().filter(|f| is_left_out(&f.schema));
+        functions().any(|f| catalog.functions_named(&f.name).any(|own| own.oid < FIRST_USER_OID))
+            || (catalog.behind().operators.iter().any(|o| o.name == "=" && is_left_out(&o.schema))
+                && catalog.relations().iter().any(folds))
+    }
+
+    /// Records every word of a function body as a possible type name, because the types of its
+    /// variables are not reported separately.
+    pub(crate) fn code_words(&mut self, text: &str) {
+        if self.tracks_types() {
+            let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+            self.seen.types.extend(words.map(str::to_lowercase));
+        }
+    }
+
+    fn tracks_types(&self) -> bool {
+        let behind = self.catalog.behind();
+        !behind.casts.is_empty() || !behind.domains.is_empty()
+    }
+
+    /// Records a use of an operator, given its name as it appears in the parse tree.
+    pub(crate) fn operator(&mut self, name: &[Node]) {
+        match name {
+            [] => {}
+            [name] => match parse::string(name) {
+                Some("BETWEEN" | "NOT BETWEEN" | "BETWEEN SYMMETRIC" | "NOT BETWEEN SYMMETRIC") => {
+                    for name in ["<", "<=", ">=", ">"] {
+                        self.operator_named(name);
+                    }
+                }
+                Some(name) => self.operator_named(name),
+                None => self.opaque(OpaqueReason::UnknownNode("an operator".into())),
+            },
+            _ => {
+                let name = parse::strings(name);
+                if let [.., schema, operator] = name.as_slice()
+                    && schema != "pg_catalog"
+                {
+                    self.operator_in(schema, operator);
+                }
+            }
+        }
+    }
+
+    /// Records a use of an unqualified operator. Every visible user-defined operator of that name
+    /// counts as called.
+    pub(crate) fn operator_named(&mut self, name: &str) {
+        let catalog = self.catalog;
+        if catalog.operators_named(name).next().is_none() {
+            return;
+        }
+        let all = self.names_changed || self.in_view();
+        let visible: Vec<u32> = {
+            let path: Vec<&str> = self.names.path().collect();
+            catalog
+                .operators_named(name)
+                .filter(|o| all || path.contains(&o.schema.as_str()))
+                .map(|o| o.function)
+                .collect()
+        };
+        for function in visible {
+            self.run(function);
+        }
+    }
+
+    fn operator_in(&mut self, schema: &str, name: &str) {
+        let catalog = self.catalog;
+        let mut found = false;
+        for operator in catalog.operators_named(name).filter(|o| o.schema == schema) {
+            found = true;
+            self.run(operator.function);
+        }
+        if !found {
+            let name = format!("operator {schema}.{name}");
+            self.opaque(OpaqueReason::UntrustedFunction(name));
+        }
+    }
+
+    /// Records a call of a user-defined function. The statement is opaque unless the function is
+    /// known to be harmless.
+    pub(crate) fn run(&mut self, function: u32) {
+        self.ran_code |= function >= FIRST_USER_OID && !self.is_compiled(function);
+        if let Some(body) = self.harmless(function) {
+            return self.include(function, &body);
+        }
+        let name = match self.catalog.function_by_oid(function) {
+            Some(f) => format!("{}.{}", f.schema, f.name),
+            None => format!("function {function}"),
+        };
+        self.facts.functions.insert(name.clone());
+        self.opaque(OpaqueReason::UntrustedFunction(name));
+    }
+
+    /// Records the implicit code of everything that the query string uses. Called once, after the
+    /// last statement.
+    pub(crate) fn settle(&mut self) {
+        let catalog = self.catalog;
+        if !catalog.knows_behind() {
+            return;
+        }
+        if !catalog.behind().hooks.is_empty() {
+            let maintains = self.facts.kinds.contains(&Kind::Maintenance);
+            // LOCK names relations but reads none of their rows.
+            let locks = self.facts.kinds.iter().all(|kind| *kind == Kind::Lock);
+            let read = if locks { Vec::new() } else { self.read_oids() };
+            for oid in read {
+                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
+                self.behind_read(relation, maintains);
+            }
+            for (oid, columns) in self.written() {
+                let Some(relation) = catalog.relation_by_oid(oid) else { continue };
+                self.behind_write(relation, &columns);
+            }
+        }
+        if self.seen.defines {
+            for hook in catalog.hooks(0).filter(|h| h.event == HookEvent::Definition) {
+                self.run(hook.function);
+            }
+        }
+        if self.tracks_types() {
+            self.conversions();
+        }
+    }
+
+    fn behind_read(&mut self, relation: &Relation, maintains: bool) {
+        let catalog = self.catalog;
+        for hook in catalog.hooks(relation.oid) {
+            match hook.event {
+                HookEvent::Virtual => self.run(hook.function),
+                HookEvent::Policy if self.under_policy(relation) => self.run(hook.function),
+                HookEvent::Write if maintains => self.hook_runs(relation, hook),
+                _ => {}
+            }
+        }
+        self.policy_columns(relation);
+    }
+
+    /// Returns true if row security applies to this session's reads of `relation`.
+    fn under_policy(&self, relation: &Relation) -> bool {
+        let forced = self.catalog.hooks(relation.oid).any(|h| h.event == HookEvent::Forced);
+        relation.row_security && (forced || relation.owner != self.names.role)
+    }
+
+    /// Records the columns that row security policies read. If one is masked, the set of visible
+    /// rows reveals its values (E3).
+    fn policy_columns(&mut self, relation: &Relation) {
+        let catalog = self.catalog;
+        if !self.under_policy(relation) {
+            return;
+        }
+        for looked_at in catalog.dependences(relation.oid).filter(|d| d.column == 0) {
+            let Some(source) = catalog.relation_by_oid(looked_at.source) else { continue };
+            let column = source.columns.iter().find(|c| c.number == looked_at.source_column);
+            if let Some(column) = column {
+                let columns = [column.name.clone()];
+                self.read(source, &columns, true);
+                self.refuse_masked(source, &columns, "row security looks at masked columns");
+            }
+        }
+    }
+
+    fn behind_write(&mut self, relation: &Relation, columns: &BTreeSet<String>) {
+        let catalog = self.catalog;
+        let kinds = &self.facts.kinds;
+        let inserts = [Kind::Insert, Kind::Merge, Kind::CopyIn].iter().any(|k| kinds.contains(k));
+        let changes = inserts || kinds.contains(&Kind::Update);
+        let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
+        let fires = changes || kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
+        let given = |hook: &Hook| {
+            let column = relation.columns.iter().find(|c| c.number == hook.column);
+            column.is_some_and(|c| columns.contains(&c.name))
+        };
+        for hook in catalog.hooks(relation.oid) {
+            let runs = match hook.event {
+                HookEvent::Default => self.seen.defaults || (inserts && !given(hook)),
+                // A table that is altered or refreshed may have all rows written and all indexes built anew.
+                HookEvent::Generated | HookEvent::Write => changes || rebuilds,
+                HookEvent::Policy => fires && self.under_policy(relation),
+                HookEvent::Trigger | HookEvent::Rule => fires,
+                HookEvent::Virtual | HookEvent::Forced | HookEvent::Definition => false,
+            };
+            if runs {
+                self.hook_runs(relation, hook);
+            }
+        }
+        if kinds_act(&self.facts.kinds) {
+            self.foreign_actions(relation.oid);
+        }
+    }
+
+    /// Records that a relation's implicit code runs. Its author had unmasked access or an approval
+    /// (see `concurrent_ddl`), so it may run; its output is checked where it becomes visible. If
+    /// the session could change its name resolution, it is analysed like any other call.
+    fn hook_runs(&mut self, relation: &Relation, hook: &Hook) {
+        let makes = |function| self.makes_temporary(function, &mut BTreeSet::new());
+        if hook.event != HookEvent::Rule && self.finds_its_names() && !makes(hook.function) {
+            let function = self.catalog.function_by_oid(hook.function);
+            let of_users = function.filter(|f| f.oid >= FIRST_USER_OID);
+            self.facts.functions.extend(of_users.map(|f| format!("{}.{}", f.schema, f.name)));
+            return;
+        }
+        match hook.event {
+            HookEvent::Trigger | HookEvent::Rule => self.fire(relation, hook),
+            _ => self.run(hook.function),
+        }
+    }
+
+    /// Records the implicit code of the relations that foreign key actions change when rows of
+    /// relation `oid` change.
+    fn foreign_actions(&mut self, oid: u32) {
+        let catalog = self.catalog;
+        let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
+        while let Some(oid) = next.pop() {
+            let acting = |key: &&Key| key.acts && key.referenced == oid;
+            for key in catalog.keys(oid).filter(acting) {
+                let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
+                if !seen.insert(key.relation) {
+                    continue;
+                }
+                next.push(key.relation);
+                next.extend(catalog.children(key.relation));
+                // PostgreSQL runs these actions as the table's owner, bypassing row security.
+                let runs = |hook: &&Hook| {
+                    use HookEvent as E;
+                    !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
+                };
+                for hook in catalog.hooks(relation.oid).filter(runs) {
+                    self.hook_runs(relation, hook);
+                }
+            }
+        }
+    }
+
+    fn fire(&mut self, relation: &Relation, hook: &Hook) {
+        // The function, and what the WHEN condition calls.
+        let is_trigger = hook.event == HookEvent::Trigger;
+        let body = if is_trigger { self.trigger(Some(relation), hook.function) } else { None };
+        match body {
+            Some(body) => self.include(hook.function, &body),
+            _ => {
+                let name = format!("triggers of {}.{}", relation.schema, relation.name);
+                self.opaque(OpaqueReason::UntrustedFunction(name));
+            }
+        }
+    }
+
+    /// Records the casts and domain checks that can run, given the types that the query string
+    /// uses.
+    fn conversions(&mut self) {
+        let catalog = self.catalog;
+        let behind = catalog.behind();
+        let writes = [Kind::Insert, Kind::Update, Kind::Merge, Kind::CopyIn, Kind::Unknown];
+        let writes = writes.iter().any(|kind| self.facts.kinds.contains(kind));
+        if writes {
+            self.seen.types.append(&mut self.seen.made);
+        }
+        // A new relation may have columns of any type that was read.
+        let fills_new = writes && self.has_defined();
+        self.name_types_below();
+        // A harmless function that reads relations counts too: its reads are the statement's (E3).
+        let harmful = |walk: &mut Self, oid: u32| {
+            walk.harmless(oid).is_none_or(|facts| !facts.reads.is_empty())
+        };
+        let mut casts = Vec::new();
+        for cast in &behind.casts {
+            if harmful(self, cast.function) {
+                casts.push(cast);
+            }
+        }
+        let mut domains = Vec::new();
+        for domain in &behind.domains {
+            if domain.functions.iter().any(|f| harmful(self, *f)) {
+                domains.push(domain);
+            }
+        }
+        if casts.is_empty() && domains.is_empty() {
+            return;
+        }
+        let mut written: Vec<u32> = self.written().into_iter().map(|(oid, _)| oid).collect();
+        // A value of a relation's row type can be made without the relation.
+        let rows = catalog.relations().filter(|r| self.seen.types.contains(&r.name));
+        written.extend(rows.map(|r| r.oid));
+        let mut used = self.read_oids();
+        used.extend(&written);
+        let (used, made) = (self.types_of(&used), self.types_of(&written));
+        let involved = |walk: &Self, name: &str| {
+            // The server's own types are printed without a schema.
+            let (_, last) = split(name);
+            !name.contains('.') || used.contains_key(name) || walk.seen.types.contains(&last)
+        };
+        for cast in casts {
+            if involved(self, &cast.source) && involved(self, &cast.target) {
+                self.run(cast.function);
+            }
+        }
+        for domain in domains {
+            let (_, last) = split(&domain.name);
+            let inside = |inside: &bool| *inside || self.seen.mixing || fills_new;
+            let read = used.get(&domain.name).is_some_and(inside);
+            if read || made.contains_key(&domain.name) || self.seen.types.contains(&last) {
+                domain.functions.iter().for_each(|f| self.run(*f));
+            }
+        }
+    }
+
+    /// Adds the base types of all named domains, because a domain value is built from a value of
+    /// its base type.
+    fn name_types_below(&mut self) {
+        let domains = &self.catalog.behind().domains;
+        loop {
+            let below = domains.iter().filter(|d| self.seen.types.contains(&split(&d.name).1));
+            let below: Vec<String> = below.map(|d| last_of(&d.base)).collect();
+            let before = self.seen.types.len();
+            self.seen.types.extend(below);
+            if self.seen.types.len() == before {
+                return;
+            }
+        }
+    }
+
+    /// Records that every stored value of a domain is read and checked again.
+    pub(crate) fn values_of_domain(&mut self, name: &[String]) {
+        let catalog = self.catalog;
+        let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
+        let meant = |domain: &&Domain| {
+            let (of, called) = split(&domain.name);
+            called == *last && schema.is_none_or(|schema| *schema == of)
+        };
+        for domain in catalog.behind().domains.iter().filter(meant) {
+            domain.functions.iter().for_each(|function| self.run(*function));
+            for relation in catalog.relations().filter(|r| r.oid >= FIRST_USER_OID) {
+                if self.types_of(&[relation.oid]).contains_key(&domain.name) {
+                    // The domain may be nested in any user-defined type, so count all such columns.
+                    let of_users = relation.columns.iter().filter(|c| c.type_name.contains('.'));
+                    let columns: Vec<String> = of_users.map(|c| c.name.clone()).collect();
+                    self.reads_rows(Some(relation), &columns);
+                }
+            }
+        }
+    }
+
+    /// Returns the column types of `relations` and their component types. The flag is true if the
+    /// type is nested in another value.
+    fn types_of(&self, relations: &[u32]) -> BTreeMap<String, bool> {
+        let mut found = BTreeMap::new();
+        let mut next = Vec::new();
+        let mut rows = Vec::new();
+        let relations = relations.iter().filter_map(|oid| self.catalog.relation_by_oid(*oid));
+        for relation in relations {
+            next.extend(relation.columns.iter().map(|c| (c.type_name.clone(), false)));
+            rows.push((format!("{}.{}", relation.schema, relation.name), true));
+        }
+        while let Some((name, inside)) = next.pop() {
+            if !name.contains('.') {
+                continue;
+            }
+            let inside = inside || name.ends_with(']');
+            let name = name.split(['[', '(']).next().unwrap_or_default().to_owned();
+            if found.get(&name).is_some_and(|known| *known || !inside) {
+                continue;
+            }
+            let (schema, last) = split(&name);
+            if let Some(row) = self.catalog.relation(&schema, &last) {
+                next.extend(row.columns.iter().map(|c| (c.type_name.clone(), true)));
+            }
+            let domains = &self.catalog.behind().domains;
+            if let Some(domain) = domains.iter().find(|d| d.name == name) {
+                next.push((domain.base.clone(), inside));
+            }
+            found.insert(name, inside);
+        }
+        found.extend(rows);
+        found
+    }
+}
+
+/// Returns true if statements of these kinds can trigger foreign key actions.
+fn kinds_act(kinds: &BTreeSet<Kind>) -> bool {
+    [Kind::Update, Kind::Delete, Kind::Merge].iter().any(|kind| kinds.contains(kind))
+}
+
+/// Returns the unqualified name of a type, without modifiers and array brackets.
+fn last_of(name: &str) -> String {
+    split(name.split(['[', '(']).next().unwrap_or_default()).1
+}
+
+/// Splits the output of `format_type` into schema and name.
+fn split(name: &str) -> (String, String) {
+    let mut parts = vec![String::new()];
+    let mut quoted = false;
+    for c in name.chars() {
+        match c {
+            '"' => quoted = !quoted,
+            '.' if !quoted => parts.push(String::new()),
+            _ => {
+                if let Some(last) = parts.last_mut() {
+                    last.push(c);
+                }
+            }
+        }
+    }
+    let last = parts.pop().unwrap_or_default();
+    (parts.pop().unwrap_or_default(), last)
+}

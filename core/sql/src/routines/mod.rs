@@ -1,0 +1,13 @@
+//! Analyses function calls, function bodies, triggers and other code that a statement runs.
+
+pub(crate) mod audit_triggers;
+pub(crate) mod calls;
+pub(crate) mod derived_columns;
+pub(crate) mod fast_path;
+pub(crate) mod function_bodies;
+pub(crate) mod implicit_code;
+pub(crate) mod plpgsql;
+pub(crate) mod plpgsql_facts;
+pub(crate) mod refcursors;
+pub(crate) mod special_calls;
+pub(crate) mod trigger_writes;

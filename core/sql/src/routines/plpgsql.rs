@@ -1,0 +1,356 @@
+//! Extracts the SQL and the variable names from a PL/pgSQL body, using PostgreSQL's own parser.
+//!
+//! Only bodies with static SQL are supported. A body is unknown (E2) if it does not parse, or if it
+//! uses EXECUTE, CALL or transaction control, whose effects are not visible in it.
+
+use std::collections::BTreeSet;
+
+use pg_query::protobuf::Token;
+use serde_json::Value as Json;
+
+use crate::syntax_tree::limits;
+use crate::routines::refcursors;
+
+/// The maximum number of block-opening keywords in a body. The parser's JSON printer recurses for
+/// each nested block.
+const BLOCKS_MAX: usize = 400;
+const BLOCK_WORDS: [&str; 8] = ["begin", "if", "elsif", "elseif", "case", "loop", "while", "for"];
+
+/// The PL/pgSQL statements that have no effect beyond that of their SQL.
+const PLAIN: [&str; 22] = [
+    "PLpgSQL_stmt_assert",
+    "PLpgSQL_stmt_assign",
+    "PLpgSQL_stmt_block",
+    "PLpgSQL_stmt_case",
+    "PLpgSQL_stmt_close",
+    "PLpgSQL_stmt_execsql",
+    "PLpgSQL_stmt_exit",
+    "PLpgSQL_stmt_fetch",
+    "PLpgSQL_stmt_forc",
+    "PLpgSQL_stmt_foreach_a",
+    "PLpgSQL_stmt_fori",
+    "PLpgSQL_stmt_fors",
+    "PLpgSQL_stmt_getdiag",
+    "PLpgSQL_stmt_if",
+    "PLpgSQL_stmt_loop",
+    "PLpgSQL_stmt_open",
+    "PLpgSQL_stmt_perform",
+    "PLpgSQL_stmt_raise",
+    "PLpgSQL_stmt_return",
+    "PLpgSQL_stmt_return_next",
+    "PLpgSQL_stmt_return_query",
+    "PLpgSQL_stmt_while",
+];
+
+/// The special variables of a trigger function. They are declared as parameters, because the parser
+/// cannot print them otherwise.
+const OF_TRIGGERS: &str = "new record, old record, tg_name text, tg_when text, tg_level text, tg_op text, tg_relid oid, \
+     tg_relname text, tg_table_name text, tg_table_schema text, tg_nargs int, tg_argv text[]";
+
+/// A piece of SQL in a body.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum SqlFragment {
+    /// A statement.
+    Statement(String),
+    /// An expression, or anything else that may follow SELECT.
+    Value(String),
+}
+
+impl SqlFragment {
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Self::Statement(text) | Self::Value(text) => text,
+        }
+    }
+}
+
+/// The SQL fragments and the variables of a body.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PlpgsqlBody {
+    pub(crate) pieces: Vec<SqlFragment>,
+    /// The names of variables and arguments. Each may have fields.
+    pub(crate) variables: BTreeSet<String>,
+}
+
+/// Parses a body. `arguments` holds the argument names, or is `None` for a trigger function.
+pub(crate) fn parse(text: &str, arguments: Option<&[String]>) -> Option<PlpgsqlBody> {
+    limits::check(text).ok()?;
+    let opens = |word: &&str| BLOCK_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known));
+    if words_of(text).filter(opens).count() > BLOCKS_MAX {
+        return None;
+    }
+    // The parser does not report aliases, so reads of a trigger's rows under another name would be missed.
+    if arguments.is_none() && declares_alias(text) {
+        return None;
+    }
+    // The return type determines which RETURN forms parse, and an argument's type which assignments
+    // do.
+    let forms: Vec<(String, &str)> = match arguments {
+        None => vec![(OF_TRIGGERS.to_owned(), "record")],
+        Some(names) => {
+            let given = |type_name: &str| {
+                let named = names.iter().filter(|name| !name.is_empty());
+                let named: BTreeSet<String> = named.map(|name| crate::masking::mask::quoted(name)).collect();
+                let typed: Vec<String> = named.iter().map(|n| format!("{n} {type_name}")).collect();
+                typed.join(", ")
+            };
+            let returned = ["record", "SETOF record", "void"];
+            let of_type = |t| returned.map(|r| (given(t), r));
+            ["text", "record"].into_iter().flat_map(of_type).collect()
+        }
+    };
+    let declared = declared(text)?;
+    let tag = (0..).map(|n| format!("$w{n}$")).find(|tag| !text.contains(tag.as_str()))?;
+    forms.iter().find_map(|(given, returns)| {
+        let create = format!(
+            "CREATE FUNCTION f({given}) RETURNS {returns} LANGUAGE plpgsql AS {tag}{text}{tag}"
+        );
+        let parsed = pg_query::parse_plpgsql(&create).ok()?;
+        let mut body = read(&parsed).filter(|_| refcursors::are_its_own(&parsed))?;
+        body.pieces.extend(declared.iter().cloned());
+        Some(body)
+    })
+}
+
+/// Returns whether a body has `ALIAS FOR`, or cannot be scanned.
+fn declares_alias(text: &str) -> bool {
+    let Ok(mut tokens) = pg_query::scan_tokens(text) else { return true };
+    tokens.retain(|token| !matches!(token.token(), Token::SqlComment | Token::CComment));
+    let word = |token: &pg_query::protobuf::ScanToken| {
+        text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
+    };
+    tokens.windows(2).any(|pair| {
+        matches!(pair, [alias, next] if next.token() == Token::For
+            && word(alias).is_some_and(|word| word.eq_ignore_ascii_case("alias")))
+    })
+}
+
+fn words_of(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_')
+}
+
+/// Returns the initial values of the declared variables.
+///
+/// The parser's output omits them for records, so all are read from the source. If something else
+/// is mistaken for a declaration, it is either analysed twice or makes the body unknown (E2).
+fn declared(text: &str) -> Option<Vec<SqlFragment>> {
+    let scanned = pg_query::scan(text).ok()?;
+    let is_comment = |t: Token| matches!(t, Token::SqlComment | Token::CComment);
+    let words: Vec<(Token, usize, &str)> = scanned
+        .tokens
+        .iter()
+        .filter(|token| !is_comment(token.token()))
+        .map(|token| {
+            let (start, end) =
+                (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+            Some((token.token(), end, text.get(start..end)?))
+        })
+        .collect::<Option<_>>()?;
+    let is = |word: &str, known: &str| word.eq_ignore_ascii_case(known);
+    let sets = |(token, _, _): &&(Token, usize, &str)| {
+        matches!(token, Token::ColonEquals | Token::Ascii61 | Token::Default)
+    };
+    let mut found = Vec::new();
+    let mut declares = false;
+    // A semicolon ends a declaration wherever it stands.
+    for part in words.split(|(_, _, word)| *word == ";") {
+        let word = |at: usize| part.get(at).map_or("", |(_, _, word)| *word);
+        declares &= !is(word(0), "begin");
+        // A column may be called DECLARE, so check what follows every occurrence.
+        let behind = (0..part.len()).filter(|at| is(word(*at), "declare")).map(|at| at + 1);
+        let behind: Vec<usize> = behind.collect();
+        let continues = declares && !is(word(0), "declare");
+        for from in continues.then_some(0).into_iter().chain(behind.iter().copied()) {
+            let is_cursor = is(word(from + 1), "cursor")
+                || is(word(from + 1), "scroll") && is(word(from + 2), "cursor")
+                || is(word(from + 1), "no") && is(word(from + 2), "scroll");
+            let value = part.get(from..)?.iter().find(sets).filter(|_| !is_cursor);
+            if let (Some((_, start, _)), Some((_, end, _))) = (value, part.last()) {
+                found.push(SqlFragment::Value(text.get(*start..*end)?.to_owned()));
+            }
+        }
+        declares |= behind.iter().any(|at| !is(word(*at), "begin"));
+    }
+    Some(found)
+}
+
+fn read(parsed: &Json) -> Option<PlpgsqlBody> {
+    let mut body = PlpgsqlBody::default();
+    let mut open = vec![parsed];
+    while let Some(value) = open.pop() {
+        match value {
+            Json::Array(all) => open.extend(all),
+            Json::Object(fields) => {
+                for (name, value) in fields {
+                    if name.starts_with("PLpgSQL_stmt_") && !PLAIN.contains(&name.as_str())
+                        || name == "dynquery"
+                    {
+                        return None;
+                    }
+                    if matches!(name.as_str(), "PLpgSQL_var" | "PLpgSQL_rec") {
+                        let refname = value.get("refname").and_then(Json::as_str);
+                        body.variables.extend(refname.map(str::to_owned));
+                    }
+                    if name == "PLpgSQL_expr" {
+                        body.pieces.extend(pieces(value)?);
+                    } else {
+                        open.push(value);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    Some(body)
+}
+
+/// Returns the SQL fragments of an expression. Its parse mode identifies it as a statement, a value
+/// or an assignment.
+fn pieces(expression: &Json) -> Option<Vec<SqlFragment>> {
+    let text = expression.get("query")?.as_str()?;
+    match expression.get("parseMode")?.as_u64()? {
+        0 => Some(vec![SqlFragment::Statement(text.to_owned())]),
+        2 => Some(vec![SqlFragment::Value(text.to_owned())]),
+        3..=5 => assignment(text),
+        _ => None,
+    }
+}
+
+/// Splits `name[…] := value` into its value and its subscripts.
+fn assignment(text: &str) -> Option<Vec<SqlFragment>> {
+    let tokens = pg_query::scan(text).ok()?.tokens;
+    let mut depth = 0_u32;
+    for token in &tokens {
+        match token.token() {
+            Token::Ascii91 | Token::Ascii40 => depth += 1,
+            Token::Ascii93 | Token::Ascii41 => depth = depth.checked_sub(1)?,
+            Token::ColonEquals | Token::Ascii61 if depth == 0 => {
+                let (start, end) =
+                    (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+                let target = text.get(..start)?;
+                let value = SqlFragment::Value(text.get(end..)?.to_owned());
+                let indexed = target.contains('[').then(|| SqlFragment::Value(target.to_owned()));
+                return Some(indexed.into_iter().chain([value]).collect());
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Returns true if a fragment uses NEW or OLD as a whole row, without naming columns.
+pub(crate) fn uses_whole_rows(piece: &SqlFragment) -> bool {
+    let text = piece.text();
+    let Ok(scanned) = pg_query::scan(text) else { return true };
+    let span = |at: usize| {
+        let token = scanned.tokens.get(at)?;
+        text.get(usize::try_from(token.start).ok()?..usize::try_from(token.end).ok()?)
+    };
+    (0..scanned.tokens.len()).any(|at| {
+        let word = span(at).unwrap_or_default().trim_matches('"');
+        let is_row = word.eq_ignore_ascii_case("new") || word.eq_ignore_ascii_case("old");
+        let is_field = at > 0 && span(at - 1) == Some(".");
+        is_row
+            && !is_field
+            && (span(at + 1) != Some(".") || matches!(span(at + 2), Some("*") | None))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_trigger(text: &str) -> Option<Vec<String>> {
+        let body = parse(text, None)?;
+        let mut pieces: Vec<String> =
+            body.pieces.iter().map(|p| p.text().trim().to_owned()).collect();
+        pieces.sort();
+        Some(pieces)
+    }
+
+    #[test]
+    fn a_body_is_its_sql() {
+        let text = "DECLARE n int := 5; a int[]; BEGIN
+            IF TG_OP = 'DELETE' THEN INSERT INTO log VALUES (OLD.id); RETURN OLD; END IF;
+            NEW.at := now(); a[f(2)] = 7;
+            SELECT max(id) INTO n FROM log; RETURN NEW; END";
+        let found = of_trigger(text).expect("known");
+        for piece in ["5", "TG_OP = 'DELETE'", "INSERT INTO log VALUES (OLD.id)", "now()"] {
+            assert!(found.iter().any(|p| p == piece), "{piece}: {found:?}");
+        }
+        assert!(found.iter().any(|p| p.starts_with("SELECT max(id)") && p.ends_with("FROM log")));
+    }
+
+    #[test]
+    fn what_records_begin_with_is_sql_too() {
+        for declaration in [
+            "r record := ROW(f(1));",
+            "r CONSTANT record = ROW(f(1));",
+            "r /* ; */ record NOT NULL DEFAULT ROW(f(1));",
+            "a int; r t%ROWTYPE := ROW(f(1)); b numeric(10, 2);",
+            "c CURSOR (n int) FOR SELECT n = 1; r t := ROW(f(1));",
+            "c NO SCROLL CURSOR IS SELECT 1; declare \"begin\" record := ROW(f(1));",
+            "a int := (SELECT declare begin FROM t); r record := ROW(f(1));",
+            "a bool := (SELECT declare.cursor FROM t declare); r record := ROW(f(1));",
+        ] {
+            for text in [
+                format!("DECLARE {declaration} BEGIN RETURN NEW; END"),
+                format!("<<a>> declare n int; BEGIN DECLARE {declaration} BEGIN NULL; END; END"),
+                format!(
+                    "BEGIN IF (SELECT declare.cursor FROM t declare) THEN DECLARE {declaration} BEGIN NULL; END; END IF; END"
+                ),
+            ] {
+                let found = of_trigger(&text).unwrap_or_else(|| panic!("{text}"));
+                assert!(found.iter().any(|p| p == "ROW(f(1))"), "{text}: {found:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn comments_end_where_the_server_ends_them() {
+        let text = "BEGIN -- count\r DELETE FROM payments;\n RETURN NEW; END";
+        assert_eq!(of_trigger(text), Some(vec!["DELETE FROM payments".to_owned()]));
+    }
+
+    #[test]
+    fn what_is_not_written_out_is_not_known() {
+        for text in [
+            "BEGIN EXECUTE 'DELETE FROM log'; RETURN NEW; END",
+            "BEGIN CALL p(); RETURN NEW; END",
+            "BEGIN FOR r IN EXECUTE 'SELECT 1' LOOP NULL; END LOOP; RETURN NEW; END",
+            "BEGIN COMMIT; RETURN NEW; END",
+            "DECLARE r ALIAS /**/ FOR new; BEGIN RAISE NOTICE '%', r; RETURN NEW; END",
+            "DECLARE c refcursor := 'theirs'; BEGIN FETCH c INTO NEW; RETURN NEW; END",
+            "BEGIN RETURN NEW",
+            "RETURN NEW",
+        ] {
+            assert_eq!(of_trigger(text), None, "{text}");
+        }
+        let deep = format!("{}NULL;{}", "BEGIN ".repeat(9_000), " END;".repeat(9_000));
+        assert_eq!(of_trigger(&deep), None);
+    }
+
+    #[test]
+    fn functions_return_in_several_ways() {
+        let names = ["i".to_owned(), "Total".to_owned(), String::new()];
+        for text in [
+            "BEGIN RETURN i + 1; END",
+            "BEGIN RETURN QUERY SELECT 1; END",
+            "BEGIN RETURN; END",
+            "BEGIN i.a := 1; RETURN i; END",
+            "BEGIN \"Total\" := $3; RETURN; END",
+        ] {
+            let body = parse(text, Some(&names)).unwrap_or_else(|| panic!("{text}"));
+            assert!(body.variables.contains("i") && body.variables.contains("Total"), "{body:?}");
+        }
+    }
+
+    #[test]
+    fn whole_rows_are_told_from_columns() {
+        let value = |text: &str| uses_whole_rows(&SqlFragment::Value(text.to_owned()));
+        assert!(
+            value("to_jsonb(OLD)") && value("NEW.*") && value("ROW(new.*)") && value("\"new\"")
+        );
+        assert!(!value("NEW.id + old.n") && !value("t.new") && !value("renew(1)"));
+    }
+}

@@ -1,0 +1,101 @@
+//! Finds the reads and calls of PL/pgSQL functions, including trigger functions.
+//!
+//! The columns of NEW and OLD that a function uses count as read.
+
+use std::rc::Rc;
+
+use pg_query::protobuf as pb;
+use writ_model::{Relation, StatementFacts};
+
+use crate::resolve::search_path::NameContext;
+use crate::routines::plpgsql;
+use crate::routines::plpgsql::SqlFragment;
+use crate::resolve::scope::{RangeEntry, QueryLevel, RangeSource};
+use crate::analyzer::Analyzer;
+use crate::routines::function_bodies;
+use crate::syntax_tree::{limits, parse};
+
+impl Analyzer<'_> {
+    /// Returns the reads and calls of a trigger function on `relation`, or `None` if it may do
+    /// anything else. Without a relation, NEW and OLD may have any columns.
+    pub(crate) fn trigger(
+        &mut self,
+        relation: Option<&Relation>,
+        oid: u32,
+    ) -> Option<Rc<StatementFacts>> {
+        let catalog = self.catalog;
+        let function = catalog.function_by_oid(oid)?;
+        if function.language != "plpgsql" {
+            return self.harmless(oid);
+        }
+        let body = catalog.body(oid).filter(|b| b.trigger)?;
+        let names = self.names_inside(function, body, false)?;
+        self.trigger_code(relation, body.body.as_deref()?, &names)
+    }
+
+    /// Like `trigger`, given the body of the trigger function.
+    pub(crate) fn trigger_code(
+        &mut self,
+        relation: Option<&Relation>,
+        text: &str,
+        names: &NameContext,
+    ) -> Option<Rc<StatementFacts>> {
+        let catalog = self.catalog;
+        let row = |alias: &str| match relation {
+            Some(relation) => RangeEntry::relation(catalog, relation, alias, true),
+            None => RangeEntry::derived(alias),
+        };
+        self.plpgsql(text, None, vec![row("new"), row("old")], names)
+    }
+
+    /// Returns the reads and calls of a PL/pgSQL body, or `None` if it may do anything else.
+    ///
+    /// `arguments` holds the argument names, or is `None` for a trigger function. `given` holds
+    /// further names with fields, such as NEW and OLD.
+    pub(crate) fn plpgsql(
+        &mut self,
+        text: &str,
+        arguments: Option<&[String]>,
+        given: Vec<RangeEntry>,
+        names: &NameContext,
+    ) -> Option<Rc<StatementFacts>> {
+        let levels = limits::check(text).ok()?;
+        if !function_bodies::reads_alike(text) || !self.fits(levels) {
+            return None;
+        }
+        let body = plpgsql::parse(text, arguments)?;
+        self.inside(names, false, |below| {
+            let is_new = |name: &&String| given.iter().all(|entry| entry.alias != **name);
+            let mut entries: Vec<RangeEntry> =
+                body.variables.iter().filter(is_new).map(|name| RangeEntry::derived(name)).collect();
+            entries.extend(given.iter().cloned());
+            entries.iter_mut().for_each(|entry| entry.unqualified = false);
+            let variables = body.variables.iter().cloned().collect();
+            entries.push(RangeEntry { source: RangeSource::Known(variables), ..Entry::derived("") });
+            let entries = entries.into_iter().map(Rc::new).collect();
+            below.levels.push(QueryLevel { entries, has_variables: true, ..Level::default() });
+            below.code_words(text);
+            body.pieces.iter().all(|piece| below.piece(piece))
+        })
+    }
+
+    pub(crate) fn piece(&mut self, piece: &SqlFragment) -> bool {
+        match piece {
+            SqlFragment::Value(value) => {
+                let query = parse::parse_query(&format!("SELECT {value}"));
+                query.is_ok_and(|mut query| {
+                    self.select_stmt(&mut query);
+                    true
+                })
+            }
+            SqlFragment::Statement(text) => parse::parse(text).is_ok_and(|mut tree| {
+                let statements = tree
+                    .stmts
+                    .iter_mut()
+                    .filter_map(|raw: &mut pb::RawStmt| raw.stmt.as_deref_mut());
+                statements.for_each(|statement| self.statement(statement));
+                true
+            }),
+        }
+    }
+}

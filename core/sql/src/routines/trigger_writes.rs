@@ -1,0 +1,146 @@
+//! Finds the relations that triggers write when a statement fires them, for the audit record.
+//!
+//! Policy is not asked about these writes: a trigger is judged when it is defined. The catalog does not say which event or
+//! condition fires a trigger, so the result lists what the triggers may write.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use writ_model::behind::HookEvent;
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, StatementKind};
+
+use crate::resolve::search_path::NameContext;
+use crate::analyzer::Analyzer;
+use crate::routines::{derived_columns, audit_triggers, plpgsql};
+use crate::syntax_tree::{limits, parse};
+
+/// The most function bodies that are analysed for one statement.
+const BODIES_MAX: usize = 64;
+
+/// The written columns, by relation oid.
+type WrittenColumns = BTreeMap<u32, BTreeSet<String>>;
+
+/// Returns what the triggers of the relations in `facts.writes` write, including the functions that they call and the triggers
+/// that they fire in turn.
+#[must_use]
+pub fn trigger_writes(
+    facts: &StatementFacts,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Vec<RelationUse> {
+    use StatementKind as K;
+    let fires = [K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn];
+    let written = facts.writes.iter().map(|write| write.oid).collect();
+    let cascades = [K::Update, K::Delete, K::Merge, K::Truncate];
+    let written = match facts.rows.upserts || cascades.iter().any(|k| facts.kinds.contains(k)) {
+        true => with_cascades(catalog, written),
+        false => written,
+    };
+    let triggers: Vec<_> = written.into_iter().flat_map(|oid| triggers_of(catalog, oid)).collect();
+    if triggers.is_empty() || !fires.iter().any(|kind| facts.kinds.contains(kind)) {
+        return Vec::new();
+    }
+    let find = || Ok(follow(triggers.clone(), catalog, names));
+    let writes = parse::with_stack("", 0, find).unwrap_or_default();
+    let used = |(oid, columns)| {
+        let Relation { schema, name, .. } = catalog.relation_by_oid(oid)?;
+        let (schema, name) = (schema.clone(), name.clone());
+        Some(RelationUse { oid, schema, name, columns, through_view: false })
+    };
+    writes.into_iter().filter_map(used).collect()
+}
+
+/// Adds the relations whose rows follow a change by a foreign key's action. Their triggers fire too.
+fn with_cascades(catalog: &Catalog, mut relations: BTreeSet<u32>) -> BTreeSet<u32> {
+    let mut open: Vec<u32> = relations.iter().copied().collect();
+    while let Some(oid) = open.pop() {
+        let acting = catalog.keys(oid).filter(|key| key.acts && key.referenced == oid);
+        open.extend(acting.map(|key| key.relation).filter(|child| relations.insert(*child)));
+    }
+    relations
+}
+
+/// A function to analyse, with the relation whose trigger runs it and the trigger's arguments.
+type TriggerCall<'c> = (&'c Function, &'c Relation, &'c [String]);
+
+fn triggers_of(catalog: &Catalog, oid: u32) -> impl Iterator<Item = TriggerCall<'_>> {
+    let triggers = catalog.hooks(oid).filter(|hook| hook.event == HookEvent::Trigger);
+    triggers.filter_map(move |hook| {
+        let function = catalog.function_by_oid(hook.function)?;
+        Some((function, catalog.relation_by_oid(oid)?, hook.arguments.as_slice()))
+    })
+}
+
+/// Returns `None` if a body does not fit on this stack.
+fn follow<'c>(mut calls: Vec<TriggerCall<'c>>, catalog: &'c Catalog, names: &NameContext) -> Option<WrittenColumns> {
+    let (mut writes, mut seen) = (WrittenColumns::new(), BTreeSet::new());
+    while let Some(call @ (function, relation, arguments)) = calls.pop() {
+        if seen.len() >= BODIES_MAX || !seen.insert((function.oid, relation.oid)) {
+            continue;
+        }
+        let Some(text) = catalog.body(function.oid).and_then(|body| body.body.as_deref()) else {
+            continue;
+        };
+        let Ok(levels) = limits::check(text) else { continue };
+        if !parse::fits_here(levels) {
+            return None;
+        }
+        let found: Vec<(u32, BTreeSet<String>)> = match facts_of(function, text, catalog, names) {
+            Some(facts) => {
+                let called = facts.functions.iter().flat_map(|name| user_functions(catalog, name));
+                calls.extend(called.map(|function| (function, relation, arguments)));
+                facts.writes.into_iter().map(|write| (write.oid, write.columns)).collect()
+            }
+            None => writes_by_words(call, text, catalog),
+        };
+        for (oid, columns) in found {
+            let reached = with_cascades(catalog, BTreeSet::from([oid]));
+            calls.extend(reached.into_iter().flat_map(|oid| triggers_of(catalog, oid)));
+            writes.entry(oid).or_default().extend(columns);
+        }
+    }
+    Some(writes)
+}
+
+fn user_functions<'c>(catalog: &'c Catalog, qualified: &str) -> Vec<&'c Function> {
+    let (schema, name) = qualified.split_once('.').unwrap_or_default();
+    let named = catalog.functions_named(name);
+    named.filter(|f| f.oid >= FIRST_USER_OID && f.schema == schema).collect()
+}
+
+/// Analyses a body. Returns `None` if it has dynamic SQL or is in another language.
+fn facts_of(
+    function: &Function,
+    text: &str,
+    catalog: &Catalog,
+    names: &NameContext,
+) -> Option<StatementFacts> {
+    let body = catalog.body(function.oid)?;
+    let pieces = match function.language.as_str() {
+        "plpgsql" => plpgsql::parse(text, (!body.trigger).then_some(&body.arguments))?.pieces,
+        "sql" if !body.parsed => vec![plpgsql::SqlFragment::Statement(text.to_owned())],
+        _ => return None,
+    };
+    let names = Analyzer::new(catalog.into(), names, None).names_inside(function, body, false)?;
+    let mut walk = Analyzer::new(catalog.into(), &names, None);
+    // Variables are unknown names here. That does not affect which relations are written.
+    pieces.iter().all(|piece| walk.piece(piece)).then(|| walk.into_facts())
+}
+
+/// Guesses the writes of a body from its words.
+fn writes_by_words(
+    (_, own, arguments): TriggerCall<'_>,
+    text: &str,
+    catalog: &Catalog,
+) -> Vec<(u32, BTreeSet<String>)> {
+    let tokens = derived_columns::tokens(text.get(..derived::BODY_BYTES_MAX).unwrap_or(text));
+    let followed = audit_triggers::FunctionWriteCache::default();
+    let code = audit_triggers::TriggerBodyScan { catalog, own, arguments, tokens: &tokens, followed: &followed };
+    let columns = code.stored().into_iter().flat_map(|stored| stored.columns);
+    let named = columns.filter_map(|at| {
+        let relation = catalog.relation_by_oid(at.relation)?;
+        let column = relation.columns.iter().find(|column| column.number == at.column)?;
+        Some((relation.oid, BTreeSet::from([column.name.clone()])))
+    });
+    named.collect()
+}

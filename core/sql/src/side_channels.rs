@@ -1,0 +1,164 @@
+//! Closes the side channels in PostgreSQL's reports of its own activity: WAL, positions, buffers,
+//! statistics and counters.
+//!
+//! The cost of a write leaks information about the values that it replaced. For example, a page
+//! image is shorter by what the old and new rows share, and a row with unchanged indexed columns
+//! needs no index entry. A masked principal therefore sees only an allowlist of system columns,
+//! functions, and options of EXPLAIN and VACUUM (E3).
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::mask::ColumnMask;
+use writ_model::{
+    Catalog, ColumnMasks, MaskKind, OpaqueReason, Relation, RelationKind, StatementFacts,
+    StatementKind, Tag,
+};
+
+use crate::builtin_functions;
+use crate::builtin_functions::FunctionDisclosure;
+use crate::masking::mask;
+use crate::system_catalogs::SystemColumn;
+
+/// The allowlist of system relations and their columns.
+const RELATIONS: &str = include_str!("known/relations.txt");
+/// The tag of all columns that report server activity.
+pub const WORK_TAG: &str = "system.work";
+/// The column that represents all server activity columns when policy is evaluated.
+pub const WORK_COLUMN: SystemColumn = ("pg_catalog", "pg_stat_wal", "wal_bytes");
+/// The EXPLAIN options that report the plan and row counts, but no server activity.
+const OPTIONS: [&str; 8] =
+    ["analyze", "verbose", "costs", "settings", "generic_plan", "timing", "summary", "format"];
+
+/// Returns the allowed columns of a system relation, or `None` if all are allowed.
+fn shown(relation: &str) -> Option<BTreeSet<&'static str>> {
+    for line in RELATIONS.lines().filter(|line| !line.starts_with('#')) {
+        match line.split_once(':') {
+            Some((name, columns)) if name == relation => {
+                return Some(columns.split_whitespace().collect());
+            }
+            None if line.split_whitespace().any(|name| name == relation) => return None,
+            _ => {}
+        }
+    }
+    Some(BTreeSet::new())
+}
+
+/// Returns the built-in functions and system relations that are not classified. Access to them is
+/// denied by default (E2).
+#[must_use]
+pub fn unclassified(catalog: &Catalog) -> Vec<String> {
+    let unsaid = |name: &str| {
+        let closed = builtin_functions::is_untrusted(name) || builtin_functions::is_dynamic(name);
+        !closed && builtin_functions::tells(catalog.into(), name) == FunctionDisclosure::Unknown
+    };
+    let own = catalog.functions().iter().filter(|f| builtin_functions::is_system_schema(&f.schema));
+    let functions: BTreeSet<&str> = own.map(|f| f.name.as_str()).collect();
+    let functions = functions.into_iter().filter(|name| unsaid(name)).map(str::to_owned);
+    let listed = |relation: &str| {
+        let lines = RELATIONS.lines().filter(|line| !line.starts_with('#'));
+        lines
+            .flat_map(|line| line.split(':').next().unwrap_or_default().split_whitespace())
+            .any(|name| name == relation)
+    };
+    let rows = |r: &&Relation| matches!(r.kind, RelationKind::Table | RelationKind::View);
+    let relations = catalog.relations().iter().filter(rows);
+    let relations = relations.filter(|r| r.schema == "pg_catalog" && !listed(&r.name));
+    functions.chain(relations.map(|r| format!("relation {}", r.name))).collect()
+}
+
+/// Adds masks for all system columns that report server activity.
+pub fn hide_work(catalog: &Catalog, masks: &mut ColumnMasks) {
+    masks.hide_work();
+    let Ok(tag) = WORK_TAG.parse::<Tag>() else { return };
+    let of_server = |relation: &&Relation| relation.schema == "pg_catalog";
+    for relation in catalog.relations().iter().filter(of_server) {
+        let Some(shown) = shown(&relation.name) else { continue };
+        for column in relation.columns.iter().filter(|c| !shown.contains(c.name.as_str())) {
+            let mask = ColumnMask { kind: MaskKind::Null, tag: tag.clone() };
+            masks.insert(&relation.schema, &relation.name, &column.name, mask);
+        }
+    }
+}
+
+/// Returns a reason for each function in `facts` that reports server activity.
+pub(crate) fn functions(
+    catalog: &Catalog,
+    masks: &ColumnMasks,
+    facts: &StatementFacts,
+) -> Vec<OpaqueReason> {
+    if !masks.hides_work() {
+        return Vec::new();
+    }
+    let of_server = facts.functions.iter().filter_map(|name| name.strip_prefix("pg_catalog."));
+    let telling = of_server.filter(|name| builtin_functions::tells(catalog.into(), name) != FunctionDisclosure::Nothing);
+    telling.map(|name| OpaqueReason::UntrustedFunction(name.to_owned())).collect()
+}
+
+/// Returns true if a statement's options may need to be restricted: EXPLAIN of a prepared statement
+/// or of relations with masked columns, and maintenance commands, which report counts.
+///
+/// The result depends only on the facts, because statements with the same facts share a decision.
+pub(crate) fn may_tell(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
+    if !masks.hides_work() {
+        return false;
+    }
+    let hidden = |oid: u32| {
+        let relation = catalog.relation_by_oid(oid);
+        relation.is_some_and(|r| !mask::of(catalog.into(), masks, r, false).is_empty())
+    };
+    let mut used = facts.reads.iter().chain(&facts.writes);
+    if facts.kinds.contains(&StatementKind::Maintenance) {
+        // Without a name it is about all relations.
+        return facts.reads.is_empty() || used.any(|used| hidden(used.oid));
+    }
+    facts.kinds.contains(&StatementKind::Explain)
+        && (!facts.executes.is_empty() || used.any(|used| hidden(used.oid)))
+}
+
+/// With `work`, removes the options that make PostgreSQL report its activity. With `costs`, also
+/// turns off the planner's estimates in EXPLAIN.
+pub(crate) fn quiet(tree: &mut pb::ParseResult, work: bool, costs: bool) {
+    for statement in &mut tree.stmts {
+        match statement.stmt.as_deref_mut().and_then(|node| node.node.as_mut()) {
+            Some(NodeEnum::ExplainStmt(explain)) => {
+                if work {
+                    explain.options.retain(|option| OPTIONS.contains(&name_of(option)));
+                    // Since PostgreSQL 18, ANALYZE implies BUFFERS.
+                    explain.options.push(off("buffers"));
+                }
+                if costs {
+                    // How many rows and bytes the planner expects comes from statistics of the values behind the masks.
+                    explain.options.retain(|option| name_of(option) != "costs");
+                    explain.options.push(off("costs"));
+                }
+            }
+            Some(NodeEnum::VacuumStmt(vacuum)) if work => silence(&mut vacuum.options),
+            Some(NodeEnum::ClusterStmt(cluster)) if work => silence(&mut cluster.params),
+            Some(NodeEnum::ReindexStmt(reindex)) if work => silence(&mut reindex.params),
+            _ => {}
+        }
+    }
+}
+
+fn silence(options: &mut Vec<Node>) {
+    options.retain(|option| name_of(option) != "verbose");
+}
+
+fn name_of(option: &Node) -> &str {
+    match &option.node {
+        Some(NodeEnum::DefElem(option)) => &option.defname,
+        _ => "",
+    }
+}
+
+fn off(option: &str) -> Node {
+    let value = NodeEnum::String(pb::String { sval: "off".to_owned() });
+    let option = pb::DefElem {
+        defname: option.to_owned(),
+        arg: Some(Box::new(Node { node: Some(value) })),
+        defaction: pb::DefElemAction::DefelemUnspec.into(),
+        ..pb::DefElem::default()
+    };
+    Node { node: Some(NodeEnum::DefElem(Box::new(option))) }
+}

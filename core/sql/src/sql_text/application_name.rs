@@ -1,0 +1,81 @@
+//! Rewrites `SET application_name` so that the new name keeps the prefix that identifies the
+//! principal.
+
+use pg_query::{NodeEnum, protobuf as pb};
+use writ_model::label::{APPLICATION_NAME, LabelText};
+use writ_model::{Catalog, OpaqueReason};
+
+use crate::resolve::overlay::{RelationChangeList, CatalogOverlay};
+use crate::analyzer::Analyzer;
+use crate::{Analysis, NameContext};
+use crate::syntax_tree::parse;
+
+impl Analysis {
+    /// Returns true if the query string changes `application_name`.
+    #[must_use]
+    pub fn sets_application_name(&self) -> bool {
+        self.facts.settings.contains(APPLICATION_NAME)
+    }
+
+    /// Returns the SQL with `label` in front of each name that it sets. Returns `None` if the SQL
+    /// only resets the name to its initial value, which already has the label.
+    ///
+    /// Fails if a name is set in any other way than by a top-level SET with a constant. The
+    /// statement must not run then.
+    pub fn labelled(
+        &self,
+        catalog: &Catalog,
+        names: &NameContext,
+        label: &LabelText,
+    ) -> Result<Option<String>, OpaqueReason> {
+        parse::with_stack(&self.text, 0, || {
+            let mut tree = parse::parse(&self.text)?;
+            let changes = RelationChangeList::default();
+            let mut walk = Analyzer::new(CatalogOverlay::new(catalog, &changes), names, None);
+            let mut changed = false;
+            for raw in &mut tree.stmts {
+                let Some(statement) = raw.stmt.as_deref_mut() else { continue };
+                match statement.node.as_mut() {
+                    Some(NodeEnum::VariableSetStmt(set)) if is_name(set) => {
+                        changed |= put_label(set, label)?;
+                    }
+                    _ => walk.statement(statement),
+                }
+            }
+            if walk.facts.settings.contains(APPLICATION_NAME) {
+                return Err(elsewhere());
+            }
+            if !changed {
+                return Ok(Some(None));
+            }
+            let unprintable = |r: &&OpaqueReason| matches!(r, OpaqueReason::Syntax(_));
+            if let Some(reason) = walk.facts.opaque.iter().find(unprintable) {
+                return Err(reason.clone());
+            }
+            parse::print(tree).map(|text| Some(Some(text)))
+        })
+    }
+}
+
+fn is_name(set: &pb::VariableSetStmt) -> bool {
+    set.name.eq_ignore_ascii_case(APPLICATION_NAME)
+}
+
+fn elsewhere() -> OpaqueReason {
+    OpaqueReason::Session(format!("{APPLICATION_NAME} can only be changed by SET with a constant"))
+}
+
+/// Prefixes the value of a SET with the label. Returns false if the statement has no value.
+fn put_label(set: &mut pb::VariableSetStmt, label: &LabelText) -> Result<bool, OpaqueReason> {
+    if set.kind() != pb::VariableSetKind::VarSetValue {
+        return Ok(false);
+    }
+    let [value] = set.args.as_mut_slice() else { return Err(elsewhere()) };
+    match value.node.as_mut() {
+        Some(NodeEnum::AConst(pb::AConst { val: Some(pb::a_const::Val::Sval(text)), .. })) => {
+            text.sval = label.with(&text.sval);
+            Ok(true)
+        }
+        _ => Err(elsewhere()),
+    }
+}

@@ -1,0 +1,151 @@
+//! Converts SQL to equivalent SQL that contains only ASCII characters.
+//!
+//! ASCII bytes mean the same in every client encoding. PostgreSQL therefore reads the result
+//! exactly as the analysis did, even if `client_encoding` has changed in the meantime (E1).
+
+use std::fmt::Write as _;
+
+use pg_query::protobuf::{ScanToken, Token};
+
+use crate::syntax_tree::parse;
+
+/// Converts `text` to ASCII. Returns `None` if it does not parse, or if it has non-ASCII characters
+/// in a `U&''` literal with a UESCAPE clause.
+#[must_use]
+pub fn in_ascii(text: &str) -> Option<String> {
+    if text.is_ascii() {
+        return Some(text.to_owned());
+    }
+    let written = written(text)?;
+    let means_the_same =
+        || Ok(Some(parse::same_statements(parse::parse(text)?, parse::parse(&written)?)));
+    parse::with_stack(text, 0, means_the_same).is_ok_and(|same| same).then_some(written)
+}
+
+fn written(text: &str) -> Option<String> {
+    let tokens = pg_query::scan_tokens(text).ok()?;
+    let mut out = String::with_capacity(text.len() * 2);
+    let mut done = 0;
+    for (place, token) in tokens.iter().enumerate() {
+        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let piece = text.get(start..end)?;
+        if piece.is_ascii() {
+            continue;
+        }
+        out.push_str(text.get(done..start).filter(|between| between.is_ascii())?);
+        done = end;
+        let is = |token: &ScanToken, kind: Token| token.token == kind as i32;
+        if is(token, Token::SqlComment) || is(token, Token::CComment) {
+            comment(piece, &mut out);
+        } else if is(token, Token::Sconst) {
+            if out.ends_with(['n', 'N'])
+                && place > 0
+                && tokens.get(place - 1).is_some_and(|t| is(t, Token::Nchar))
+            {
+                // `N'…'`: the letter belongs to the quote, and is a name without it.
+                out.truncate(out.len() - 1);
+                out.push_str("nchar");
+            }
+            // The preceding character may be a letter: `date'…'`.
+            out.push_str(" E'");
+            string(piece, &mut out)?;
+            out.push('\'');
+        } else if is(token, Token::Ident) {
+            out.push_str(" U&\"");
+            identifier(piece, &mut out)?;
+            out.push('"');
+        } else if is(token, Token::Usconst) || is(token, Token::Uident) {
+            if tokens.get(place + 1).is_some_and(|next| is(next, Token::Uescape)) {
+                return None;
+            }
+            piece.chars().for_each(|c| unicode(c, &mut out));
+        } else {
+            return None;
+        }
+    }
+    out.push_str(text.get(done..).filter(|rest| rest.is_ascii())?);
+    Some(out)
+}
+
+fn comment(piece: &str, out: &mut String) {
+    out.extend(piece.chars().map(|c| if c.is_ascii() { c } else { '?' }));
+}
+
+/// Writes one character of a `U&''` or `U&""` literal.
+fn unicode(character: char, out: &mut String) {
+    if character.is_ascii() {
+        out.push(character);
+    } else {
+        // Writing to a text cannot fail.
+        let _ = write!(out, "\\+{:06x}", u32::from(character));
+    }
+}
+
+/// Writes an identifier as the contents of `U&""`. Like PostgreSQL, folds only the ASCII letters of
+/// an unquoted identifier to lower case.
+fn identifier(piece: &str, out: &mut String) -> Option<()> {
+    let quoted = piece.strip_prefix('"').map(|rest| rest.strip_suffix('"'));
+    let (name, small) = match quoted {
+        Some(inside) => (inside?, false),
+        None => (piece, true),
+    };
+    for character in name.chars() {
+        match character {
+            '\\' => out.push_str("\\\\"),
+            character if small => unicode(character.to_ascii_lowercase(), out),
+            character => unicode(character, out),
+        }
+    }
+    Some(())
+}
+
+/// Writes one character of an `E''` literal.
+fn escaped(character: char, out: &mut String) {
+    match character {
+        '\\' => out.push_str("\\\\"),
+        '\'' => out.push_str("''"),
+        character if character.is_ascii() => out.push(character),
+        // Writing to a text cannot fail.
+        character => drop(write!(out, "\\U{:08x}", u32::from(character))),
+    }
+}
+
+/// Writes a string constant of any form as the contents of `E''`.
+fn string(piece: &str, out: &mut String) -> Option<()> {
+    if piece.starts_with('$') {
+        let tag = piece.get(..=piece.get(1..)?.find('$')? + 1)?;
+        let inside = piece.strip_prefix(tag)?.strip_suffix(tag)?;
+        inside.chars().for_each(|character| escaped(character, out));
+        return Some(());
+    }
+    let quotes_by_backslash = piece.starts_with(['e', 'E']);
+    let mut rest = piece.get(piece.find('\'')? + 1..)?.chars().peekable();
+    while let Some(character) = rest.next() {
+        match character {
+            '\\' if quotes_by_backslash => match rest.next()? {
+                // It stands for itself.
+                next if !next.is_ascii() => escaped(next, out),
+                next => out.extend(['\\', next]),
+            },
+            '\'' if rest.peek() == Some(&'\'') => {
+                rest.next();
+                out.push_str("''");
+            }
+            // The constant ends here, or continues on another line.
+            '\'' => to_next_part(&mut rest),
+            character => escaped(character, out),
+        }
+    }
+    Some(())
+}
+
+/// Skips the white space and line comments between the parts of a multi-line string constant.
+fn to_next_part(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) {
+    while let Some(character) = rest.next() {
+        match character {
+            '\'' => return,
+            '-' => while rest.next_if(|c| !matches!(c, '\n' | '\r')).is_some() {},
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Transforms SQL strings while preserving the rest of their text or their meaning.
+
+pub(crate) mod application_name;
+pub(crate) mod ascii;
+pub(crate) mod bulk_values;
+pub(crate) mod normalize;
+pub(crate) mod operands;
+pub(crate) mod redact;
+pub(crate) mod shape;
+pub(crate) mod splice;

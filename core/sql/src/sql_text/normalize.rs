@@ -1,0 +1,109 @@
+//! Splits a query string into statements without white space and comments, so that a statement is
+//! recognised when another tool sends it.
+
+use std::ops::Range;
+
+use pg_query::protobuf::Token;
+
+use crate::syntax_tree::parse;
+
+/// One statement of a query string.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NormalizedStatement {
+    /// The statement's byte range in the query string.
+    pub range: Range<usize>,
+    /// The statement's tokens, each followed by a NUL, which cannot occur in SQL.
+    pub words: String,
+}
+
+/// Returns the statements of `text` in order. Fails with the parser's message if `text` does not
+/// parse.
+pub fn written(text: &str) -> Result<Vec<NormalizedStatement>, String> {
+    if text.trim().is_empty() {
+        // The scanner's bindings do not expect a text without tokens.
+        return Ok(Vec::new());
+    }
+    let ranges = parse::with_stack(text, 0, || {
+        let tree = parse::parse(text)?;
+        let range = |start: i32, bytes: i32| {
+            let start = usize::try_from(start).unwrap_or_default();
+            match usize::try_from(bytes) {
+                // The last one goes to the end.
+                Ok(0) | Err(_) => start..text.len(),
+                Ok(bytes) => start..start + bytes,
+            }
+        };
+        Ok(Some(tree.stmts.iter().map(|s| range(s.stmt_location, s.stmt_len)).collect::<Vec<_>>()))
+    });
+    let ranges = ranges.map_err(|reason| reason.detail().to_owned())?;
+    let tokens = pg_query::scan_tokens(text).map_err(|error| error.to_string())?;
+    let mut tokens = tokens.iter().peekable();
+    let mut found = Vec::with_capacity(ranges.len());
+    for range in ranges {
+        let (mut words, mut first, mut last) = (String::new(), None, range.start);
+        while let Some(token) = tokens.next_if(|token| place(token.start) < range.end) {
+            let (start, end) = (place(token.start), place(token.end));
+            let is_comment = matches!(token.token(), Token::SqlComment | Token::CComment);
+            if start < range.start || is_comment {
+                continue;
+            }
+            words.push_str(text.get(start..end).unwrap_or_default());
+            words.push('\0');
+            first.get_or_insert(start);
+            last = end;
+        }
+        let range = first.unwrap_or(range.start)..last;
+        found.push(NormalizedStatement { range, words });
+    }
+    Ok(found)
+}
+
+fn place(at: i32) -> usize {
+    usize::try_from(at).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(text: &str) -> Vec<&str> {
+        written(text).expect("read").into_iter().map(|w| &text[w.range]).collect()
+    }
+
+    #[test]
+    fn a_file_is_read_statement_by_statement() {
+        let file = "-- what for\nALTER TABLE a ADD b int; /* and */ DROP TABLE c ;\n\nCREATE FUNCTION f() RETURNS int \
+                    BEGIN ATOMIC SELECT 1; SELECT 2; END;\n-- the end";
+        let expected = [
+            "ALTER TABLE a ADD b int",
+            "DROP TABLE c",
+            "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1; SELECT 2; END",
+        ];
+        assert_eq!(texts(file), expected);
+        assert_eq!(texts(" \n"), [""; 0]);
+        assert_eq!(texts("-- nothing\n;;"), [""; 0]);
+        assert!(written("ALTER TABLE").is_err());
+        assert!(written("\\set x 1\nSELECT 1").is_err());
+    }
+
+    #[test]
+    fn a_statement_is_known_by_its_words() {
+        let words = |text: &str| written(text).expect("read")[0].words.clone();
+        let one = words("DELETE FROM a WHERE b = 'x y'");
+        for same in
+            ["DELETE FROM a\n  WHERE b='x y';", "-- why\nDELETE /* all */ FROM a WHERE b = 'x y'"]
+        {
+            assert_eq!(words(same), one, "{same}");
+        }
+        for other in [
+            "DELETE FROM a WHERE b = 'xy'",
+            "DELETE FROM a WHERE b = 'x  y'",
+            "DELETE FROM ab WHERE b = 'x y'",
+        ] {
+            assert_ne!(words(other), one, "{other}");
+        }
+        let last =
+            written("SELECT 1; DELETE FROM a WHERE b = 'x y'").expect("read")[1].words.clone();
+        assert_eq!(last, one, "wherever it stands");
+    }
+}

@@ -1,0 +1,224 @@
+//! Shares one decision and one rewrite between statements that differ only in literals (docs/adr/0004).
+//!
+//! A [`StatementShape`] is a statement with its literals left out. Only very plain statements have one, so that two statements of one
+//! shape are certain to have the same tokens and the same parse tree, apart from the values. A [`ShapeTemplate`] then says which of
+//! those values may vary, and where they go in the rewritten SQL.
+
+use std::ops::Range;
+
+use crate::sql_text::operands;
+
+/// The longest statement that has a shape, in bytes.
+pub const SHAPED_TEXT_BYTES_MAX: usize = 4_096;
+
+/// The class of a literal. The grammar types each class differently, so the class is part of the shape. The discriminant stands
+/// for the literal there; no statement with a shape has such a byte outside its literals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LiteralClass {
+    Integer = 1,
+    /// A whole number that does not fit in 32 bits.
+    Long = 2,
+    Decimal = 3,
+    String = 4,
+}
+
+impl LiteralClass {
+    /// Returns a literal of this class that stands for literal number `n` while a template is made.
+    fn marker(self, n: usize) -> String {
+        match self {
+            Self::Integer => format!("{}", 1_987_650_000 + n),
+            Self::Long => format!("198765{n:08}"),
+            Self::Decimal => format!("198765.{n:04}1"),
+            Self::String => format!("'writ literal {n}'"),
+        }
+    }
+}
+
+/// A statement with its literals left out. Reuses its memory from one statement to the next.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StatementShape {
+    bytes: Vec<u8>,
+    literals: Vec<(LiteralClass, Range<usize>)>,
+}
+
+impl StatementShape {
+    /// Takes the shape of `text`. Returns false if it has no literal, is too long, or has a comment, a backslash, a dollar
+    /// quote or a prefixed string.
+    pub fn take(&mut self, text: &[u8]) -> bool {
+        self.bytes.clear();
+        self.literals.clear();
+        if text.len() > SHAPED_TEXT_BYTES_MAX {
+            return false;
+        }
+        let (mut at, mut copied) = (0, 0);
+        while let Some(rest @ [_, ..]) = text.get(at..) {
+            let Some((length, class)) = token(rest) else { return false };
+            if let Some(class) = class {
+                self.bytes.extend_from_slice(text.get(copied..at).unwrap_or_default());
+                self.bytes.push(class as u8);
+                self.literals.push((class, at..at + length));
+                copied = at + length;
+            }
+            at += length;
+        }
+        self.bytes.extend_from_slice(text.get(copied..).unwrap_or_default());
+        !self.literals.is_empty()
+    }
+
+    /// Returns the bytes that identify the shape.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Returns whether any of the literals is a string.
+    #[must_use]
+    pub fn has_strings(&self) -> bool {
+        self.literals.iter().any(|(class, _)| *class == LiteralClass::String)
+    }
+
+    fn literal<'t>(&self, text: &'t str, n: usize) -> Option<&'t str> {
+        text.get(self.literals.get(n)?.1.clone())
+    }
+}
+
+/// Returns the length of the first token, and its class if it is a literal. Returns `None` if the token is not plain.
+#[inline]
+fn token(text: &[u8]) -> Option<(usize, Option<LiteralClass>)> {
+    let word = |from: usize| text.iter().skip(from).take_while(|byte| is_word(**byte)).count();
+    match text {
+        [first, ..] if is_word(*first) => {
+            let length = word(0);
+            // `E'…'`, `B'…'` and the like have other rules.
+            let is_prefix = text.get(length) == Some(&b'\'');
+            let class = text.get(..length).filter(|_| first.is_ascii_digit()).and_then(number);
+            (!is_prefix).then_some((length, class))
+        }
+        [b'\'', ..] => Some((quoted_length(text)?, Some(LiteralClass::String))),
+        [b'"', ..] => Some((quoted_length(text)?, None)),
+        [b'$', b'0'..=b'9', ..] => {
+            let length = 1 + word(1);
+            (text.get(length) != Some(&b'\'')).then_some((length, None))
+        }
+        [b'-', b'-', ..] => None,
+        [b' ' | b'\n' | b'\r' | b'\t' | b',' | b'(' | b')' | b';' | b':', ..]
+        | [b'=' | b'<' | b'>' | b'!' | b'*' | b'+' | b'-', ..] => Some((1, None)),
+        _ => None,
+    }
+}
+
+/// Letters, digits and the dot form one word, so `t1`, `1e5`, `0x1f` and `1_000` are not literals.
+fn is_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.')
+}
+
+fn number(word: &[u8]) -> Option<LiteralClass> {
+    let is_digits = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
+    if is_digits(word) {
+        let fits = word.len() < 10 || std::str::from_utf8(word).ok()?.parse::<i32>().is_ok();
+        return Some(if fits { LiteralClass::Integer } else { LiteralClass::Long });
+    }
+    let (whole, fraction) = word.split_at(word.iter().position(|byte| *byte == b'.')?);
+    (is_digits(whole) && is_digits(fraction.get(1..)?)).then_some(LiteralClass::Decimal)
+}
+
+/// Returns the length of the string or quoted identifier at the start of `text`, with its quotes.
+fn quoted_length(text: &[u8]) -> Option<usize> {
+    let (quote, mut at) = (*text.first()?, 1);
+    loop {
+        match *text.get(at)? {
+            b'\\' | 0..=0x1f => return None,
+            byte if byte != quote => at += 1,
+            _ if text.get(at + 1) == Some(&quote) => at += 2,
+            _ => return Some(at + 1),
+        }
+    }
+}
+
+/// Pieces of SQL, each followed by the number of a literal, and the last piece.
+type RewritePieces = (Vec<(Box<str>, usize)>, Box<str>);
+
+/// The decision's assumptions and the rewrite, shared by all statements of one shape.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShapeTemplate {
+    /// The literals that may not vary, by their number in the shape.
+    fixed: Vec<(usize, Box<str>)>,
+    /// The rewritten SQL, if statements of this shape are rewritten.
+    rewrite: Option<RewritePieces>,
+}
+
+impl ShapeTemplate {
+    /// Makes the template of `text`, whose rewrite is `rewritten`. Returns `None` if none of its literals may vary.
+    ///
+    /// A literal may vary if it is compared with a column. With `assignments`, an integer that is assigned to a column may vary
+    /// too. `probe` gets the statement with other literals. It must decide that statement afresh, and return its rewrite if the
+    /// decision is otherwise the same, or `None` if it is not.
+    pub fn new(
+        text: &str,
+        rewritten: Option<&str>,
+        assignments: bool,
+        probe: impl FnOnce(&str) -> Option<Option<String>>,
+    ) -> Option<Self> {
+        let mut shape = StatementShape::default();
+        let operands = shape.take(text.as_bytes()).then(|| operands::find(text, assignments))?;
+        let (mut fixed, mut markers) = (Vec::new(), Vec::new());
+        let (mut marked, mut copied) = (String::new(), 0);
+        for (n, (class, range)) in shape.literals.iter().enumerate() {
+            if operands.contains(&range.start) {
+                marked.push_str(text.get(copied..range.start)?);
+                marked.push_str(&class.marker(n));
+                markers.push((class.marker(n), n));
+                copied = range.end;
+            } else {
+                fixed.push((n, text.get(range.clone())?.into()));
+            }
+        }
+        marked.push_str(text.get(copied..)?);
+        let is_taken = |(marker, _): &(String, usize)| {
+            text.contains(marker) || rewritten.is_some_and(|sql| sql.contains(marker))
+        };
+        if markers.is_empty() || markers.iter().any(is_taken) {
+            return None;
+        }
+        let rewrite = match probe(&marked)? {
+            Some(sql) => Some(split_at_markers(&sql, &markers)?),
+            None => None,
+        };
+        let template = Self { fixed, rewrite };
+        (template.apply(&shape, text)?.as_deref() == rewritten).then_some(template)
+    }
+
+    /// Returns the rewrite of `text`, which has the template's shape `shape`. The inner `None` means that it is forwarded
+    /// unchanged. The outer `None` means that it differs in a literal that may not vary.
+    #[must_use]
+    #[inline]
+    pub fn apply(&self, shape: &StatementShape, text: &str) -> Option<Option<String>> {
+        if self.fixed.iter().any(|(n, literal)| shape.literal(text, *n) != Some(literal)) {
+            return None;
+        }
+        let Some((pieces, last)) = &self.rewrite else { return Some(None) };
+        let literal_bytes = |n: &usize| shape.literals.get(*n).map_or(0, |(_, range)| range.len());
+        let bytes: usize = pieces.iter().map(|(piece, n)| piece.len() + literal_bytes(n)).sum();
+        let mut sql = String::with_capacity(bytes + last.len());
+        for (piece, n) in pieces {
+            sql.push_str(piece);
+            sql.push_str(shape.literal(text, *n)?);
+        }
+        sql.push_str(last);
+        Some(Some(sql))
+    }
+}
+
+/// Splits `sql` at the tokens that are markers.
+fn split_at_markers(sql: &str, markers: &[(String, usize)]) -> Option<RewritePieces> {
+    let (mut pieces, mut copied) = (Vec::new(), 0);
+    for token in pg_query::scan_tokens(sql).ok()? {
+        let (start, end) = (usize::try_from(token.start).ok()?, usize::try_from(token.end).ok()?);
+        let written = sql.get(start..end)?;
+        if let Some((_, n)) = markers.iter().find(|(marker, _)| marker == written) {
+            pieces.push((sql.get(copied..start)?.into(), *n));
+            copied = end;
+        }
+    }
+    Some((pieces, sql.get(copied..)?.into()))
+}

@@ -1,0 +1,11 @@
+//! Analyses queries, writes and utility statements, and records their facts.
+
+pub(crate) mod dml;
+pub(crate) mod guardrails;
+pub(crate) mod on_conflict;
+pub(crate) mod persisted_reads;
+pub(crate) mod query;
+pub(crate) mod settings;
+pub(crate) mod tautologies;
+pub(crate) mod utility;
+pub(crate) mod write_extent;

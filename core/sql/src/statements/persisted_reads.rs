@@ -1,0 +1,92 @@
+//! Detects statements that persist the rows that they read: in other rows, in a cursor, or where
+//! other sessions can see them.
+//!
+//! If a name turns out to have resolved to another relation, a result can still be withheld, but
+//! persisted rows have to be rolled back (E3).
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::facts::{Copies, SessionEffect};
+
+use crate::statements::tautologies::clauses;
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::masking::client_values;
+use crate::masking::equality_filters;
+use crate::syntax_tree::parse;
+use crate::analyzer::Analyzer;
+
+impl Analyzer<'_> {
+    /// Records that the statement persists rows that it reads, if `kept` is true.
+    pub(crate) fn keeps_rows(&mut self, kept: bool) {
+        if !kept || self.planning {
+            return;
+        }
+        let ended = self.facts.session.contains(&SessionEffect::TransactionEnd);
+        let copies = if ended { Copies::KeptBehindEnd } else { Copies::Kept };
+        self.facts.rows.copies = self.facts.rows.copies.max(copies);
+    }
+}
+
+/// A visitor that searches values for a reference to a column or a relation.
+struct CopySourceFinder<'n> {
+    /// The column being assigned. A reference to it copies nothing.
+    own: Option<&'n str>,
+    /// True if column references refer to a VALUES list in the statement.
+    given: bool,
+    found: bool,
+}
+
+impl Visitor for CopySourceFinder<'_> {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            None => {}
+            Some(NodeEnum::ColumnRef(column)) => {
+                let fields = parse::strings(&column.fields);
+                let is_offered =
+                    fields.len() > 1 && fields.first().is_some_and(|f| f == "excluded");
+                let is_own = self.own.is_some() && fields.last().map(String::as_str) == self.own;
+                self.found |= !(self.given || is_offered || is_own);
+            }
+            Some(NodeEnum::SelectStmt(select)) => self.select(select),
+            Some(NodeEnum::RangeVar(_)) => self.found = true,
+            // The analyser reports unknown nodes as opaque.
+            Some(inner) => drop(descend(inner, self)),
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {
+        self.found = true;
+    }
+
+    fn select(&mut self, select: &mut pb::SelectStmt) {
+        select.values_lists.children(self);
+        clauses(select, self);
+    }
+}
+
+/// Returns true if an INSERT copies data from existing rows.
+pub(crate) fn inserts(rows: Option<&mut Node>) -> bool {
+    let given = match rows.as_ref().and_then(|rows| rows.node.as_ref()) {
+        Some(NodeEnum::SelectStmt(select)) => client_values::listed_behind(select).is_some(),
+        _ => false,
+    };
+    let mut sources = CopySourceFinder { own: None, given, found: false };
+    rows.into_iter().for_each(|rows| rows.children(&mut sources));
+    sources.found
+}
+
+/// Returns true if an assignment copies from another column. `alone` is true if no other relation
+/// is in scope.
+pub(crate) fn assigns(targets: &mut [Node], alone: bool) -> bool {
+    targets.iter_mut().any(|target| {
+        let Some(NodeEnum::ResTarget(target)) = target.node.as_mut() else { return true };
+        let own = alone.then_some(target.name.as_str());
+        let mut sources = CopySourceFinder { own, given: false, found: false };
+        target.val.children(&mut sources);
+        sources.found
+    })
+}
+
+/// Returns true if a call leaves row data where it can be read later.
+pub(crate) fn calls(name: &str, arguments: &[Node]) -> bool {
+    crate::builtin_functions::carries_away(name) && !arguments.iter().all(equality_filters::is_fixed)
+}

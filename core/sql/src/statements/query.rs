@@ -1,0 +1,491 @@
+//! Analyses queries: SELECT, its CTEs and its FROM clause.
+
+use std::rc::Rc;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::facts::SessionEffect;
+use writ_model::{OpaqueReason, Relation, RelationKind, StatementKind};
+
+use crate::syntax_tree::visitor::{Children, Visitor};
+use crate::masking::mask::MaskedSource;
+use crate::resolve::search_path::ResolvedRelation;
+use crate::resolve::scope::{RangeEntry, QueryLevel, NAMES_PER_COMPARISON, RangeSource, UNKNOWN_ALIAS, WRITTEN_COLUMN_COST};
+use crate::sql_text::splice::Splice;
+use crate::analyzer::Analyzer;
+use crate::masking::mask;
+use crate::resolve::output_names;
+use crate::syntax_tree::parse;
+use crate::routines::special_calls;
+
+pub(crate) fn alias_of(alias: Option<&pb::Alias>) -> (&str, Vec<String>) {
+    alias.map_or(("", Vec::new()), |a| (a.aliasname.as_str(), parse::strings(&a.colnames)))
+}
+
+impl Analyzer<'_> {
+    /// Runs `work` in a query level of its own.
+    pub(crate) fn level(&mut self, work: impl FnOnce(&mut Self)) {
+        self.levels.push(QueryLevel::default());
+        let ctes = self.ctes.len();
+        work(self);
+        self.ctes.truncate(ctes);
+        if let Some(level) = self.levels.pop().filter(|level| level.locks) {
+            self.locks_within(level.correlated);
+        }
+    }
+
+    pub(crate) fn outputs(&mut self, work: impl FnOnce(&mut Self)) {
+        let set = |walk: &mut Self, on| {
+            if let Some(level) = walk.levels.last_mut() {
+                level.outputs = on;
+            }
+        };
+        set(self, true);
+        work(self);
+        set(self, false);
+    }
+
+    /// Analyses one query.
+    pub(crate) fn select_stmt(&mut self, select: &mut pb::SelectStmt) {
+        if !select.locking_clause.is_empty() {
+            self.effect(SessionEffect::RowLocks);
+        }
+        self.level(|walk| {
+            walk.with(select.with_clause.as_mut());
+            let pinned = walk.pins_setting(select);
+            let pinned = std::mem::replace(&mut walk.pinned_setting, pinned);
+            let few = std::mem::replace(&mut walk.takes_few, special_calls::takes_few(select));
+            if let Some(into) = select.into_clause.as_mut() {
+                walk.keeps_rows(true);
+                walk.note_into(into, false);
+            }
+            if select.larg.is_some() || !select.values_lists.is_empty() {
+                walk.see_mixing();
+            }
+            // The arms of a set operation are queries of their own.
+            select.larg.children(walk);
+            select.rarg.children(walk);
+            let around = walk.ask_places(select);
+            for item in &mut select.from_clause {
+                walk.range(item);
+            }
+            walk.places = around;
+            walk.write_out_stars(select);
+            walk.group_dependents(select);
+            walk.match_filters(&mut select.where_clause, &mut select.from_clause);
+            select.values_lists.children(walk);
+            select.target_list.children(walk);
+            select.where_clause.children(walk);
+            select.having_clause.children(walk);
+            select.window_clause.children(walk);
+            let lists = [&select.distinct_clause, &select.group_clause, &select.sort_clause];
+            // In a long chain of set operations, finding the names for every arm would be
+            // quadratic.
+            let plain = lists.iter().all(|list| list.is_empty());
+            let names =
+                if plain { Vec::new() } else { output_names::sure(select) }.into_iter().collect();
+            walk.ordered(&mut select.distinct_clause, &names);
+            walk.grouped(&mut select.group_clause, &names);
+            walk.ordered(&mut select.sort_clause, &names);
+            select.limit_offset.children(walk);
+            select.limit_count.children(walk);
+            walk.pinned_setting = pinned;
+            walk.takes_few = few;
+        });
+    }
+
+    /// Analyses the CTEs of a statement. They stay in scope until its level ends.
+    pub(crate) fn with(&mut self, clause: Option<&mut pb::WithClause>) {
+        let Some(clause) = clause else { return };
+        if clause.recursive {
+            for cte in &clause.ctes {
+                if let Some(NodeEnum::CommonTableExpr(cte)) = &cte.node {
+                    self.ctes.push((cte.ctename.clone(), columns_of(cte)));
+                }
+            }
+        }
+        for cte in &mut clause.ctes {
+            let Some(NodeEnum::CommonTableExpr(cte)) = cte.node.as_mut() else {
+                self.opaque(OpaqueReason::UnknownNode("WITH".into()));
+                continue;
+            };
+            let columns = columns_of(cte);
+            if let Some(query) = cte.ctequery.as_mut() {
+                // The names in SEARCH and CYCLE are columns of the CTE itself.
+                self.node(query);
+            }
+            if let Some(cycle) = cte.cycle_clause.as_mut() {
+                cycle.children(self);
+            }
+            self.ctes.push((cte.ctename.clone(), columns));
+        }
+    }
+
+    pub(crate) fn note_into(&mut self, into: &mut pb::IntoClause, if_absent: bool) {
+        self.see_definition();
+        if let Some(relation) = &into.rel {
+            self.kind(StatementKind::Create);
+            self.define(relation, if_absent, false);
+        }
+        into.options.children(self);
+    }
+
+    /// Analyses one item of a FROM clause, and may replace the node.
+    pub(crate) fn range(&mut self, node: &mut Node) {
+        let before = self.set_partly_visible(true);
+        self.range_item(node);
+        self.set_partly_visible(before);
+    }
+
+    /// Sets [`QueryLevel::partly_visible`] for the current level, and returns its previous value.
+    pub(crate) fn set_partly_visible(&mut self, on: bool) -> bool {
+        self.levels.last_mut().is_some_and(|l| std::mem::replace(&mut l.partly_visible, on))
+    }
+
+    fn range_item(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            Some(NodeEnum::RangeVar(relation)) => {
+                if let Some(masked) = self.scan(relation) {
+                    node.node = Some(masked);
+                }
+            }
+            Some(NodeEnum::RangeSubselect(subselect)) => {
+                let lateral = subselect.lateral;
+                let columns = output_names::sure_of(subselect.subquery.as_deref());
+                self.hiding(!lateral, |walk| subselect.subquery.children(walk));
+                self.push_derived(subselect.alias.as_ref(), "", columns);
+            }
+            Some(NodeEnum::RangeFunction(function)) => {
+                function.functions.children(self);
+                function.coldeflist.children(self);
+                let name = function_name(&function.functions);
+                self.push_derived(function.alias.as_ref(), &name, Vec::new());
+            }
+            Some(NodeEnum::RangeTableFunc(table)) => {
+                table.children(self);
+                self.push_derived(table.alias.as_ref(), "xmltable", Vec::new());
+            }
+            Some(NodeEnum::JsonTable(table)) => {
+                table.children(self);
+                self.push_derived(table.alias.as_ref(), "json_table", Vec::new());
+            }
+            Some(NodeEnum::RangeTableSample(sample)) => {
+                if let Some(relation) = sample.relation.as_mut() {
+                    self.range(relation);
+                }
+                let method = parse::strings(&sample.method);
+                self.function_name(&method, None);
+                sample.args.children(self);
+                sample.repeatable.children(self);
+                let sampled = sample.relation.as_deref().and_then(|r| r.node.as_ref());
+                if !matches!(sampled, Some(NodeEnum::RangeVar(_))) {
+                    match mask::sampled(sample) {
+                        Some(subselect) => node.node = Some(subselect),
+                        None => {
+                            self.refuse("TABLESAMPLE of a masked table needs constant arguments")
+                        }
+                    }
+                }
+            }
+            Some(NodeEnum::JoinExpr(join)) => self.join(join),
+            _ => self.opaque(OpaqueReason::UnknownNode("FROM".into())),
+        }
+    }
+
+    fn hiding(&mut self, hide: bool, work: impl FnOnce(&mut Self)) {
+        let set = |walk: &mut Self, on| {
+            walk.levels.last_mut().map(|level| std::mem::replace(&mut level.hidden, on))
+        };
+        let depth = self.levels.len();
+        let before = if hide { set(self, true) } else { None };
+        work(self);
+        debug_assert_eq!(depth, self.levels.len());
+        if let Some(before) = before {
+            set(self, before);
+        }
+    }
+
+    /// Adds a derived entry. `columns` are the names that it is known to have, unless its alias
+    /// renames them.
+    fn push_derived(&mut self, alias: Option<&pb::Alias>, name: &str, columns: Vec<String>) {
+        let (alias, renames) = alias_of(alias);
+        let sure = if renames.is_empty() { columns } else { renames };
+        let name = if alias.is_empty() { name } else { alias };
+        self.push(RangeEntry { source: RangeSource::Derived(sure), ..Entry::derived(name) });
+    }
+
+    fn join(&mut self, join: &mut pb::JoinExpr) {
+        let count = |walk: &Self| walk.levels.last().map_or(0, |l| l.entries.len());
+        let start = count(self);
+        if let Some(left) = join.larg.as_mut() {
+            self.range(left);
+        }
+        let middle = count(self);
+        if let Some(right) = join.rarg.as_mut() {
+            self.range(right);
+        }
+        if !self.afford() {
+            return;
+        }
+        self.forget_oids(join.jointype(), start, middle);
+        let entries = self.levels.last().map(|l| l.entries.clone()).unwrap_or_default();
+        let (left, right) = (
+            entries.get(start..middle).unwrap_or_default(),
+            entries.get(middle..).unwrap_or_default(),
+        );
+        let width = |side: &[Rc<RangeEntry>]| side.iter().map(|entry| entry.width()).sum::<usize>();
+        let natural = if join.is_natural { width(left) * (1 + width(right) / 8) } else { 0 };
+        let using =
+            join.using_clause.len() * entries.iter().map(|entry| entry.cost()).sum::<usize>();
+        if !self.spend(natural + using) {
+            return;
+        }
+        for column in parse::strings(&join.using_clause) {
+            self.join_column(left, &column);
+            self.join_column(right, &column);
+        }
+        if join.is_natural || !join.using_clause.is_empty() {
+            self.operator_named("=");
+        }
+        if join.is_natural {
+            if left.iter().chain(right).any(|entry| !entry.places.is_empty()) {
+                self.refuse("system columns cannot be combined with a NATURAL JOIN of a masked relation; use USING instead");
+            }
+            self.natural(left, right);
+            self.natural(right, left);
+        }
+        join.quals.children(self);
+        if let Some(alias) = &join.join_using_alias {
+            let columns = parse::strings(&join.using_clause);
+            let source = RangeSource::Known(columns);
+            let entry = RangeEntry { source, unqualified: false, ..Entry::derived(&alias.aliasname) };
+            self.push(entry);
+        }
+        if let Some(alias) = &join.alias {
+            // The alias hides the joined relations, and its columns can be any of theirs.
+            for entry in left.iter().chain(right) {
+                self.read_entry(entry, None);
+            }
+            if let Some(level) = self.levels.last_mut() {
+                level.entries.truncate(start);
+            }
+            self.push(RangeEntry::derived(&alias.aliasname));
+        }
+    }
+
+    fn join_column(&mut self, side: &[Rc<RangeEntry>], column: &str) {
+        use crate::resolve::scope::ColumnLookup;
+        for entry in side {
+            if let ColumnLookup::Column(column) = entry.hit(column) {
+                self.read_entry(entry, Some(&column));
+            }
+        }
+    }
+
+    fn natural(&mut self, side: &[Rc<RangeEntry>], other: &[Rc<RangeEntry>]) {
+        let columns = |e: &Rc<RangeEntry>| match &e.source {
+            RangeSource::Relation { columns: Some(columns), .. } if e.renames.is_empty() => {
+                Some(columns.clone())
+            }
+            _ => None,
+        };
+        let shared: Option<Vec<_>> = other.iter().map(columns).collect();
+        for entry in side {
+            match (&shared, columns(entry)) {
+                (Some(shared), Some(own)) => {
+                    for column in own.iter().filter(|c| shared.iter().any(|s| s.contains(c))) {
+                        self.read_entry(entry, Some(column));
+                    }
+                }
+                // Columns that are not known can be any.
+                _ => self.read_entry(entry, None),
+            }
+        }
+    }
+
+    /// Analyses a relation in a FROM clause, and returns its replacement, if any.
+    fn scan(&mut self, relation: &mut pb::RangeVar) -> Option<NodeEnum> {
+        let (alias, renames) = alias_of(relation.alias.as_ref());
+        let alias = alias.to_owned();
+        if !self.spend(self.ctes.len() / NAMES_PER_COMPARISON) {
+            return None;
+        }
+        let cte = self.ctes.iter().rev().find(|cte| cte.0 == relation.relname);
+        if let (true, Some((name, columns))) = (relation.schemaname.is_empty(), cte.cloned()) {
+            self.spend(columns.len());
+            self.push_derived(relation.alias.as_ref(), &name, columns);
+            return None;
+        }
+        let mut replacement = None;
+        let mut entry = match self.resolve(relation) {
+            ResolvedRelation::Relation(found) => {
+                let only = !relation.inh;
+                if self.in_view() {
+                    relation.schemaname.clone_from(&found.schema);
+                }
+                self.read(found, &[], only);
+                replacement = self.replace(found, relation);
+                if self.masks.is_none() {
+                    self.follow_view(found);
+                }
+                // A definition keeps its SQL, so the relation's masked columns are guarded like those of a target.
+                let target = self.masks.is_some()
+                    && self.keeping.is_definition()
+                    && found.kind != RelationKind::View;
+                RangeEntry { target, ..Entry::relation(self.catalog, found, &alias, only) }
+            }
+            ResolvedRelation::System(schema) => {
+                self.masked_system(schema, &relation.relname);
+                RangeEntry::system(schema, &relation.relname, &alias)
+            }
+            found @ (ResolvedRelation::Temporary | ResolvedRelation::Unknown) => {
+                if found == ResolvedRelation::Temporary {
+                    self.read_made(relation);
+                }
+                RangeEntry::derived(if alias.is_empty() { &relation.relname } else { &alias })
+            }
+        };
+        entry.renames = renames;
+        entry.replaced = replacement.is_some();
+        if let Some(replacement) = &replacement {
+            self.is_changed = true;
+            if !self.in_view() {
+                self.splices.extend(Splice::new(relation, replacement));
+            }
+            if let RangeSource::Relation { schema, name, .. } = &entry.source
+                && let Some(found) = self.catalog.relation(schema, name)
+            {
+                entry.oid = self.plain_oid(found);
+                entry.places = self.places_of(found);
+            }
+        }
+        let unknown = matches!(entry.source, RangeSource::Relation { columns: None, .. });
+        if unknown {
+            self.mention_system(&entry);
+            if !entry.renames.is_empty() {
+                // New names for columns hide which are read.
+                self.read_entry(&entry, None);
+            }
+        }
+        self.push(entry);
+        replacement
+    }
+
+    /// Returns the system columns to add to the subselect that replaces `relation`.
+    fn places_of(&self, relation: &Relation) -> Vec<&'static str> {
+        let is_needed = |place: &&str| {
+            mask::has_places(relation)
+                && (*place != "tableoid" || self.plain_oid(relation).is_none())
+        };
+        self.places.iter().copied().filter(is_needed).collect()
+    }
+
+    /// Returns the oid of a plain table without children, for which `tableoid` is constant.
+    fn plain_oid(&self, relation: &Relation) -> Option<u32> {
+        let alone = self.catalog.children(relation.oid).is_empty();
+        (alone && relation.kind == RelationKind::Table).then_some(relation.oid)
+    }
+
+    /// Clears the constant `tableoid` of the entries on the nullable side of an outer join.
+    fn forget_oids(&mut self, kind: pb::JoinType, start: usize, middle: usize) {
+        let Some(level) = self.levels.last_mut() else { return };
+        for (at, entry) in level.entries.iter_mut().enumerate().skip(start) {
+            let kept = match kind {
+                pb::JoinType::JoinInner => true,
+                pb::JoinType::JoinLeft => at < middle,
+                pb::JoinType::JoinRight => at >= middle,
+                _ => false,
+            };
+            if !kept {
+                Rc::make_mut(entry).oid = None;
+            }
+        }
+    }
+
+    fn masked_system(&mut self, schema: &str, name: &str) {
+        if self.masks.is_some_and(|m| m.relation(schema, name).is_some()) {
+            self.refuse(format!("{schema}.{name}: its columns are missing from the catalog snapshot"));
+        }
+    }
+
+    /// Returns the subselect that masks `found` for the principal, or `None` if the relation is not
+    /// replaced.
+    fn replace(&mut self, found: &Relation, relation: &pb::RangeVar) -> Option<NodeEnum> {
+        let masks = self.masks?;
+        let only = !relation.inh;
+        let masked = mask::of(self.catalog, masks, found, only);
+        // The restricted role has no privileges on views, so it reads through their definitions.
+        let reaches = found.definition.is_some()
+            && !found.is_system()
+            && ((masks.is_restricted() && found.kind == RelationKind::View)
+                || self.view_reaches(found, masks));
+        if masked.is_empty() && !reaches {
+            return None;
+        }
+        if self.keeping.is_definition() {
+            let is_guarded = !reaches && found.kind != RelationKind::View;
+            if !is_guarded && !self.may_define(found) {
+                let why = "the definition would store its masked data";
+                self.refuse(format!("{}.{}: {why}", found.schema, found.name));
+            }
+            return None;
+        }
+        let stored = found.kind != RelationKind::View;
+        if reaches && stored && self.closed_store(found, masks) {
+            self.refuse(format!("{}.{} stores masked values", found.schema, found.name));
+            return None;
+        }
+        if masked.is_empty() && stored {
+            return None;
+        }
+        if !self.spend(found.columns.len() * WRITTEN_COLUMN_COST) {
+            return None;
+        }
+        let inner = match (&found.definition, reaches && !stored) {
+            (Some(definition), true) => match self.expand_view(found, definition) {
+                Ok(select) if found.row_security => Some(mask::behind_barrier(select)),
+                Ok(select) => Some(select),
+                Err(reason) => {
+                    self.refusal.get_or_insert(reason);
+                    return None;
+                }
+            },
+            _ => None,
+        };
+        let places = self.places_of(found);
+        let has_no_privilege = masks.is_restricted() && !found.is_system();
+        let is_read = |column: &&String| {
+            let mut reads = self.known_reads.into_iter().flatten();
+            reads.any(|read| read.columns.contains(*column) || read.columns.contains("*"))
+        };
+        let computed =
+            masked.keys().filter(|column| !has_no_privilege && is_read(column)).collect();
+        let source =
+            MaskedSource { relation: found, masked: &masked, only, places: &places, computed };
+        match source.subselect(inner, relation) {
+            Ok(node) => Some(node),
+            Err(reason) => {
+                self.refusal.get_or_insert(reason);
+                None
+            }
+        }
+    }
+}
+
+/// Returns the columns that a CTE is known to have.
+fn columns_of(cte: &pb::CommonTableExpr) -> Vec<String> {
+    let named = parse::strings(&cte.aliascolnames);
+    if named.is_empty() { output_names::sure_of(cte.ctequery.as_deref()) } else { named }
+}
+
+fn function_name(functions: &[Node]) -> String {
+    let call = functions.first().and_then(|f| match &f.node {
+        Some(NodeEnum::List(list)) => list.items.first(),
+        _ => Some(f),
+    });
+    match call.and_then(|c| c.node.as_ref()) {
+        Some(NodeEnum::FuncCall(call)) => {
+            call.funcname.last().and_then(parse::string).unwrap_or_default().to_owned()
+        }
+        _ => UNKNOWN_ALIAS.to_owned(),
+    }
+}

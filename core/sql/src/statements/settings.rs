@@ -1,0 +1,239 @@
+//! Classifies settings by their effect on later statements, and protects the gateway's own
+//! settings.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::{OpaqueReason, StatementKind};
+
+use crate::charset::Charset;
+use crate::resolve::scope::{RangeEntry, RangeSource};
+use crate::analyzer::Analyzer;
+use crate::masking::client_values;
+use crate::syntax_tree::parse;
+
+/// The name prefix of the gateway's own settings.
+const SETTINGS_PREFIX: &str = "writ.";
+/// The name prefix of the settings that no client may read.
+const MASK_KEY_PREFIX: &str = "writ.mask";
+
+/// The name prefixes of settings that print parse trees, plans or sort statistics. Plans reveal the
+/// planner's estimates for masked values (E3).
+const TELLING_PREFIXES: [&str; 7] = [
+    "debug_print_",
+    "auto_explain.",
+    "trace_",
+    "log_parser_stats",
+    "log_planner_stats",
+    "log_executor_stats",
+    "log_statement_stats",
+];
+
+/// The effect of changing a setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SettingEffect {
+    /// No effect on name resolution or masks.
+    Harmless,
+    /// Name resolution or the lexer's rules change.
+    Names,
+    /// The role changes.
+    Role,
+    /// Code is loaded, or PostgreSQL's own protections are disabled.
+    Server,
+}
+
+/// Classifies the setting `name`, which must be in lower case.
+pub(crate) fn meaning(name: &str) -> SettingEffect {
+    match name {
+        "search_path"
+        | "standard_conforming_strings"
+        | "backslash_quote"
+        | "escape_string_warning"
+        | "client_encoding"
+        | "names"
+        | "temp_tablespaces"
+        | "quote_all_identifiers" => SettingEffect::Names,
+        "role" | "session_authorization" => SettingEffect::Role,
+        "session_replication_role"
+        | "allow_system_table_mods"
+        | "allow_in_place_tablespaces"
+        | "ignore_system_indexes"
+        | "dynamic_library_path"
+        | "local_preload_libraries"
+        | "session_preload_libraries"
+        | "zero_damaged_pages"
+        // Off where columns are masked: a scan of an index alone gives rows in the order of what is masked (E3).
+        | "enable_indexonlyscan"
+        | "ignore_checksum_failure" => SettingEffect::Server,
+        // The grammar's names for SET TRANSACTION and SET SESSION CHARACTERISTICS.
+        "transaction" | "transaction snapshot" | "session characteristics" => SettingEffect::Harmless,
+        // No setting has such a name, so fail closed.
+        _ if !is_name(name) => SettingEffect::Server,
+        _ if TELLING_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => SettingEffect::Server,
+        _ => SettingEffect::Harmless,
+    }
+}
+
+/// Returns true if `name` is a valid setting name: identifiers separated by dots.
+fn is_name(name: &str) -> bool {
+    let is_word = |part: &str| {
+        !part.is_empty()
+            && !part.starts_with(|c: char| c.is_ascii_digit())
+            && part
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'$') || b >= 128)
+    };
+    name.split('.').all(is_word)
+}
+
+/// Returns true if a client may pass the setting `name`, in lower case, at startup. These are the
+/// settings that it may SET without restriction.
+#[must_use]
+pub fn may_begin_with(name: &str) -> bool {
+    name.split('.').count() <= 2
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'.'))
+        && !name.starts_with(SETTINGS_PREFIX)
+        && meaning(name) == SettingEffect::Harmless
+}
+
+/// Returns a setting name that is given as a constant. Returns `None` if a cast such as
+/// `::varchar(3)` could change it.
+pub(crate) fn written_name(node: &Node) -> Option<String> {
+    let inner = match node.node.as_ref()? {
+        NodeEnum::TypeCast(cast) => {
+            let of = cast.type_name.as_ref()?;
+            let plain = of.typmods.is_empty() && of.array_bounds.is_empty() && !of.setof;
+            let names = parse::strings(&of.names);
+            let text = matches!(names.last()?.as_str(), "text" | "varchar" | "name");
+            cast.arg.as_deref().filter(|_| plain && text)?
+        }
+        _ => node,
+    };
+    match inner.node.as_ref()? {
+        NodeEnum::TypeCast(_) => None,
+        _ => parse::constant(inner).map(str::to_ascii_lowercase),
+    }
+}
+
+/// Returns true if a value is a parameter, which is safe to evaluate twice.
+fn is_parameter(value: &Node) -> bool {
+    match &value.node {
+        Some(NodeEnum::ParamRef(_)) => true,
+        Some(NodeEnum::TypeCast(cast)) => cast.arg.as_deref().is_some_and(is_parameter),
+        _ => false,
+    }
+}
+
+impl Analyzer<'_> {
+    /// Marks a change of one of the gateway's own settings as opaque. They hold the mask key and
+    /// the principal's identity, so a client must not choose them. `name` must be in lower case.
+    pub(crate) fn guard_change(&mut self, name: &str) {
+        if name.starts_with(SETTINGS_PREFIX) {
+            self.opaque(OpaqueReason::Session(format!("only the gateway sets {name}")));
+        }
+    }
+
+    /// Marks a switch to an unsupported client encoding as opaque, because later SQL could not be
+    /// analysed (E1). `value` is the new value if it is a constant.
+    pub(crate) fn guard_charset(&mut self, setting: &str, value: Option<&str>) {
+        if setting.eq_ignore_ascii_case("client_encoding")
+            && let Some(name) = value.and_then(Charset::named).and_then(Charset::unread)
+        {
+            let known = Charset::understood();
+            self.opaque(OpaqueReason::Session(format!(
+                "client_encoding {name} is not supported; use one of {known}"
+            )));
+        }
+    }
+
+    /// Marks a read of the mask key settings as opaque. The principal's identity may be read.
+    /// `name` must be in lower case.
+    pub(crate) fn guard_read(&mut self, name: &str) {
+        if name.starts_with(MASK_KEY_PREFIX) {
+            self.opaque(OpaqueReason::Session(format!("only the gateway reads {name}")));
+        }
+    }
+
+    /// Analyses `current_setting(name)` like SHOW. If the name is a parameter, the rewrite makes
+    /// PostgreSQL check it at execution time.
+    pub(crate) fn current_setting(&mut self, args: &mut [Node]) {
+        let Some(name) = args.first_mut() else {
+            let why = "current_setting with a setting name that is not a constant".to_owned();
+            return self.opaque(OpaqueReason::Session(why));
+        };
+        match written_name(name) {
+            Some(name) => self.guard_read(&name),
+            // The gateway's own settings are not listed in `pg_settings`.
+            None if self.is_listed_setting(name) => {}
+            // A view or a function body cannot be rewritten.
+            None if self.in_body || self.in_view() || !is_parameter(name) => {
+                let why = "current_setting with a setting name that is not a constant".to_owned();
+                self.opaque(OpaqueReason::Session(why));
+            }
+            None => {
+                self.asks_settings = true;
+                if self.masks.is_some() {
+                    self.is_changed = true;
+                    let value = "($1000000)::pg_catalog.text";
+                    // PostgreSQL folds setting names this way. Other collations have other
+                    // lower-case letters.
+                    let folded = format!("pg_catalog.lower({value} COLLATE pg_catalog.\"C\")");
+                    let text = format!(
+                        "CASE WHEN pg_catalog.starts_with({folded}, '{MASK_KEY_PREFIX}') \
+                         THEN 'writ.hidden' ELSE {value} END"
+                    );
+                    match client_values::filled(&text, &[&*name]) {
+                        Some(guarded) => *name = guarded,
+                        None => self.refuse("cannot check the setting name that is passed to current_setting"),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns true if `node` is `pg_settings.name`, as in psql's `\dconfig`.
+    fn is_listed_setting(&mut self, node: &Node) -> bool {
+        let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
+        let fields = parse::strings(&column.fields);
+        let [alias, name] = fields.as_slice() else { return false };
+        let listed = |entry: &std::rc::Rc<RangeEntry>| {
+            entry.renames.is_empty()
+                && matches!(&entry.source, RangeSource::Relation { schema, name, .. }
+                    if schema == "pg_catalog" && name == "pg_settings")
+        };
+        let entries = self.entries_named(None, alias);
+        name == "name" && !entries.likely.is_empty() && entries.all().all(listed)
+    }
+
+    /// Records a SET that is stored with a role, a database or a function.
+    pub(crate) fn stored_setting(&mut self, set: Option<&pb::VariableSetStmt>) {
+        if let Some(set) = set {
+            let name = set.name.to_ascii_lowercase();
+            self.guard_change(&name);
+            // Later sessions or calls would switch role without a decision.
+            if meaning(&name) == SettingEffect::Role {
+                self.kind(StatementKind::SetRole);
+            }
+        }
+    }
+
+    /// Records the settings among a function's options.
+    pub(crate) fn function_settings(&mut self, options: &[Node]) {
+        for option in options {
+            let Some(NodeEnum::DefElem(option)) = &option.node else { continue };
+            if let Some(Some(NodeEnum::VariableSetStmt(set))) = option.arg.as_ref().map(|a| &a.node)
+            {
+                self.stored_setting(Some(set));
+            }
+        }
+    }
+
+    /// Records the settings that a DDL statement stores.
+    pub(crate) fn stored_settings(&mut self, definition: &NodeEnum) {
+        match definition {
+            NodeEnum::AlterRoleSetStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),
+            NodeEnum::AlterDatabaseSetStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),
+            NodeEnum::AlterFunctionStmt(alter) => self.function_settings(&alter.actions),
+            NodeEnum::AlterSystemStmt(alter) => self.stored_setting(alter.setstmt.as_ref()),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Detects, on a best-effort basis, write conditions that are true for every row.
+//!
+//! Whether a condition matches only a few rows is established by `write_extent`, or by counting the
+//! rows.
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::Relation;
+
+use crate::syntax_tree::visitor::{Children, Visitor, descend};
+use crate::syntax_tree::parse;
+use crate::resolve::scope::SYSTEM_COLUMNS;
+
+/// The maximum number of OR arms that are compared with each other.
+const ARMS_MAX: usize = 64;
+
+/// The target relation of a write, as its conditions refer to it.
+#[derive(Clone, Copy)]
+pub(crate) struct WriteTarget<'a> {
+    /// The name that qualifies its columns.
+    pub(crate) alias: &'a str,
+    /// The relation, or `None` if its columns are unknown.
+    pub(crate) relation: Option<&'a Relation>,
+}
+
+/// Returns true if `condition` can be false for a row of `target`.
+pub(crate) fn bounds(condition: &Node, target: WriteTarget<'_>) -> bool {
+    !always(condition, target)
+}
+
+impl WriteTarget<'_> {
+    /// Returns true if `column` may belong to the target. Another table's columns do not depend on
+    /// the target's row.
+    fn may_have(self, column: &pb::ColumnRef) -> bool {
+        match parse::strings(&column.fields).as_slice() {
+            [.., table, _] => table == self.alias,
+            [name] => {
+                name == self.alias
+                    || SYSTEM_COLUMNS.contains(&name.as_str())
+                    || self.relation.is_none_or(|relation| relation.column(name).is_some())
+            }
+            [] => false,
+        }
+    }
+}
+
+/// A visitor that searches for a dependency on the target's row.
+struct TargetRowFinder<'a> {
+    target: WriteTarget<'a>,
+    found: bool,
+}
+
+impl Visitor for TargetRowFinder<'_> {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            Some(NodeEnum::ColumnRef(column)) => self.found |= self.target.may_have(column),
+            Some(NodeEnum::CurrentOfExpr(_)) => self.found = true,
+            Some(NodeEnum::SelectStmt(select)) => self.select(select),
+            Some(inner) => {
+                // The analyser reports unknown nodes as opaque. Here they are just not columns.
+                let _ = descend(inner, self);
+            }
+            None => {}
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, select: &mut pb::SelectStmt) {
+        clauses(select, self);
+    }
+}
+
+/// Visits the select list, FROM clause, conditions and set operation arms of a subquery.
+pub(crate) fn clauses(select: &mut pb::SelectStmt, visitor: &mut impl Visitor) {
+    select.target_list.children(visitor);
+    select.where_clause.children(visitor);
+    select.having_clause.children(visitor);
+    select.from_clause.children(visitor);
+    select.larg.children(visitor);
+    select.rarg.children(visitor);
+}
+
+fn depends_on_rows(node: &Node, target: WriteTarget<'_>) -> bool {
+    let mut rows = TargetRowFinder { target, found: false };
+    rows.node(&mut node.clone());
+    rows.found
+}
+
+fn always(node: &Node, target: WriteTarget<'_>) -> bool {
+    let Some(inner) = node.node.as_ref() else { return true };
+    if !depends_on_rows(node, target) {
+        // `true`, `1 = 1`, `now() > …`, `EXISTS (SELECT 1)`: the same for every row.
+        return true;
+    }
+    match inner {
+        NodeEnum::BoolExpr(expression) => boolean(expression, target),
+        NodeEnum::AExpr(expression) => comparison(expression),
+        NodeEnum::NullTest(test) => {
+            let not_null = test.nulltesttype() == pb::NullTestType::IsNotNull;
+            not_null && test.arg.as_deref().is_some_and(|a| never_null(a, target))
+        }
+        NodeEnum::CoalesceExpr(expression) => {
+            expression.args.last().is_some_and(|last| always(last, target))
+        }
+        _ => false,
+    }
+}
+
+fn boolean(expression: &pb::BoolExpr, target: WriteTarget<'_>) -> bool {
+    match expression.boolop() {
+        pb::BoolExprType::AndExpr => expression.args.iter().all(|a| always(a, target)),
+        pb::BoolExprType::OrExpr => {
+            expression.args.iter().any(|a| always(a, target)) || covers(&expression.args)
+        }
+        _ => false,
+    }
+}
+
+/// Returns true if two of the arms are a condition and its negation.
+fn covers(arms: &[Node]) -> bool {
+    let arms = arms.get(..ARMS_MAX).unwrap_or(arms);
+    let pairs =
+        arms.iter().enumerate().flat_map(|(at, a)| arms.iter().skip(at + 1).map(move |b| (a, b)));
+    pairs.into_iter().any(|(a, b)| opposite(a, b) || opposite(b, a))
+}
+
+fn opposite(a: &Node, b: &Node) -> bool {
+    match (&a.node, &b.node) {
+        (Some(NodeEnum::NullTest(a)), Some(NodeEnum::NullTest(b))) => {
+            a.nulltesttype != b.nulltesttype && same(a.arg.as_deref(), b.arg.as_deref())
+        }
+        (_, Some(NodeEnum::BoolExpr(not))) if not.boolop() == pb::BoolExprType::NotExpr => {
+            not.args.first().is_some_and(|inner| parse::same(a, inner))
+        }
+        (Some(NodeEnum::AExpr(a)), Some(NodeEnum::AExpr(b))) => {
+            let ops = (name(a), name(b));
+            let pair = |x: &str, y: &str| ops == (Some(x), Some(y)) || ops == (Some(y), Some(x));
+            (pair("=", "<>") || pair("<", ">=") || pair(">", "<=") || pair("<=", ">="))
+                && same(a.lexpr.as_deref(), b.lexpr.as_deref())
+                && same(a.rexpr.as_deref(), b.rexpr.as_deref())
+        }
+        _ => false,
+    }
+}
+
+fn name(expression: &pb::AExpr) -> Option<&str> {
+    expression.name.last().and_then(parse::string)
+}
+
+fn same(a: Option<&Node>, b: Option<&Node>) -> bool {
+    matches!((a, b), (Some(a), Some(b)) if parse::same(a, b))
+}
+
+fn comparison(expression: &pb::AExpr) -> bool {
+    use pb::AExprKind::{AexprBetween, AexprIlike, AexprLike, AexprNotDistinct, AexprOp};
+    let reflexive = same(expression.lexpr.as_deref(), expression.rexpr.as_deref());
+    let operator = name(expression);
+    match expression.kind() {
+        AexprOp => reflexive && matches!(operator, Some("=" | "<=" | ">=" | "~" | "~~")),
+        AexprNotDistinct => reflexive,
+        AexprLike | AexprIlike => {
+            let pattern = expression.rexpr.as_deref().and_then(parse::constant);
+            reflexive
+                || (matches!(operator, Some("~~" | "~~*"))
+                    && pattern.is_some_and(|p| !p.is_empty() && p.chars().all(|c| c == '%')))
+        }
+        AexprBetween => false,
+        _ => false,
+    }
+}
+
+fn never_null(node: &Node, target: WriteTarget<'_>) -> bool {
+    let Some(NodeEnum::ColumnRef(column)) = &node.node else { return false };
+    let name = column.fields.last().and_then(parse::string);
+    let column = name.and_then(|n| target.relation.and_then(|t| t.column(n)));
+    column.is_some_and(|c| c.not_null)
+}

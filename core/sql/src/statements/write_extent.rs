@@ -1,0 +1,584 @@
+//! Determines from the SQL alone how many existing rows a write can affect.
+//!
+//! A write is bounded only if its condition selects rows by primary key or by physical location. A
+//! range, a join or a subquery may be just as narrow, but that depends on the data. The default
+//! policy pack has the rows of such a write counted, so an inconclusive result here costs a count
+//! and not an approval.
+
+use std::collections::BTreeSet;
+
+use pg_query::{Node, NodeEnum, protobuf as pb};
+use writ_model::behind::{Key, KeyKind};
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::facts::Extent;
+use writ_model::{Relation, RelationKind};
+
+use crate::statements::tautologies;
+use crate::statements::tautologies::WriteTarget;
+use crate::statements::dml::assigned;
+use crate::syntax_tree::visitor::{Visitor, descend};
+use crate::resolve::search_path::ResolvedRelation;
+use crate::resolve::overlay::{RowOrigin, CatalogOverlay};
+use crate::syntax_tree::parse;
+use crate::resolve::scope::{RangeEntry, ColumnLookup, family};
+use crate::analyzer::Analyzer;
+use crate::masking::{client_values, equality_filters};
+
+/// The maximum number of rows that a bounded write selects. It must not exceed what the default
+/// policy pack lets anyone change without review.
+const NAMED_ROWS_MAX: usize = 100;
+
+/// Built-in functions that are common in upserts and return one value per row. Any other function
+/// may return a set.
+const ONE_VALUE: &[&str] = &[
+    "abs",
+    "array_append",
+    "btrim",
+    "ceil",
+    "clock_timestamp",
+    "concat",
+    "concat_ws",
+    "current_setting",
+    "currval",
+    "date_trunc",
+    "decode",
+    "digest",
+    "encode",
+    "floor",
+    "gen_random_uuid",
+    "greatest",
+    "json_build_array",
+    "json_build_object",
+    "jsonb_build_array",
+    "jsonb_build_object",
+    "least",
+    "left",
+    "length",
+    "lower",
+    "ltrim",
+    "make_date",
+    "make_interval",
+    "make_timestamp",
+    "md5",
+    "nextval",
+    "now",
+    "random",
+    "replace",
+    "right",
+    "round",
+    "rtrim",
+    "statement_timestamp",
+    "string_to_array",
+    "substr",
+    "substring",
+    "timezone",
+    "to_date",
+    "to_json",
+    "to_jsonb",
+    "to_number",
+    "to_timestamp",
+    "to_tsvector",
+    "transaction_timestamp",
+    "trim",
+    "upper",
+    "uuid_generate_v1",
+    "uuid_generate_v4",
+    "uuidv7",
+];
+
+/// The writes that the analyser has found, and what is proven about their extent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WriteExtents {
+    seen: u32,
+    shown: u32,
+    least: Extent,
+    along: u32,
+}
+
+impl Default for WriteExtents {
+    fn default() -> Self {
+        Self { seen: 0, shown: 0, least: Extent::Bounded, along: 0 }
+    }
+}
+
+impl WriteExtents {
+    /// Records a write whose extent is not known yet.
+    pub(crate) fn note(&mut self) {
+        self.seen = self.seen.saturating_add(1);
+    }
+
+    /// Returns the number of writes found.
+    pub(crate) fn seen(self) -> u32 {
+        self.seen
+    }
+
+    /// Returns the weakest extent of any write. If the extent of one write is unknown, so is the
+    /// result.
+    pub(crate) fn extent(self) -> Extent {
+        if self.shown == self.seen { self.least } else { Extent::Everything }
+    }
+
+    /// Returns the maximum number of rows that foreign key actions change for each written row.
+    pub(crate) fn along(self) -> u32 {
+        self.along
+    }
+}
+
+/// The effect of a write on the rows that it selects.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum WriteAction<'c> {
+    /// The rows are deleted.
+    Deletes,
+    /// These columns are updated.
+    Sets(&'c [String]),
+}
+
+impl Analyzer<'_> {
+    /// Records the extent of a write that [`Analyzer::kind`] has counted.
+    pub(crate) fn shown(&mut self, extent: Extent, along: u32) {
+        if !self.planning {
+            self.changes.shown = self.changes.shown.saturating_add(1);
+            self.changes.least = self.changes.least.min(extent);
+            self.changes.along = self.changes.along.max(along);
+        }
+    }
+
+    /// Returns the maximum number of rows that foreign key actions change, transitively, for one
+    /// row of `relation`. A self-referencing key is followed once.
+    fn along(&mut self, relation: Option<&Relation>, does: WriteAction<'_>) -> u32 {
+        let Some(relation) = relation else { return 0 };
+        if relation.kind == RelationKind::View {
+            let Some(below) = self.below(relation) else { return 0 };
+            return match does {
+                WriteAction::Deletes => self.along(Some(&below.base), does),
+                WriteAction::Sets(names) => {
+                    let set = below.columns_of(relation, names);
+                    self.along(Some(&below.base), WriteAction::Sets(&set))
+                }
+            };
+        }
+        let is_set = |member: &Relation, number: &i16| match does {
+            WriteAction::Deletes => true,
+            WriteAction::Sets(names) => member
+                .columns
+                .iter()
+                .any(|column| column.number == *number && names.contains(&column.name)),
+        };
+        // Keys may point to a partition or a child, whose rows are the parent's too.
+        let members = |oid: u32| {
+            let found = self.catalog.relation_by_oid(oid);
+            found.map(|found| family(self.catalog, found, false)).unwrap_or_default()
+        };
+        let (mut sum, mut seen) = (0_u32, BTreeSet::from([relation.oid]));
+        let mut next = vec![(relation.oid, 1_u32)];
+        while let Some((oid, rows)) = next.pop() {
+            for member in members(oid) {
+                let acts = |key: &&Key| key.acts && key.referenced == member.oid;
+                for key in self.catalog.keys(member.oid).filter(acts) {
+                    let set = key.referenced_columns.iter().any(|n| is_set(member, n));
+                    if oid == relation.oid && !set {
+                        continue;
+                    }
+                    let here = rows.saturating_mul(key.along);
+                    sum = sum.saturating_add(here);
+                    if seen.insert(key.relation) {
+                        next.push((key.relation, here));
+                    }
+                }
+            }
+        }
+        sum
+    }
+
+    /// Records the extent of an UPDATE or a DELETE.
+    pub(crate) fn shown_by_condition(
+        &mut self,
+        condition: Option<&Node>,
+        relation: &pb::RangeVar,
+        (found, entry): (Option<&Relation>, &RangeEntry),
+        does: WriteAction<'_>,
+    ) {
+        let target = WriteTarget { alias: &entry.alias, relation: found };
+        let along = self.along(found, does);
+        let few = self.is_own(relation) || self.names_few(condition, found, entry, along);
+        let extent = if few {
+            Extent::Bounded
+        } else if condition.is_some_and(|c| tautologies::bounds(c, target)) {
+            Extent::Filtered
+        } else {
+            Extent::Everything
+        };
+        self.shown(extent, along);
+    }
+
+    /// Records the extent of an INSERT. Only ON CONFLICT DO UPDATE changes existing rows, at most
+    /// one per proposed row.
+    pub(crate) fn shown_by_rows(&mut self, insert: &pb::InsertStmt) {
+        let conflict = insert.on_conflict_clause.as_deref();
+        let replaces =
+            conflict.is_some_and(|c| c.action() == pb::OnConflictAction::OnconflictUpdate);
+        let is_own = insert.relation.as_ref().is_some_and(|relation| self.is_own(relation));
+        let relation = insert.relation.as_ref().filter(|_| replaces && !is_own);
+        let found = relation.map(|r| self.names.resolve(self.catalog, &r.schemaname, &r.relname));
+        let along = match found {
+            Some(ResolvedRelation::Relation(found)) => {
+                let set = conflict.map(|c| assigned(&c.target_list)).unwrap_or_default();
+                self.along(Some(found), WriteAction::Sets(&set))
+            }
+            _ => 0,
+        };
+        let rows = match insert.select_stmt.as_deref().map(|s| &s.node) {
+            None => Some(1),
+            Some(Some(NodeEnum::SelectStmt(select))) => self.listed(select),
+            Some(_) => None,
+        };
+        if !self.planning {
+            let arrays = match insert.select_stmt.as_deref().map(|s| &s.node) {
+                // The bulk insert of ORMs. One error gives one answer however long the arrays are,
+                // so charge it like the longest list.
+                Some(Some(NodeEnum::SelectStmt(select))) if self.takes_arrays_apart(select) => {
+                    Some(NAMED_ROWS_MAX)
+                }
+                _ => None,
+            };
+            let listed = rows.or(arrays).and_then(|rows| u32::try_from(rows).ok());
+            self.offered.rows =
+                self.offered.rows.zip(listed).map(|(all, rows)| all.saturating_add(rows));
+        }
+        let is_one = insert.select_stmt.is_none();
+        let bounded = !replaces || is_own || is_one || rows.is_some_and(|rows| rows <= few(along));
+        self.shown(if bounded { Extent::Bounded } else { Extent::Filtered }, along);
+    }
+
+    /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
+    /// element.
+    fn takes_arrays_apart(&self, select: &pb::SelectStmt) -> bool {
+        let [Node { node: Some(NodeEnum::RangeFunction(range)) }] = select.from_clause.as_slice()
+        else {
+            return false;
+        };
+        let is_unnest = |node: &Node| match &node.node {
+            Some(NodeEnum::FuncCall(call)) => {
+                parse::strings(&call.funcname).last().is_some_and(|name| name == "unnest")
+                    && call.args.iter().all(equality_filters::is_fixed)
+            }
+            _ => false,
+        };
+        let all_unnest = range.functions.iter().all(|function| match &function.node {
+            Some(NodeEnum::List(list)) => list.items.first().is_some_and(is_unnest),
+            _ => is_unnest(function),
+        });
+        let is_one = |column: &Node| {
+            let Some(NodeEnum::ResTarget(column)) = &column.node else { return false };
+            let Some(value) = column.val.as_deref() else { return false };
+            let mut calls = SetReturningFinder { catalog: self.catalog, columns: None, may_be_many: false };
+            calls.node(&mut value.clone());
+            matches!(value.node, Some(NodeEnum::ColumnRef(_))) || !calls.may_be_many
+        };
+        all_unnest && select.target_list.iter().all(is_one)
+    }
+
+    /// Returns the number of rows in a VALUES list. Returns `None` if there are too many, or if a
+    /// set-returning function may multiply them.
+    fn listed(&self, select: &pb::SelectStmt) -> Option<usize> {
+        let is_one = |part: &Node, columns: Option<&[String]>| {
+            let mut calls = SetReturningFinder { catalog: self.catalog, columns, may_be_many: false };
+            calls.node(&mut part.clone());
+            !calls.may_be_many
+        };
+        let (rows, one_each) = match client_values::listed_behind(select) {
+            None => (&select.values_lists, true),
+            Some((alias, list)) => {
+                let columns = parse::strings(&alias.colnames);
+                let mut values = client_values::in_front(select);
+                (&list.values_lists, values.all(|value| is_one(value, Some(&columns))))
+            }
+        };
+        let few = (1..=NAMED_ROWS_MAX).contains(&rows.len());
+        (few && one_each && rows.iter().all(|row| is_one(row, None))).then_some(rows.len())
+    }
+
+    /// Records the extent of a MERGE, from its join condition and the conditions of the clauses
+    /// that change rows.
+    pub(crate) fn shown_by_clauses(
+        &mut self,
+        merge: &pb::MergeStmt,
+        relation: &pb::RangeVar,
+        found: Option<&Relation>,
+        entry: &RangeEntry,
+    ) {
+        use pb::{CmdType, MergeMatchKind};
+        let target = WriteTarget { alias: &entry.alias, relation: found };
+        let joined = merge.join_condition.as_deref();
+        let is_joined = joined.is_some_and(|c| tautologies::bounds(c, target));
+        let (mut filtered, mut matched_only) = (true, true);
+        let (mut changes, mut along) = (false, 0);
+        for clause in &merge.merge_when_clauses {
+            let Some(NodeEnum::MergeWhenClause(clause)) = &clause.node else { continue };
+            if matches!(clause.command_type(), CmdType::CmdInsert | CmdType::CmdNothing) {
+                continue;
+            }
+            changes = true;
+            let set = assigned(&clause.target_list);
+            let deletes = clause.command_type() == CmdType::CmdDelete;
+            let does = if deletes { WriteAction::Deletes } else { WriteAction::Sets(&set) };
+            along = along.max(self.along(found, does));
+            matched_only &= clause.match_kind() == MergeMatchKind::MergeWhenMatched;
+            let own = clause.condition.as_deref();
+            filtered &= is_joined || own.is_some_and(|c| tautologies::bounds(c, target));
+        }
+        let named = matched_only && self.names_few(joined, found, entry, along);
+        let extent = if !changes || named || self.is_own(relation) {
+            Extent::Bounded
+        } else if filtered {
+            Extent::Filtered
+        } else {
+            Extent::Everything
+        };
+        self.shown(extent, along);
+    }
+
+    /// Returns true if a relation is the session's own: a temporary table, or one that this query
+    /// string created and filled.
+    pub(crate) fn is_own(&self, relation: &pb::RangeVar) -> bool {
+        let (schema, name) = (&relation.schemaname, &relation.relname);
+        let found = self.names.resolve(self.catalog, schema, name);
+        if self.names_changed || self.definitions_changed {
+            return false;
+        }
+        match self.made(schema, name) {
+            Some(made) => {
+                let is_new = matches!(found, ResolvedRelation::Temporary | ResolvedRelation::Unknown);
+                is_new && made.content == RowOrigin::Own && !made.hooked
+            }
+            None => found == ResolvedRelation::Temporary && !self.names.temp_active.contains(name),
+        }
+    }
+
+    /// Returns true if a condition selects few rows, counting the `along` rows that foreign key
+    /// actions change for each.
+    fn names_few(
+        &self,
+        condition: Option<&Node>,
+        found: Option<&Relation>,
+        entry: &RangeEntry,
+        along: u32,
+    ) -> bool {
+        let (Some(condition), Some(relation)) = (condition, found) else { return false };
+        // A relation that this query string altered may have lost its key.
+        if self.catalog.has_changes() || self.definitions_changed {
+            return false;
+        }
+        BoundedWriteCheck { catalog: self.catalog, entry, relation, few: few(along) }.are_few(condition)
+    }
+}
+
+/// Returns the row limit of a bounded write if foreign key actions change `along` more rows for
+/// each.
+fn few(along: u32) -> usize {
+    let along = usize::try_from(along).unwrap_or(usize::MAX);
+    NAMED_ROWS_MAX / along.saturating_add(1)
+}
+
+/// A visitor that searches for calls that may return a set.
+struct SetReturningFinder<'a> {
+    catalog: CatalogOverlay<'a>,
+    /// The columns of the relation that the values come from, if there is one.
+    columns: Option<&'a [String]>,
+    may_be_many: bool,
+}
+
+impl Visitor for SetReturningFinder<'_> {
+    fn node(&mut self, node: &mut Node) {
+        match node.node.as_mut() {
+            // A subquery in an expression is one value, or an error.
+            None | Some(NodeEnum::SelectStmt(_)) => {}
+            Some(NodeEnum::ColumnRef(column))
+                if self.columns.is_some_and(|known| client_values::is_column(column, known)) => {}
+            Some(inner) => {
+                self.may_be_many |= !is_one(inner, self.catalog);
+                if let NodeEnum::FuncCall(call) = inner {
+                    let name = parse::strings(&call.funcname).pop().unwrap_or_default();
+                    let of_users = |f: &writ_model::Function| {
+                        let extension = self.catalog.body(f.oid).and_then(|b| b.extension.as_ref());
+                        f.oid >= FIRST_USER_OID && extension.is_none()
+                    };
+                    let is_one = ONE_VALUE.contains(&name.as_str())
+                        && !self.catalog.functions_named(&name).any(of_users);
+                    self.may_be_many |= !is_one;
+                }
+                self.may_be_many |= descend(inner, self).is_err();
+            }
+        }
+    }
+
+    fn range_var(&mut self, _: &mut pb::RangeVar) {}
+
+    fn select(&mut self, _: &mut pb::SelectStmt) {}
+}
+
+/// Returns true if a node yields one value from its operands. Function calls are checked
+/// separately.
+fn is_one(node: &NodeEnum, catalog: CatalogOverlay<'_>) -> bool {
+    use NodeEnum as N;
+    match node {
+        // `(value).name` calls `name` if there is no such field, and a user-defined operator calls
+        // its function.
+        N::AIndirection(access) => {
+            access.indirection.iter().all(|i| matches!(i.node, Some(N::AIndices(_))))
+        }
+        N::AExpr(compared) => {
+            let name = parse::strings(&compared.name).pop().unwrap_or_default();
+            catalog.operators_named(&name).next().is_none()
+        }
+        N::AConst(_)
+        | N::AIndices(_)
+        | N::AArrayExpr(_)
+        | N::BoolExpr(_)
+        | N::BooleanTest(_)
+        | N::CaseExpr(_)
+        | N::CaseWhen(_)
+        | N::CoalesceExpr(_)
+        | N::CollateClause(_)
+        | N::FuncCall(_)
+        | N::List(_)
+        | N::MinMaxExpr(_)
+        | N::NamedArgExpr(_)
+        | N::NullTest(_)
+        | N::ParamRef(_)
+        | N::RowExpr(_)
+        | N::SetToDefault(_)
+        | N::SqlvalueFunction(_)
+        | N::String(_)
+        | N::SubLink(_)
+        | N::TypeCast(_)
+        | N::TypeName(_) => true,
+        _ => false,
+    }
+}
+
+/// Checks whether a write's condition selects few rows of its target.
+struct BoundedWriteCheck<'a> {
+    catalog: CatalogOverlay<'a>,
+    entry: &'a RangeEntry,
+    relation: &'a Relation,
+    /// The maximum number of rows that counts as few.
+    few: usize,
+}
+
+/// A column that a condition restricts to a fixed number of values.
+enum ColumnRestriction {
+    Column(i16, usize),
+    /// `ctid`, or the current row of a cursor.
+    Place(usize),
+}
+
+impl BoundedWriteCheck<'_> {
+    fn are_few(&self, condition: &Node) -> bool {
+        let pinned: Vec<ColumnRestriction> =
+            all_of(condition).into_iter().filter_map(|part| self.pinned(part)).collect();
+        let oid = self.relation.oid;
+        // Neither the primary key nor `ctid` is unique across inheritance children.
+        let alone = self.catalog.children(oid).is_empty();
+        let placed = |p: &ColumnRestriction| matches!(p, ColumnRestriction::Place(rows) if *rows <= self.few);
+        if alone && pinned.iter().any(placed) {
+            return true;
+        }
+        let is_key = |key: &Key| key.kind == KeyKind::Primary && key.relation == oid;
+        (alone || self.relation.kind == RelationKind::PartitionedTable)
+            && self
+                .catalog
+                .keys(oid)
+                .filter(|key| is_key(key))
+                .any(|key| rows(key, &pinned).is_some_and(|rows| rows <= self.few))
+    }
+
+    /// Returns the column that one conjunct of a condition restricts.
+    fn pinned(&self, part: &Node) -> Option<ColumnRestriction> {
+        let compared = match &part.node {
+            Some(NodeEnum::CurrentOfExpr(_)) => return Some(ColumnRestriction::Place(1)),
+            Some(NodeEnum::AExpr(compared)) if self.is_equality(&compared.name) => compared,
+            _ => return None,
+        };
+        let (left, right) = (compared.lexpr.as_deref()?, compared.rexpr.as_deref()?);
+        match compared.kind() {
+            pb::AExprKind::AexprOp => {
+                let one = std::slice::from_ref;
+                self.column(left, one(right)).or_else(|| self.column(right, one(left)))
+            }
+            pb::AExprKind::AexprIn => match &right.node {
+                Some(NodeEnum::List(list)) => self.column(left, &list.items),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Returns the restriction from comparing `column` with `values`, which must be constants or
+    /// parameters.
+    fn column(&self, column: &Node, values: &[Node]) -> Option<ColumnRestriction> {
+        let Some(NodeEnum::ColumnRef(reference)) = &column.node else { return None };
+        let fields: Option<Vec<&str>> = reference.fields.iter().map(parse::string).collect();
+        let name = match fields?[..] {
+            [name] => name,
+            [table, name] if table == self.entry.alias => name,
+            [schema, table, name] if schema == self.entry.schema && table == self.entry.alias => {
+                name
+            }
+            _ => return None,
+        };
+        match self.entry.hit(name) {
+            ColumnLookup::System(name) if name == "ctid" => {
+                values.iter().all(equality_filters::is_fixed).then_some(ColumnRestriction::Place(values.len()))
+            }
+            ColumnLookup::Column(real) => {
+                let column = self.relation.column(&real)?;
+                let exact = |value: &Node| equality_filters::is_exact(&column.type_name, value);
+                values.iter().all(exact).then_some(ColumnRestriction::Column(column.number, values.len()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns true if an operator is the built-in `=`, and cannot resolve to a user-defined one.
+    fn is_equality(&self, name: &[Node]) -> bool {
+        match parse::strings(name).as_slice() {
+            [schema, name] if schema == "pg_catalog" => name == "=",
+            [name] if name == "=" => {
+                let of_extension = |function: u32| {
+                    self.catalog.body(function).is_some_and(|body| body.extension.is_some())
+                };
+                self.catalog.operators_named("=").all(|found| of_extension(found.function))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns the maximum number of matching rows, if every column of `key` is restricted.
+fn rows(key: &Key, pinned: &[ColumnRestriction]) -> Option<usize> {
+    let values = |number: &i16| {
+        let of_column = pinned.iter().filter_map(|p| match p {
+            ColumnRestriction::Column(column, values) if column == number => Some(*values),
+            _ => None,
+        });
+        of_column.min()
+    };
+    let rows =
+        key.columns.iter().try_fold(1_usize, |rows, column| rows.checked_mul(values(column)?));
+    rows.filter(|_| !key.columns.is_empty())
+}
+
+/// Returns the conjuncts of a condition.
+fn all_of(condition: &Node) -> Vec<&Node> {
+    let (mut open, mut parts) = (vec![condition], Vec::new());
+    while let Some(node) = open.pop() {
+        match &node.node {
+            Some(NodeEnum::BoolExpr(all)) if all.boolop() == pb::BoolExprType::AndExpr => {
+                open.extend(&all.args);
+            }
+            _ => parts.push(node),
+        }
+    }
+    parts
+}

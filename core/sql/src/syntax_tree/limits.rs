@@ -1,0 +1,320 @@
+//! Checks size and nesting limits before SQL reaches the C parser, in one linear scan without
+//! per-token allocation.
+
+use writ_model::OpaqueReason;
+
+/// The maximum length of a query string that is analysed, in bytes.
+pub const TEXT_BYTES_MAX: usize = 1 << 20;
+/// The deepest nesting of parentheses and brackets.
+pub const NESTING_MAX: usize = 500;
+/// The deepest nesting of comments: the C scanner is quadratic in it.
+pub(crate) const COMMENT_NESTING_MAX: usize = 32;
+/// The maximum number of tokens on one path through lists and parentheses. This bounds the depth of
+/// chains of operators, joins and unions.
+pub(crate) const CHAIN_TOKENS_MAX: usize = 8_000;
+/// The longest run of operator characters: the C scanner is quadratic in it.
+pub(crate) const OPERATOR_RUN_MAX: usize = 64;
+/// The maximum number of statements in a query string.
+pub const STATEMENTS_MAX: usize = 10_000;
+
+/// The depth estimate for a statement, or for the contents of one pair of parentheses.
+#[derive(Default, Clone, Copy)]
+struct NestingGroup {
+    /// The number of UNION, INTERSECT and EXCEPT operators. Each nests everything before it one
+    /// level deeper, even across commas.
+    set_operators: usize,
+    /// The number of tokens in the current list element. Each may nest everything before it one
+    /// level deeper.
+    tokens: usize,
+    /// The depth of the deepest group that was closed in that element.
+    inner: usize,
+    /// The depth of the deepest element before it.
+    earlier: usize,
+}
+
+impl NestingGroup {
+    fn depth(&self) -> usize {
+        self.set_operators + self.earlier.max(self.tokens + self.inner)
+    }
+}
+
+struct LimitScanner<'a> {
+    bytes: &'a [u8],
+    at: usize,
+    /// The innermost open group. `around` holds the enclosing ones.
+    group: NestingGroup,
+    around: Vec<NestingGroup>,
+    longest: usize,
+    statements: usize,
+}
+
+fn limit<T>(text: String) -> Result<T, OpaqueReason> {
+    Err(OpaqueReason::Limit(text))
+}
+
+/// Checks `text` against every limit in this module. Returns a conservative estimate of the depth
+/// of its parse tree, which is used to choose a stack. Parsing separately enforces the depth that
+/// the chosen stack can hold.
+pub(crate) fn check(text: &str) -> Result<usize, OpaqueReason> {
+    if text.len() > TEXT_BYTES_MAX {
+        return limit(format!("the statement is longer than {TEXT_BYTES_MAX} bytes"));
+    }
+    let mut scan = LimitScanner {
+        bytes: text.as_bytes(),
+        at: 0,
+        group: NestingGroup::default(),
+        around: Vec::new(),
+        longest: 0,
+        statements: 1,
+    };
+    while scan.peek(0).is_some() {
+        scan.token()?;
+    }
+    while !scan.around.is_empty() {
+        scan.close();
+        scan.count()?;
+    }
+    Ok(scan.longest)
+}
+
+fn is_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'$' || byte >= 0x80
+}
+
+fn is_operator(byte: u8) -> bool {
+    b"~!@#^&|`?+-*/%<>=".contains(&byte)
+}
+
+impl LimitScanner<'_> {
+    fn peek(&self, ahead: usize) -> Option<u8> {
+        self.bytes.get(self.at + ahead).copied()
+    }
+
+    /// Counts one token.
+    fn count(&mut self) -> Result<(), OpaqueReason> {
+        self.group.tokens += 1;
+        self.longest = self.longest.max(self.group.depth());
+        if self.longest > CHAIN_TOKENS_MAX {
+            return limit(format!("one list element has more than {CHAIN_TOKENS_MAX} tokens"));
+        }
+        Ok(())
+    }
+
+    /// Closes the current group, whose contents are nested below whatever follows.
+    fn close(&mut self) {
+        if let Some(around) = self.around.pop() {
+            self.group = NestingGroup { inner: around.inner.max(self.group.depth()), ..around };
+        }
+    }
+
+    fn word(&mut self) {
+        let start = self.at;
+        self.skip_while(is_word);
+        let word = self.bytes.get(start..self.at).unwrap_or_default();
+        let is = |operator: &&str| word.eq_ignore_ascii_case(operator.as_bytes());
+        self.group.set_operators += usize::from(["union", "intersect", "except"].iter().any(is));
+    }
+
+    fn token(&mut self) -> Result<(), OpaqueReason> {
+        let (Some(byte), next) = (self.peek(0), self.peek(1)) else { return Ok(()) };
+        match byte {
+            b'-' if next == Some(b'-') => self.skip_while(|b| b != b'\n' && b != b'\r'),
+            b'/' if next == Some(b'*') => return self.comment(),
+            b'\'' => self.quoted(b'\'', false),
+            b'"' => self.quoted(b'"', false),
+            b'e' | b'E' if next == Some(b'\'') => {
+                self.at += 1;
+                self.quoted(b'\'', true);
+            }
+            b'$' => self.dollar(),
+            b'(' | b'[' => {
+                self.at += 1;
+                self.around.push(std::mem::take(&mut self.group));
+                if self.around.len() >= NESTING_MAX {
+                    return limit(format!("parentheses are nested deeper than {NESTING_MAX}"));
+                }
+            }
+            b')' | b']' => {
+                self.at += 1;
+                self.close();
+            }
+            b',' | b';' => return self.separator(byte),
+            _ if is_word(byte) => self.word(),
+            _ if is_operator(byte) => self.operator()?,
+            _ => {
+                self.at += 1;
+                return Ok(());
+            }
+        }
+        self.count()
+    }
+
+    fn separator(&mut self, byte: u8) -> Result<(), OpaqueReason> {
+        self.at += 1;
+        let NestingGroup { set_operators, tokens, inner, earlier } = self.group;
+        self.group =
+            NestingGroup { set_operators, earlier: earlier.max(tokens + inner), ..Group::default() };
+        if byte == b';' {
+            if self.around.is_empty() {
+                self.group = NestingGroup::default();
+            }
+            self.statements += 1;
+            if self.statements > STATEMENTS_MAX {
+                return limit(format!("the query string has more than {STATEMENTS_MAX} statements"));
+            }
+        }
+        Ok(())
+    }
+
+    fn operator(&mut self) -> Result<(), OpaqueReason> {
+        let start = self.at;
+        while let Some(byte) = self.peek(0) {
+            let comment = (byte == b'-' && self.peek(1) == Some(b'-'))
+                || (byte == b'/' && self.peek(1) == Some(b'*'));
+            if !is_operator(byte) || (comment && self.at > start) {
+                break;
+            }
+            self.at += 1;
+        }
+        if self.at - start > OPERATOR_RUN_MAX {
+            return limit(format!("an operator is longer than {OPERATOR_RUN_MAX} characters"));
+        }
+        Ok(())
+    }
+
+    fn skip_while(&mut self, keep: impl Fn(u8) -> bool) {
+        while self.peek(0).is_some_and(&keep) {
+            self.at += 1;
+        }
+    }
+
+    fn comment(&mut self) -> Result<(), OpaqueReason> {
+        let mut depth = 0_usize;
+        while let Some(byte) = self.peek(0) {
+            match (byte, self.peek(1)) {
+                (b'/', Some(b'*')) => {
+                    self.at += 2;
+                    depth += 1;
+                    if depth > COMMENT_NESTING_MAX {
+                        return limit(format!(
+                            "comments are nested deeper than {COMMENT_NESTING_MAX}"
+                        ));
+                    }
+                }
+                (b'*', Some(b'/')) => {
+                    self.at += 2;
+                    depth -= 1;
+                    if depth == 0 {
+                        return Ok(());
+                    }
+                }
+                _ => self.at += 1,
+            }
+        }
+        Ok(())
+    }
+
+    fn quoted(&mut self, quote: u8, escapes: bool) {
+        loop {
+            self.at += 1;
+            while let Some(byte) = self.peek(0) {
+                self.at += 1;
+                if byte == b'\\' && escapes {
+                    self.at += 1;
+                } else if byte == quote {
+                    break;
+                }
+            }
+            if !escapes || !self.continues() {
+                return;
+            }
+        }
+    }
+
+    /// Returns true if the string continues in another quoted part after white space, in the same
+    /// escape mode, and advances to that part.
+    fn continues(&mut self) -> bool {
+        let end = self.at;
+        loop {
+            self.skip_while(|b| b.is_ascii_whitespace() || b == 0x0b);
+            if self.peek(0) == Some(b'-') && self.peek(1) == Some(b'-') {
+                self.skip_while(|b| b != b'\n' && b != b'\r');
+            } else {
+                break;
+            }
+        }
+        let more = self.peek(0) == Some(b'\'');
+        if !more {
+            self.at = end;
+        }
+        more
+    }
+
+    fn dollar(&mut self) {
+        let start = self.at;
+        self.at += 1;
+        self.skip_while(|b| is_word(b) && b != b'$');
+        let numbered = self.bytes.get(start + 1).is_some_and(u8::is_ascii_digit);
+        if self.peek(0) != Some(b'$') || numbered {
+            return;
+        }
+        self.at += 1;
+        let tag = self.bytes.get(start..self.at).unwrap_or_default();
+        let rest = self.bytes.get(self.at..).unwrap_or_default();
+        let end = rest.windows(tag.len()).position(|w| w == tag);
+        self.at = end.map_or(self.bytes.len(), |e| self.at + e + tag.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deep(text: &str) -> bool {
+        check(text).is_err()
+    }
+
+    #[test]
+    fn what_hides_in_strings_and_comments_is_not_counted() {
+        let parens = "(".repeat(NESTING_MAX + 1);
+        assert!(deep(&parens));
+        for (before, after) in [
+            ("'", "'"),
+            ("\"", "\""),
+            ("$$", "$$"),
+            ("$a$", "$a$"),
+            ("/* /* */", "*/"),
+            ("-- ", "\n"),
+            ("E'\\'", "'"),
+            ("E'a'\n'\\'", "'"),
+            ("E'a' -- x'\n'\\'", "'"),
+        ] {
+            assert!(!deep(&format!("{before}{parens}{after}")), "{before}");
+            assert!(deep(&format!("{before}{after}{parens}")), "{before}");
+        }
+        // In a plain string a backslash quotes nothing; a dollar inside a name opens nothing.
+        for before in ["'\\'", "a$$ ", "$1$ ", "'a'\n'\\'"] {
+            assert!(deep(&format!("{before}{parens}")), "{before}");
+        }
+    }
+
+    #[test]
+    fn nested_chains_add_up() {
+        let arm = "+1".repeat(CHAIN_TOKENS_MAX / 8);
+        let nested = format!("1{arm}+(").repeat(9);
+        assert!(deep(&nested));
+        let listed = format!("1{arm},").repeat(90);
+        assert!(!deep(&listed));
+        // What was closed lies below what follows it.
+        assert!(deep(&format!("{}1{}", "(".repeat(9), format!("{arm})").repeat(9))));
+        assert!(!deep(&format!("(1{arm})+").repeat(90)), "these lie beside each other");
+    }
+
+    #[test]
+    fn unions_nest_across_commas() {
+        let unions = |count| format!("SELECT 1,1{}", " UNION SELECT 1,1".repeat(count));
+        assert!(check(&unions(5_000)).is_ok_and(|depth| depth > 5_000));
+        assert!(deep(&unions(CHAIN_TOKENS_MAX)));
+        assert!(!deep(&format!("{};", unions(5_000)).repeat(3)), "each statement begins anew");
+    }
+}

@@ -1,0 +1,526 @@
+//! The inputs to decisions for one database under one epoch (E5), and the cache of decisions made
+//! with them.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use writ_decision::restricted::{self, Grants};
+use writ_decision::{Contents, FormerNames, Sensitive};
+use writ_model::config::{Database, EdgeConfig, Environment};
+use writ_model::{
+    Actor, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId, StatementFacts, Timestamp, Usage,
+};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
+use writ_sql::{StatementShape, ShapeTemplate};
+
+use super::room::{OfAll, Room};
+use super::sensitivity::{KnownColumns, sensitive_columns};
+use crate::gate::{Ruling, SessionNames};
+use crate::messages::Hidden;
+use crate::secrets;
+
+/// The size of one scope's decision cache, in bytes of SQL and record.
+pub const CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The maximum length of SQL to cache, in bytes.
+pub const CACHED_TEXT_BYTES_MAX: usize = 64 * 1024;
+/// The size in bytes of one scope's index of SQL with known facts. Indexed SQL is decided without
+/// being analysed again.
+pub const NOTED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The overhead of one index entry, in bytes.
+const NOTE_BYTES: usize = 96;
+/// The maximum number of scopes per state: principals × roles × search paths.
+const SCOPES_MAX: usize = 4_096;
+
+/// One database under one epoch and one catalog.
+pub struct DatabaseState {
+    /// The epoch's configuration.
+    pub config: Arc<EdgeConfig>,
+    /// Its policies, compiled.
+    pub policies: Arc<Policies>,
+    /// The database.
+    pub database: Database,
+    /// The database's catalog.
+    pub catalog: Arc<Catalog>,
+    /// The classifications of its columns.
+    pub known: Arc<KnownColumns>,
+    /// The privileges of its restricted role.
+    grants: Arc<Grants>,
+    /// The time at which the catalog last changed.
+    pub(super) defined_at: Timestamp,
+    /// Names that recently referred to a different object.
+    former: FormerNames,
+    sensitive: Sensitive,
+    decided: Arc<Decided>,
+}
+
+/// The decision cache, shared by all states with the same decision inputs.
+#[derive(Default)]
+struct Decided {
+    scopes: Mutex<HashMap<ScopeKey, Arc<Scope>>>,
+    remembered: OfAll,
+}
+
+impl DatabaseState {
+    /// Creates a state with an empty cache.
+    #[must_use]
+    pub fn new(
+        config: Arc<EdgeConfig>,
+        policies: Arc<Policies>,
+        database: Database,
+        catalog: Arc<Catalog>,
+        known: KnownColumns,
+    ) -> Self {
+        let known = known.over_partitions(&catalog);
+        let sensitive = Sensitive::new(sensitive_columns(&catalog, &known, |_| false));
+        Self {
+            config,
+            policies,
+            database,
+            catalog,
+            known: Arc::new(known),
+            grants: Arc::default(),
+            defined_at: Timestamp(0),
+            former: FormerNames::default(),
+            sensitive,
+            decided: Arc::default(),
+        }
+    }
+
+    /// Returns the same state with the privileges of the database's restricted role.
+    #[must_use]
+    pub fn with_grants(self, grants: Arc<Grants>) -> Self {
+        Self { grants, ..self }
+    }
+
+    /// Marks this state as replacing `before` at time `at`. Keeps the cached decisions of `before`
+    /// if none of their inputs changed (E5).
+    #[must_use]
+    pub fn after(mut self, before: &Self, at: Timestamp) -> Self {
+        self.former = FormerNames::after(before.contents(), &self.catalog, at);
+        let is_same = Arc::ptr_eq(&self.catalog, &before.catalog);
+        self.defined_at = if is_same { before.defined_at } else { at };
+        if self.known == before.known {
+            self.known = Arc::clone(&before.known);
+        }
+        if self.rests_on_the_same_as(before) {
+            self.decided = Arc::clone(&before.decided);
+        }
+        self
+    }
+
+    /// Returns true if all decision inputs are unchanged, apart from principals, which are part of
+    /// [`ScopeKey`]. Every field is named, so that a new field cannot be overlooked.
+    fn rests_on_the_same_as(&self, before: &Self) -> bool {
+        let Self { config, policies, database, catalog, known, grants, .. } = before;
+        let EdgeConfig {
+            environment,
+            // Only renames read these, and renames are not cached. The rest of a state derives from
+            // the compared fields.
+            epoch: _,
+            principals: _,
+            groups: _,
+            owners: _,
+            databases: _,
+            classifications: _,
+            policies: _,
+            token_keys: _,
+            revoked_tokens: _,
+            passwords: _,
+            mock_salts: _,
+            nodes: _,
+            departed: _,
+            names_lakes: _,
+        } = &**config;
+        Arc::ptr_eq(&self.policies, policies)
+            && Arc::ptr_eq(&self.catalog, catalog)
+            && Arc::ptr_eq(&self.known, known)
+            && self.grants == *grants
+            && self.database == *database
+            && self.config.environment == *environment
+    }
+
+    /// Returns true if this state and `other` share a decision cache.
+    pub(super) fn decides_as(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.decided, &other.decided)
+    }
+
+    /// The environment's rules.
+    #[must_use]
+    pub fn environment(&self) -> Option<&Environment> {
+        self.config.environment.as_ref()
+    }
+
+    /// All sensitive columns, sorted as the catalog is.
+    #[must_use]
+    pub fn sensitive(&self) -> &[ColumnSensitivity] {
+        self.sensitive.list()
+    }
+
+    pub(super) fn sensitive_set(&self) -> &Sensitive {
+        &self.sensitive
+    }
+
+    /// Returns the number of cached scopes.
+    #[must_use]
+    pub fn scopes(&self) -> usize {
+        lock(&self.decided.scopes).len()
+    }
+
+    pub(super) fn subject<'a>(&'a self, actor: &'a Actor) -> Subject<'a> {
+        Subject { actor, database: &self.database, epoch: self.config.epoch }
+    }
+
+    /// Returns the shared catalog with its classifications.
+    pub(super) fn contents(&self) -> Contents<'_> {
+        Contents {
+            catalog: &self.catalog,
+            known: &self.known,
+            sensitive: &self.sensitive,
+            former: &self.former,
+        }
+    }
+
+    /// Returns the masks that apply to `actor`.
+    pub(super) fn masks(
+        &self,
+        key: &ScopeKey,
+        actor: &Actor,
+        (now, usage): (Timestamp, Usage),
+        sensitive: &[ColumnSensitivity],
+        catalog: &Catalog,
+    ) -> Result<ColumnMasks, Denial> {
+        let (subject, context) = (self.subject(actor), key.context(now, usage));
+        let mut masks =
+            writ_decision::masks(&self.policies, &subject, &context, sensitive, catalog)?;
+        if key.restricted {
+            restricted::restrict(&mut masks, catalog, &self.grants);
+        }
+        Ok(masks)
+    }
+
+    /// Returns the scope for `key`, creating it and its masks on first use.
+    pub(super) fn scope(
+        &self,
+        key: ScopeKey,
+        actor: &Actor,
+        now: Timestamp,
+        usage: Usage,
+    ) -> Arc<Scope> {
+        let mut scopes = lock(&self.decided.scopes);
+        if let Some(scope) = scopes.get(&key) {
+            return Arc::clone(scope);
+        }
+        // Evict scopes of past periods, which are never used again, and of outdated chains, which
+        // rarely are.
+        let is_over = |known: &ScopeKey| {
+            known.period < key.period
+                || (known.principal == key.principal && known.chain != key.chain)
+        };
+        scopes.retain(|known, _| !is_over(known));
+        if scopes.len() >= SCOPES_MAX {
+            scopes.clear();
+        }
+        let masks = self.masks(&key, actor, (now, usage), self.sensitive.list(), &self.catalog);
+        let masks = masks.map(|masks| kept_once(scopes.values(), masks));
+        let scope = Arc::new(Scope::new(masks, &self.decided.remembered));
+        scopes.insert(key, Arc::clone(&scope));
+        scope
+    }
+}
+
+/// Reuses another scope's masks if they are equal. A large database has many masked columns, and
+/// members of the same groups have the same masks.
+fn kept_once<'a>(
+    mut scopes: impl Iterator<Item = &'a Arc<Scope>>,
+    masks: ColumnMasks,
+) -> Arc<ColumnMasks> {
+    let known =
+        scopes.find_map(|scope| scope.masks.as_ref().ok().filter(|known| ***known == masks));
+    known.cloned().unwrap_or_else(|| Arc::new(masks))
+}
+
+/// The inputs to a decision other than the SQL and the database state.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct ScopeKey {
+    pub(super) principal: PrincipalId,
+    /// A digest of the principal and its delegation chain. Groups can change while the cache stays
+    /// valid for other principals.
+    pub(super) chain: Arc<BasisDigest>,
+    pub(super) client_address: Option<IpAddr>,
+    pub(super) application_name: String,
+    pub(super) role: String,
+    pub(super) search_path: Vec<String>,
+    pub(super) missing: Vec<String>,
+    pub(super) temp_relations: Vec<String>,
+    pub(super) temp_active: Vec<String>,
+    pub(super) standard_conforming_strings: bool,
+    /// True if the session started read-only. This is set on the server and cannot change.
+    pub(super) read_only: bool,
+    /// Whether the session is connected as the database's restricted role.
+    pub(super) restricted: bool,
+    /// The cache period, for rules that depend on time. See `DECISION_AGE`.
+    pub(super) period: i64,
+}
+
+impl ScopeKey {
+    pub(super) fn context(&self, now: Timestamp, usage: Usage) -> RequestContext {
+        RequestContext {
+            now,
+            client_address: self.client_address,
+            application_name: self.application_name.clone(),
+            usage,
+            rows_expected: None,
+            rows_undone: None,
+        }
+    }
+
+    pub(super) fn set_names(&mut self, names: &SessionNames) {
+        self.role.clone_from(&names.role);
+        self.search_path.clone_from(&names.search_path);
+        self.missing.clone_from(&names.missing);
+        self.temp_relations.clone_from(&names.temp_relations);
+        self.temp_active.clone_from(&names.temp_active);
+        self.standard_conforming_strings = names.standard_conforming_strings;
+    }
+}
+
+/// The masks and cached decisions for one `ScopeKey`.
+///
+/// Decisions are keyed by exact SQL or exact facts. A shape is used as a key only if the parse tree
+/// shows that all SQL of that shape has the same facts (docs/adr/0004).
+pub(super) struct Scope {
+    pub(super) masks: Result<Arc<ColumnMasks>, Denial>,
+    /// The tags to hide in screened results, if they are the same for all columns.
+    pub(super) hidden: OnceLock<BTreeSet<usize>>,
+    /// The values to redact from messages sent by code in the database.
+    pub(super) hidden_in_messages: OnceLock<Option<Arc<Hidden>>>,
+    rulings: Mutex<Rulings>,
+}
+
+/// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
+const SEEN_TEXTS: usize = 4_096;
+/// The overhead of a `Ruling` apart from its SQL, record and facts, in bytes.
+const RULING_BYTES: usize = 1_024;
+
+struct Rulings {
+    /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
+    /// there is room.
+    noted: Noted,
+    by_text: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
+    /// A decision depends on the SQL only through its facts, so statements that differ in literals
+    /// share one.
+    by_facts: HashMap<Arc<StatementFacts>, Arc<Ruling>, ahash::RandomState>,
+    /// A direct-mapped table of the hashes of SQL that was seen once.
+    seen: Vec<u64>,
+    room: Room,
+}
+
+/// An index from SQL to a cached decision on other SQL with identical facts.
+struct Noted {
+    /// Entries keyed by exact SQL.
+    texts: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
+    /// Entries keyed by shape. `None` means that literals may affect the decision.
+    shapes: HashMap<Box<[u8]>, Option<Arc<Shaped>>, ahash::RandomState>,
+    room: Room,
+}
+
+/// The ruling on one statement, and how to apply it to the others of its shape.
+struct Shaped {
+    ruling: Arc<Ruling>,
+    template: ShapeTemplate,
+}
+
+impl Noted {
+    fn new(of_all: &OfAll) -> Self {
+        let room = Room::new(NOTED_BYTES_MAX, Arc::clone(of_all));
+        Self { texts: HashMap::default(), shapes: HashMap::default(), room }
+    }
+
+    fn insert(&mut self, text: &[u8], base: &Arc<Ruling>) {
+        self.make_room(text.len());
+        if self.texts.insert(text.into(), Arc::clone(base)).is_none() {
+            self.count(text.len());
+        }
+    }
+
+    fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<Shaped>>) {
+        // The template is about as large as the ruling that it keeps alive.
+        let bytes = shape.len() + base.as_ref().map_or(0, |base| 2 * size_of(&base.ruling));
+        self.make_room(bytes);
+        if self.shapes.insert(shape.into(), base).is_none() {
+            self.count(bytes);
+        }
+    }
+
+    fn make_room(&mut self, bytes: usize) {
+        if !self.room.has(bytes + NOTE_BYTES) {
+            self.clear();
+        }
+    }
+
+    fn count(&mut self, bytes: usize) {
+        self.room.take(bytes + NOTE_BYTES);
+    }
+
+    fn clear(&mut self) {
+        self.texts.clear();
+        self.shapes.clear();
+        self.room.clear();
+    }
+}
+
+impl Rulings {
+    fn new(of_all: &OfAll) -> Self {
+        Self {
+            noted: Noted::new(of_all),
+            by_text: HashMap::default(),
+            by_facts: HashMap::default(),
+            seen: Vec::new(),
+            room: Room::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
+        }
+    }
+
+    /// Returns true if `text` was seen recently, and marks it as seen. SQL that never repeats is
+    /// not worth caching.
+    fn seen(&mut self, text: &[u8]) -> bool {
+        if self.seen.is_empty() {
+            self.seen = vec![0; SEEN_TEXTS];
+        }
+        let hash = self.by_text.hasher().hash_one(text);
+        let place = usize::try_from(hash % SEEN_TEXTS as u64).unwrap_or_default();
+        self.seen.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
+    }
+
+    fn make_room(&mut self, ruling: &Ruling) {
+        let size = size_of(ruling);
+        if !self.room.has(size) {
+            // The index would keep the evicted decisions alive.
+            self.noted.clear();
+            self.by_text.clear();
+            self.by_facts.clear();
+            self.room.clear();
+        }
+        self.room.take(size);
+    }
+
+    fn keep(&mut self, ruling: &Arc<Ruling>) {
+        self.make_room(ruling);
+        self.by_text.insert(ruling.text.clone(), Arc::clone(ruling));
+    }
+}
+
+/// Estimates the memory that a `Ruling` uses, in bytes.
+fn size_of(ruling: &Ruling) -> usize {
+    let inputs = ruling.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
+    let sent = if ruling.is_sent_as_it_came() { 0 } else { ruling.sent().len() };
+    3 * ruling.text.len() + sent + ruling.profile.len_bytes() + inputs + RULING_BYTES
+}
+
+impl Scope {
+    fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &OfAll) -> Self {
+        let rulings = Mutex::new(Rulings::new(of_all));
+        Self { masks, hidden: OnceLock::new(), hidden_in_messages: OnceLock::new(), rulings }
+    }
+
+    pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {
+        Arc::new(Self::new(masks, &OfAll::default()))
+    }
+
+    /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
+    pub(super) fn known(&self, text: &[u8]) -> Option<Arc<Ruling>> {
+        let rulings = lock(&self.rulings);
+        if let Some(ruling) = rulings.by_text.get(text) {
+            return Some(Arc::clone(ruling));
+        }
+        let base = Arc::clone(rulings.noted.texts.get(text)?);
+        drop(rulings);
+        let ruling = Arc::new(base.for_checked_text(std::str::from_utf8(text).ok()?)?);
+        let mut rulings = lock(&self.rulings);
+        // Keep half of the cache free for more frequent statements.
+        if rulings.room.has(size_of(&ruling) + CACHE_BYTES_MAX / 2) {
+            rulings.keep(&ruling);
+        }
+        Some(ruling)
+    }
+
+    /// Derives a decision from a cached statement of the same shape, if the shape has a template.
+    pub(super) fn of_shape(&self, shape: &StatementShape, text: &[u8]) -> Option<Arc<Ruling>> {
+        let mut rulings = lock(&self.rulings);
+        let base = rulings.noted.shapes.get(shape.as_bytes())?.clone()?;
+        let again = rulings.seen(text);
+        drop(rulings);
+        // A secret in a string literal changes what the record may contain.
+        if shape.has_strings() && !base.ruling.redact_binds && secrets::may_hold_one(text) {
+            return None;
+        }
+        let text = std::str::from_utf8(text).ok()?;
+        let rewritten = base.template.apply(shape, text)?;
+        let ruling = Arc::new(base.ruling.for_other_literals(text, rewritten)?);
+        if again {
+            lock(&self.rulings).keep(&ruling);
+        }
+        Some(ruling)
+    }
+
+    /// Caches `ruling` for all statements of its shape, the second time that the shape is seen.
+    pub(super) fn note_shape(
+        &self,
+        shape: &StatementShape,
+        ruling: &Arc<Ruling>,
+        template: impl FnOnce() -> Option<ShapeTemplate>,
+    ) {
+        let key = shape.as_bytes();
+        let mut rulings = lock(&self.rulings);
+        if rulings.noted.shapes.contains_key(key) || !rulings.seen(key) {
+            return;
+        }
+        drop(rulings);
+        let shaped = template().map(|template| Shaped { ruling: Arc::clone(ruling), template });
+        lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
+    }
+
+    /// Records that `text` has the same facts as `base`.
+    pub(super) fn note(&self, text: &[u8], base: &Arc<Ruling>) {
+        if text.len() <= CACHED_TEXT_BYTES_MAX {
+            lock(&self.rulings).noted.insert(text, base);
+        }
+    }
+
+    /// Returns the cached decision for exactly these facts.
+    pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<Ruling>> {
+        lock(&self.rulings).by_facts.get(facts).cloned()
+    }
+
+    /// Caches a decision under its exact SQL only.
+    pub(super) fn remember_text(&self, ruling: &Arc<Ruling>) {
+        if ruling.text.len() <= CACHED_TEXT_BYTES_MAX {
+            lock(&self.rulings).keep(ruling);
+        }
+    }
+
+    /// Caches a decision under its facts immediately, and under its SQL the second time that the
+    /// SQL is seen.
+    pub(super) fn remember(&self, ruling: &Arc<Ruling>) {
+        if ruling.text.len() > CACHED_TEXT_BYTES_MAX {
+            return;
+        }
+        let mut rulings = lock(&self.rulings);
+        // A different estimate can change the decision for the same facts.
+        if !ruling.estimated && !rulings.by_facts.contains_key(&ruling.facts) {
+            rulings.make_room(ruling);
+            rulings.by_facts.insert(Arc::clone(&ruling.facts), Arc::clone(ruling));
+        }
+        if rulings.seen(&ruling.text) {
+            rulings.keep(ruling);
+        }
+    }
+}
+
+/// Locks `mutex` and ignores poisoning. The cache remains usable after a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;
