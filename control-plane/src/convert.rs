@@ -12,7 +12,7 @@ use writ_control_core::{
     RefusalKind, Seat, TouchedColumn, Vote, WaitingLogins, approvals, databases, fleet, identity,
     policy,
 };
-use writ_model::ahead::{Ahead, Digests};
+use writ_model::pre_approval::{PreApproval, DigestList};
 use writ_model::config::Environment;
 use writ_model::ids::IdError;
 use writ_model::password::PasswordKeys;
@@ -253,15 +253,15 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
 
 /// Parses the digests of a pre-approval. Returns `None` for an ordinary request, whose statement is
 /// held until it is approved.
-fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<Ahead>>, Status> {
+fn ahead(statements: &[u8], footing: &[u8]) -> Result<Option<Box<PreApproval>>, Status> {
     let digests = |name: &str, bytes: &[u8]| {
-        Digests::from_bytes(bytes).ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
+        DigestList::from_bytes(bytes).ok_or_else(|| invalid(format!("{name} must consist of 32-byte digests")))
     };
     if statements.is_empty() {
         return Ok(None);
     }
     let (statements, footing) = (digests("statements", statements)?, digests("footing", footing)?);
-    Ok(Some(Box::new(Ahead { statements, footing })))
+    Ok(Some(Box::new(PreApproval { statements, footing })))
 }
 
 pub(crate) fn report_classification(
@@ -399,7 +399,7 @@ fn wire_request(request: &ApprovalRequest) -> v1::ApprovalRequest {
 }
 
 /// Converts a pre-approved change to the form that edges receive.
-pub(crate) fn wire_change((approval, ahead): (&Approval, &Ahead)) -> v1::ApprovedChange {
+pub(crate) fn wire_change((approval, ahead): (&Approval, &PreApproval)) -> v1::ApprovedChange {
     v1::ApprovedChange {
         id: approval.id.to_string(),
         principal: approval.request.principal.to_string(),

@@ -4,7 +4,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hmac;
 use writ_control_core::identity::password::{Salt, SealedKeys, ServicePasswords};
-use writ_model::password::{KEY_BYTES, PasswordKeys, Passwords};
+use writ_model::password::{KEY_BYTES, PasswordKeys, PasswordVerifiers};
 use writ_model::{EnvironmentName, PrincipalId, Secret};
 
 use crate::app::Random;
@@ -86,7 +86,7 @@ impl Vault {
         principal: &PrincipalId,
         all: &ServicePasswords,
         environment: &EnvironmentName,
-    ) -> Passwords {
+    ) -> PasswordVerifiers {
         let open = |password: &writ_control_core::identity::password::ServicePassword| {
             let keys = self.open(principal, all.salt, &password.keys);
             if keys.is_none() {
@@ -98,7 +98,7 @@ impl Vault {
             keys
         };
         let here = all.list.iter().filter(|password| password.is_for(environment));
-        Passwords { salt: all.salt.0, keys: here.filter_map(open).collect() }
+        PasswordVerifiers { salt: all.salt.0, keys: here.filter_map(open).collect() }
     }
 }
 

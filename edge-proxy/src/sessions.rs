@@ -13,7 +13,7 @@ use writ_edge_core::rate::Rate;
 use writ_edge_core::startup::CancelRequest;
 use writ_edge_core::{Activity, ApprovalNews, EndReason, FIRST_PROCESS_ID, Stop};
 use writ_model::config::EdgeConfig;
-use writ_model::login::ClientCertificates;
+use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
 use writ_proto::{grounds, v1};
 
@@ -124,7 +124,7 @@ pub struct Sessions {
     next: AtomicI32,
     open: Mutex<HashMap<i32, Open>>,
     /// The client certificate rule at the last sweep.
-    swept_for: Mutex<Option<ClientCertificates>>,
+    swept_for: Mutex<Option<CertificateLogin>>,
     /// Revocations that arrived before the configuration that contains them.
     ahead: Mutex<Vec<v1::Revocation>>,
 }

@@ -96,7 +96,7 @@ impl SharedUsage {
 
 #[cfg(test)]
 mod tests {
-    use writ_model::{Budget, PrincipalId, Span, Timestamp};
+    use writ_model::{Budget, PrincipalId, BudgetWindow, Timestamp};
 
     use super::*;
 
@@ -115,7 +115,7 @@ mod tests {
         let budget = Budget {
             principal: who.clone(),
             rule: "site.customers".parse().expect("id"),
-            span: Span::Day,
+            span: BudgetWindow::Day,
             rows_max: Some(1),
             bytes_max: None,
         };

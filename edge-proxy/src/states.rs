@@ -18,7 +18,7 @@ use writ_edge_core::policy_gate::Current;
 use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 use writ_edge_core::policy_gate::state::DatabaseState;
 use writ_edge_core::screen::Detect;
-use writ_model::ahead::Digests;
+use writ_model::pre_approval::DigestList;
 use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_policy::Policies;
@@ -289,8 +289,8 @@ fn approved_change(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
         id: id.parse().ok()?,
         principal: principal.parse().ok()?,
         database: database.parse().ok()?,
-        statements: Digests::from_bytes(&statements)?.0,
-        footing: Footing::from(&Digests::from_bytes(&footing)?),
+        statements: DigestList::from_bytes(&statements)?.0,
+        footing: Footing::from(&DigestList::from_bytes(&footing)?),
         used: used.into_iter().collect(),
         usable_until: Timestamp(usable_until_micros),
     })

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use writ_model::config::{
     ClassificationSource, ColumnClassification, CredentialRef, Database, Environment, PolicyFile,
-    Pooling, RestrictedLogin, TokenKey, UpstreamTls, WhenStale,
+    ConnectionPooling, RestrictedLogin, TokenKey, UpstreamTls, StaleConfigAction,
 };
 use writ_model::credential::ClientCertificate;
 use writ_model::ids::IdError;
-use writ_model::label::Label;
-use writ_model::login::Logins;
+use writ_model::label::LabelMode;
+use writ_model::login::LoginOptions;
 use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
 use writ_model::{ColumnRef, DurationMs, Principal, Tag};
@@ -61,9 +61,9 @@ fn session_attrs(text: &str) -> Result<SessionAttrs, ConvertError> {
 }
 
 /// Parses the session label setting. Older senders leave it empty.
-fn label(text: &str) -> Result<Label, ConvertError> {
+fn label(text: &str) -> Result<LabelMode, ConvertError> {
     if text.is_empty() {
-        return Ok(Label::None);
+        return Ok(LabelMode::None);
     }
     text.parse().map_err(|reason| ConvertError::Word { field: "database.label", reason })
 }
@@ -196,8 +196,8 @@ impl TryFrom<v1::Database> for Database {
                 }
             },
             pooling: match u16::try_from(shared_connections) {
-                Ok(0) => Pooling::Session,
-                Ok(connections_max) => Pooling::Transaction { connections_max },
+                Ok(0) => ConnectionPooling::Session,
+                Ok(connections_max) => ConnectionPooling::Transaction { connections_max },
                 Err(_) => {
                     return Err(ConvertError::Unknown {
                         field: "database.shared_connections",
@@ -256,8 +256,8 @@ impl From<&Database> for v1::Database {
             }
             .into(),
             shared_connections: match pooling {
-                Pooling::Session => 0,
-                Pooling::Transaction { connections_max } => u32::from(*connections_max),
+                ConnectionPooling::Session => 0,
+                ConnectionPooling::Transaction { connections_max } => u32::from(*connections_max),
             },
             target_session_attrs: session_attrs.as_str().to_owned(),
             label: label.as_str().to_owned(),
@@ -336,9 +336,9 @@ impl TryFrom<v1::Environment> for Environment {
             staleness_max: DurationMs(staleness_max_ms),
             logins: logins.unwrap_or_default().try_into()?,
             when_stale: match v1::WhenStale::try_from(when_stale) {
-                Ok(v1::WhenStale::Refuse) => WhenStale::Refuse,
-                Ok(v1::WhenStale::ReadOnly) => WhenStale::ReadOnly,
-                Ok(v1::WhenStale::GoOn) => WhenStale::GoOn,
+                Ok(v1::WhenStale::Refuse) => StaleConfigAction::Refuse,
+                Ok(v1::WhenStale::ReadOnly) => StaleConfigAction::ReadOnly,
+                Ok(v1::WhenStale::GoOn) => StaleConfigAction::GoOn,
                 Ok(v1::WhenStale::Unspecified) | Err(_) => {
                     return Err(ConvertError::Unknown {
                         field: "environment.when_stale",
@@ -356,11 +356,11 @@ impl From<&Environment> for v1::Environment {
         Self {
             name: name.to_string(),
             staleness_max_ms: staleness_max.0,
-            logins: (*logins != Logins::default()).then(|| logins.into()),
+            logins: (*logins != LoginOptions::default()).then(|| logins.into()),
             when_stale: match when_stale {
-                WhenStale::Refuse => v1::WhenStale::Refuse,
-                WhenStale::ReadOnly => v1::WhenStale::ReadOnly,
-                WhenStale::GoOn => v1::WhenStale::GoOn,
+                StaleConfigAction::Refuse => v1::WhenStale::Refuse,
+                StaleConfigAction::ReadOnly => v1::WhenStale::ReadOnly,
+                StaleConfigAction::GoOn => v1::WhenStale::GoOn,
             }
             .into(),
         }

@@ -1,11 +1,11 @@
 //! Converts an environment's client authentication settings between protobuf and model types.
 
-use writ_model::login::{CertificateNames, ClientCertificates, Logins, OauthIssuer};
+use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions, OauthIssuer};
 
 use crate::convert::ConvertError;
 use crate::v1;
 
-impl TryFrom<v1::Logins> for Logins {
+impl TryFrom<v1::Logins> for LoginOptions {
     type Error = ConvertError;
     fn try_from(wire: v1::Logins) -> Result<Self, ConvertError> {
         let v1::Logins { certificates, oauth } = wire;
@@ -16,7 +16,7 @@ impl TryFrom<v1::Logins> for Logins {
     }
 }
 
-impl TryFrom<v1::ClientCertificates> for ClientCertificates {
+impl TryFrom<v1::ClientCertificates> for CertificateLogin {
     type Error = ConvertError;
     fn try_from(wire: v1::ClientCertificates) -> Result<Self, ConvertError> {
         let v1::ClientCertificates { ca_pem, names } = wire;
@@ -32,9 +32,9 @@ impl TryFrom<v1::ClientCertificates> for ClientCertificates {
     }
 }
 
-impl From<&Logins> for v1::Logins {
-    fn from(model: &Logins) -> Self {
-        let Logins { certificates, oauth } = model;
+impl From<&LoginOptions> for v1::Logins {
+    fn from(model: &LoginOptions) -> Self {
+        let LoginOptions { certificates, oauth } = model;
         Self {
             certificates: certificates.as_ref().map(Into::into),
             oauth: oauth.as_ref().map(|OauthIssuer { url, scope }| v1::OauthIssuer {
@@ -45,9 +45,9 @@ impl From<&Logins> for v1::Logins {
     }
 }
 
-impl From<&ClientCertificates> for v1::ClientCertificates {
-    fn from(model: &ClientCertificates) -> Self {
-        let ClientCertificates { ca_pem, names } = model;
+impl From<&CertificateLogin> for v1::ClientCertificates {
+    fn from(model: &CertificateLogin) -> Self {
+        let CertificateLogin { ca_pem, names } = model;
         let names = match names {
             CertificateNames::Uri => v1::CertificateNames::Uri,
             CertificateNames::UriOrCommonName => v1::CertificateNames::UriOrCommonName,
@@ -64,15 +64,15 @@ mod tests {
     fn a_rule_that_is_not_known_is_refused() {
         let oauth = OauthIssuer { url: "https://id.example".into(), scope: "openid".into() };
         for names in [CertificateNames::Uri, CertificateNames::UriOrCommonName] {
-            let certificates = Some(ClientCertificates { ca_pem: "PEM".into(), names });
-            let logins = Logins { certificates, oauth: Some(oauth.clone()) };
-            assert_eq!(Logins::try_from(v1::Logins::from(&logins)), Ok(logins));
+            let certificates = Some(CertificateLogin { ca_pem: "PEM".into(), names });
+            let logins = LoginOptions { certificates, oauth: Some(oauth.clone()) };
+            assert_eq!(LoginOptions::try_from(v1::Logins::from(&logins)), Ok(logins));
         }
         for names in [0, 7] {
             let wire = v1::ClientCertificates { ca_pem: "PEM".into(), names };
             let field = "logins.certificates.names";
             let unknown = ConvertError::Unknown { field, value: i64::from(names) };
-            assert_eq!(ClientCertificates::try_from(wire), Err(unknown));
+            assert_eq!(CertificateLogin::try_from(wire), Err(unknown));
         }
     }
 }

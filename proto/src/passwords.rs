@@ -1,6 +1,6 @@
 //! Converts password verifiers between protobuf and model types.
 
-use writ_model::password::{KEY_BYTES, PASSWORDS_MAX, PasswordKeys, Passwords, SALT_BYTES};
+use writ_model::password::{KEY_BYTES, PASSWORDS_MAX, PasswordKeys, PasswordVerifiers, SALT_BYTES};
 use writ_model::{PrincipalId, Secret};
 
 use crate::convert::ConvertError;
@@ -8,7 +8,7 @@ use crate::v1;
 
 /// Converts a service's password verifiers from protobuf. Fails if there are too many, or if a salt
 /// or key has the wrong length.
-pub fn from_wire(wire: v1::Passwords) -> Result<(PrincipalId, Passwords), ConvertError> {
+pub fn from_wire(wire: v1::Passwords) -> Result<(PrincipalId, PasswordVerifiers), ConvertError> {
     let v1::Passwords { principal, salt: bytes, keys: wire } = wire;
     let field = "passwords.principal";
     let id = principal.parse().map_err(|source| ConvertError::Id { field, source })?;
@@ -17,13 +17,13 @@ pub fn from_wire(wire: v1::Passwords) -> Result<(PrincipalId, Passwords), Conver
         return Err(ConvertError::Unknown { field: "passwords.keys", value });
     }
     let keys = wire.into_iter().map(keys).collect::<Result<_, _>>()?;
-    Ok((id, Passwords { salt: salt("passwords.salt", &bytes)?, keys }))
+    Ok((id, PasswordVerifiers { salt: salt("passwords.salt", &bytes)?, keys }))
 }
 
 /// Converts a service's password verifiers to protobuf.
 #[must_use]
-pub fn to_wire(principal: &PrincipalId, passwords: &Passwords) -> v1::Passwords {
-    let Passwords { salt, keys } = passwords;
+pub fn to_wire(principal: &PrincipalId, passwords: &PasswordVerifiers) -> v1::Passwords {
+    let PasswordVerifiers { salt, keys } = passwords;
     let keys = keys.iter().map(|PasswordKeys { stored_key, server_key }| v1::PasswordKeys {
         stored_key: stored_key.expose().to_vec(),
         server_key: server_key.expose().to_vec(),

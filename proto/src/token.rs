@@ -12,7 +12,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use writ_model::config::{ActorError, EdgeConfig, Principals, TokenKey, resolve_actor};
+use writ_model::config::{ActorError, EdgeConfig, PrincipalLookup, TokenKey, resolve_actor};
 use writ_model::{Actor, EnvironmentName, PrincipalId, Timestamp};
 
 /// The longest token accepted, in bytes.
@@ -121,7 +121,7 @@ impl Claims {
     }
 
     /// Returns the token's actor, if the token is valid at `now` and not revoked.
-    fn actor(&self, principals: &dyn Principals, now: Timestamp) -> Result<Actor, TokenError> {
+    fn actor(&self, principals: &dyn PrincipalLookup, now: Timestamp) -> Result<Actor, TokenError> {
         let now = now.seconds();
         if self.exp <= now {
             return Err(TokenError::Expired(now.saturating_sub(self.exp)));
@@ -133,7 +133,7 @@ impl Claims {
     }
 
     /// Returns the token's actor if the token is not revoked. Ignores expiry.
-    fn acting(&self, principals: &dyn Principals) -> Result<Actor, TokenError> {
+    fn acting(&self, principals: &dyn PrincipalLookup) -> Result<Actor, TokenError> {
         let actor = resolve_actor(principals, &self.sub)?;
         let by = self.by.as_ref().map(|by| resolve_actor(principals, by)).transpose()?;
         // C6: a revoked token stays revoked, even if its principals are enabled again.
@@ -200,13 +200,13 @@ impl VerifiedToken {
 
     /// Checks that the token is still unexpired and not revoked. For work that continues after
     /// authentication.
-    pub fn holds(&self, principals: &dyn Principals, now: Timestamp) -> Result<(), TokenError> {
+    pub fn holds(&self, principals: &dyn PrincipalLookup, now: Timestamp) -> Result<(), TokenError> {
         self.claims.actor(principals, now).map(drop)
     }
 
     /// Checks that the token is not revoked, and that its principal and requester may still act.
     /// Ignores expiry, because a session may outlive its token.
-    pub fn stands(&self, principals: &dyn Principals) -> Result<(), TokenError> {
+    pub fn stands(&self, principals: &dyn PrincipalLookup) -> Result<(), TokenError> {
         self.claims.acting(principals).map(drop)
     }
 
@@ -249,7 +249,7 @@ pub struct TokenVerifier<'a> {
     /// The trusted signing keys.
     pub keys: &'a [TokenKey],
     /// The known principals.
-    pub principals: &'a dyn Principals,
+    pub principals: &'a dyn PrincipalLookup,
 }
 
 impl<'a> From<&'a EdgeConfig> for TokenVerifier<'a> {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use writ_model::{Counted, PrincipalId, RuleId, Span, Timestamp, Usage};
+use writ_model::{UsageCounter, PrincipalId, RuleId, BudgetWindow, Timestamp, Usage};
 
 use crate::v1;
 
@@ -36,7 +36,7 @@ type Steps = BTreeMap<i64, Usage>;
 struct Count {
     process: String,
     principal: PrincipalId,
-    of: Counted,
+    of: UsageCounter,
     minute: i64,
 }
 
@@ -44,7 +44,7 @@ impl Count {
     /// Returns the quota that this count uses. Rolled-back changes, which are counted without
     /// configuration, have a quota separate from budgets.
     fn room(&self) -> (bool, &str) {
-        (self.of == Counted::Bits, node_of(&self.process))
+        (self.of == UsageCounter::Bits, node_of(&self.process))
     }
 
     fn is_over(&self, now: i64) -> bool {
@@ -84,15 +84,15 @@ fn minute(now: Timestamp) -> i64 {
 pub fn wire_count(
     process: &str,
     principal: &PrincipalId,
-    of: &Counted,
+    of: &UsageCounter,
     (minute, usage): (i64, Usage),
 ) -> v1::UsageCount {
     let (process, principal) = (process.to_owned(), principal.to_string());
     let Usage { rows, bytes, bits } = usage;
     let (rule, hours) = match of {
-        Counted::Bits => (String::new(), 0),
-        Counted::Budget { rule, span: Span::Hour } => (rule.to_string(), 1),
-        Counted::Budget { rule, span: Span::Day } => (rule.to_string(), 24),
+        UsageCounter::Bits => (String::new(), 0),
+        UsageCounter::Budget { rule, span: BudgetWindow::Hour } => (rule.to_string(), 1),
+        UsageCounter::Budget { rule, span: BudgetWindow::Day } => (rule.to_string(), 24),
     };
     v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes }
 }
@@ -102,12 +102,12 @@ fn from_wire(count: &v1::UsageCount) -> Option<(Count, Usage)> {
     let v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes } = count;
     let budget = |span| {
         let rule: RuleId = rule.parse().ok()?;
-        Some((Counted::Budget { rule, span }, Usage { rows: *rows, bytes: *bytes, bits: 0 }))
+        Some((UsageCounter::Budget { rule, span }, Usage { rows: *rows, bytes: *bytes, bits: 0 }))
     };
     let (of, usage) = match (rule.as_str(), hours) {
-        ("", _) => (Counted::Bits, Usage { bits: (*bits).min(BITS_MAX), ..Usage::default() }),
-        (_, 1) => budget(Span::Hour)?,
-        (_, 24) => budget(Span::Day)?,
+        ("", _) => (UsageCounter::Bits, Usage { bits: (*bits).min(BITS_MAX), ..Usage::default() }),
+        (_, 1) => budget(BudgetWindow::Hour)?,
+        (_, 24) => budget(BudgetWindow::Day)?,
         _ => return None,
     };
     let principal = principal.parse().ok()?;
@@ -225,8 +225,8 @@ impl UsageTable {
 
     /// Returns the summed usage of all processes except `process`.
     #[must_use]
-    pub fn elsewhere(&self, process: &str) -> BTreeMap<PrincipalId, BTreeMap<Counted, Steps>> {
-        let mut all: BTreeMap<PrincipalId, BTreeMap<Counted, Steps>> = BTreeMap::new();
+    pub fn elsewhere(&self, process: &str) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, Steps>> {
+        let mut all: BTreeMap<PrincipalId, BTreeMap<UsageCounter, Steps>> = BTreeMap::new();
         for (count, (usage, _)) in self.counts.iter().filter(|(count, _)| count.process != process)
         {
             let of_principal = all.entry(count.principal.clone()).or_default();
@@ -272,7 +272,7 @@ mod tests {
 
     fn elsewhere(table: &UsageTable, process: &str) -> Vec<(String, u64)> {
         let all = table.elsewhere(process).into_iter();
-        let sum = |counts: BTreeMap<Counted, Steps>| {
+        let sum = |counts: BTreeMap<UsageCounter, Steps>| {
             counts.values().flat_map(BTreeMap::values).map(|usage| usage.bits + usage.rows).sum()
         };
         all.map(|(who, counts)| (who.to_string(), sum(counts))).collect()

@@ -1,7 +1,7 @@
 //! What auditors ask, and what they get.
 
 use writ_audit::{Body, DecisionInputs, DecisionKind, Facts, Intent};
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
 
 use crate::files::{Files, append, query};
@@ -94,7 +94,7 @@ async fn what_policy_was_asked_is_there_for_each_decision() {
     let found = StatementFacts {
         kinds: [StatementKind::Delete].into(),
         statements: 1,
-        extent: Extent::Filtered,
+        extent: WriteExtent::Filtered,
         ..StatementFacts::default()
     };
     let facts = Facts::new(&found, |_, _| vec![]);

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use writ_model::config::SHARED_CONNECTIONS;
 use writ_model::credential::VaultRef;
-use writ_model::label::Label;
+use writ_model::label::LabelMode;
 use writ_model::role::RoleRule;
 use writ_model::server::SessionAttrs;
 
@@ -123,7 +123,7 @@ pub(crate) struct AddDatabase {
     pub(crate) connections_max: u16,
     /// Identity to report to the server in application_name: none, principal or session
     #[arg(long, value_name = "LABEL", default_value_t)]
-    pub(crate) label: Label,
+    pub(crate) label: LabelMode,
     /// Map principals to a PostgreSQL role; repeatable, and the first match applies
     ///
     /// The forms are user:NAME=ROLE, group:NAME=ROLE and *=ROLE.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use writ_model::ahead::{REQUEST_END, REQUEST_START};
+use writ_model::pre_approval::{REQUEST_END, REQUEST_START};
 use writ_model::sqlstate;
 use writ_proto::v1;
 

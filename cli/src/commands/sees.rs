@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use writ_model::config::{ColumnClassification, Database, PolicyFile, resolve_actor};
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::mask::ColumnMask;
 use writ_model::{
     Actor, ColumnMasks, Decision, Denial, MaskKind, Principal, PrincipalId, RelationUse,
@@ -146,7 +146,7 @@ fn reading((schema, name): (&str, &str)) -> StatementFacts {
         kinds: [StatementKind::Select].into(),
         statements: 1,
         reads: [table].into(),
-        extent: Extent::Bounded,
+        extent: WriteExtent::Bounded,
         ..StatementFacts::default()
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_model::config::{ColumnClassification, Database, Environment, PolicyFile, TokenKey};
 use writ_model::ids::IdError;
-use writ_model::login::Logins;
+use writ_model::login::LoginOptions;
 use writ_model::{
     ApprovalId, BindingDigest, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq,
     GroupName, Principal, PrincipalId, SessionId, Timestamp,
@@ -135,7 +135,7 @@ pub enum Event {
     /// as `EnvironmentSet`.
     LoginsProposed {
         environment: EnvironmentName,
-        logins: Logins,
+        logins: LoginOptions,
         expires_at: Timestamp,
     },
     DatabaseSet {

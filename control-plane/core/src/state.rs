@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use writ_model::config::{Database, Environment, PolicyFile, Principals, TokenKey, resolve_actor};
+use writ_model::config::{Database, Environment, PolicyFile, PrincipalLookup, TokenKey, resolve_actor};
 use writ_model::{
     Actor, ApprovalId, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
     Principal, PrincipalId, Timestamp,
@@ -99,7 +99,7 @@ pub struct State {
     pub approvals: Table<ApprovalId, Approval>,
 }
 
-impl Principals for State {
+impl PrincipalLookup for State {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.principals.get(id)
     }

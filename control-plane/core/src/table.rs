@@ -9,7 +9,7 @@ use std::ops::{Deref, DerefMut, Index};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use writ_model::config::Principals;
+use writ_model::config::PrincipalLookup;
 use writ_model::{Principal, PrincipalId};
 
 /// The maximum number of entries in a chunk. Changing an entry copies its chunk, but not the other
@@ -243,7 +243,7 @@ impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Deserialize<'de> for T
     }
 }
 
-impl Principals for Table<PrincipalId, Principal> {
+impl PrincipalLookup for Table<PrincipalId, Principal> {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.get(id)
     }

@@ -6,7 +6,7 @@ use writ_control_core::{
     ActorName, Command, EventHash, NodeKind, Submission, databases, decide, fleet, identity,
     policy, seal,
 };
-use writ_model::config::{EdgeConfig, Environment, WhenStale};
+use writ_model::config::{EdgeConfig, Environment, StaleConfigAction};
 use writ_model::{DurationMs, Principal, Timestamp};
 use writ_proto::parts::Joined;
 use writ_proto::store::ConfigStore;
@@ -50,8 +50,8 @@ impl World {
         let environment = Environment {
             name: prod(),
             staleness_max: DurationMs(60_000),
-            when_stale: WhenStale::Refuse,
-            logins: writ_model::login::Logins::default(),
+            when_stale: StaleConfigAction::Refuse,
+            logins: writ_model::login::LoginOptions::default(),
         };
         world.admin(Command::Databases(databases::Command::SetEnvironment { environment }));
         world.enroll("edge-1");

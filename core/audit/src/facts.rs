@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use writ_model::facts::{Defined, Extent, SessionEffect};
+use writ_model::facts::{DdlFacts, WriteExtent, SessionEffect};
 use writ_model::{
     ColumnRef, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp,
 };
@@ -36,7 +36,7 @@ pub struct Facts {
     /// The parts that analysis could not resolve.
     pub opaque: Vec<OpaquePart>,
     /// The extent of the existing rows that the changes affect.
-    pub extent: Extent,
+    pub extent: WriteExtent,
     /// The maximum number of rows that foreign key cascades change for each changed row.
     pub along: u32,
     /// True if rows may be changed that no command tag counts.
@@ -94,7 +94,7 @@ pub struct DecisionInputs {
     pub bytes_last_hour: Option<u64>,
 }
 
-wire_enum!(Extent "extent" { Everything = 1, Filtered = 2, Bounded = 3 });
+wire_enum!(WriteExtent "extent" { Everything = 1, Filtered = 2, Bounded = 3 });
 wire_enum!(SessionEffect "session effect" {
     Names = 1, Definitions = 2, TransactionEnd = 3, ReadWrite = 4, RowLocks = 5, Undo = 6,
 });
@@ -155,7 +155,7 @@ impl Facts {
             opaque,
             session,
             uncounted_changes,
-            defined: Defined { schemas, kinds: defined_kinds, replaces: _, moves: _ },
+            defined: DdlFacts { schemas, kinds: defined_kinds, replaces: _, moves: _ },
             // No rule sees these. Their effects appear in `opaque` or are counted elsewhere.
             parameters: _,
             executes: _,
@@ -209,7 +209,7 @@ impl Facts {
             uncounted_changes: self.uncounted_changes,
             session: self.session.iter().copied().collect(),
             defines: self.defines.iter().cloned().collect(),
-            defined: Defined {
+            defined: DdlFacts {
                 schemas: self.defined_schemas.iter().cloned().collect(),
                 kinds: self.defined_kinds.iter().cloned().collect(),
                 ..Defined::default()

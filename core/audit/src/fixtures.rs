@@ -1,7 +1,7 @@
 //! Records of every kind, for tests.
 
 use proptest::prelude::*;
-use writ_model::facts::{Extent, SessionEffect};
+use writ_model::facts::{WriteExtent, SessionEffect};
 use writ_model::{Epoch, StatementKind, Timestamp};
 
 use crate::facts::*;
@@ -78,7 +78,7 @@ pub(crate) fn facts(defines: Vec<String>) -> Facts {
         }],
         functions: vec!["pg_catalog.now".into()],
         opaque: vec![],
-        extent: Extent::Filtered,
+        extent: WriteExtent::Filtered,
         along: 3,
         uncounted_changes: false,
         session: vec![SessionEffect::RowLocks],

@@ -1,7 +1,7 @@
 //! Checks renames of relations and columns that are masked for the principal. Tags and masks must
 //! still apply under the new name (E3).
 
-use writ_model::facts::Moved;
+use writ_model::facts::RenamedRelation;
 use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
 use writ_policy::{ColumnSensitivity, RequestContext};
 
@@ -16,7 +16,7 @@ impl Question<'_> {
         moves.find_map(|moved| self.shown_by(moved)).map(OpaqueReason::Rewrite)
     }
 
-    fn shown_by(&self, moved: &Moved) -> Option<String> {
+    fn shown_by(&self, moved: &RenamedRelation) -> Option<String> {
         let relation = self.catalog.relation_by_oid(moved.oid)?;
         let (schema, name) = (relation.schema.as_str(), relation.name.as_str());
         let masked = self.masks.relation(schema, name).filter(|masked| !masked.is_empty())?;
@@ -91,7 +91,7 @@ impl Question<'_> {
 }
 
 /// Returns the name of a column after the rename.
-fn named(moved: &Moved, column: &str) -> ColumnRef {
+fn named(moved: &RenamedRelation, column: &str) -> ColumnRef {
     ColumnRef {
         schema: moved.schema.clone(),
         relation: moved.name.clone(),

@@ -2,7 +2,7 @@
 
 use writ_model::config::Database;
 use writ_model::label::LabelText;
-use writ_model::role::{ActsAs, acts_as};
+use writ_model::role::{RoleAssignment, acts_as};
 use writ_model::{Actor, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict};
 use writ_policy::{Policies, RequestContext, Subject};
 
@@ -42,9 +42,9 @@ pub fn connect(
 /// Returns the role to which the database maps `actor`, or `None` if it has no role mappings.
 pub fn role_of(database: &Database, actor: &Actor) -> Result<Option<String>, Denial> {
     match acts_as(&database.roles, actor) {
-        ActsAs::Login => Ok(None),
-        ActsAs::Role(role) => Ok(Some(role.to_owned())),
-        ActsAs::Nobody => Err(Denial {
+        RoleAssignment::Login => Ok(None),
+        RoleAssignment::Role(role) => Ok(Some(role.to_owned())),
+        RoleAssignment::Nobody => Err(Denial {
             reason: format!(
                 "database {} has no role mapped to {} or to its groups",
                 database.name, actor.principal.id

@@ -378,7 +378,7 @@ fn sensitivity(schema: &str, relation: &str, column: &str, tag: &Tag) -> ColumnS
 #[cfg(test)]
 mod tests {
     use super::*;
-    use writ_model::behind::{Behind, Dependence};
+    use writ_model::implicit_code::{ImplicitCode, ColumnDependency};
 
     fn table(name: &str, columns: &[(&str, char)]) -> Relation {
         Relation {
@@ -503,14 +503,14 @@ mod tests {
 
     #[test]
     fn a_copy_of_a_sensitive_column_has_its_tag() {
-        let pair = |column, source_column| Dependence {
+        let pair = |column, source_column| ColumnDependency {
             relation: 20_000,
             column,
             source: 20_000,
             source_column,
         };
         let columns = [("id", 'N'), ("ssn", 'S'), ("hash", 'N'), ("again", 'N'), ("double", 'N')];
-        let behind = Behind {
+        let behind = ImplicitCode {
             dependences: vec![pair(3, 2), pair(4, 3), pair(5, 1), pair(0, 2)],
             ..Behind::default()
         };

@@ -14,7 +14,7 @@ pub const SHOWN_TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// Everything that an approval covers. A grant is checked against its digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Binding {
+pub struct GrantBinding {
     /// The requester.
     pub principal: PrincipalId,
     /// The requester's session.
@@ -46,7 +46,7 @@ impl fmt::Debug for BasisDigest {
     }
 }
 
-/// A SHA-256 digest of a [`Binding`] without its session. Statements with the same digest can share
+/// A SHA-256 digest of a [`GrantBinding`] without its session. Statements with the same digest can share
 /// one approval request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JointDigest(pub [u8; 32]);
@@ -57,7 +57,7 @@ impl fmt::Debug for JointDigest {
     }
 }
 
-/// SHA-256 over a [`Binding`].
+/// SHA-256 over a [`GrantBinding`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct BindingDigest(pub [u8; 32]);
 
@@ -73,7 +73,7 @@ impl fmt::Display for BindingDigest {
     }
 }
 
-impl Binding {
+impl GrantBinding {
     /// Returns the digest. Each field is length-prefixed, so that no two bindings share an
     /// encoding.
     #[must_use]
@@ -115,8 +115,8 @@ impl Binding {
 mod tests {
     use super::*;
 
-    fn binding() -> Binding {
-        Binding {
+    fn binding() -> GrantBinding {
+        GrantBinding {
             principal: "user:dana".parse().expect("id"),
             session: "s-1".parse().expect("id"),
             database: "shop".parse().expect("id"),
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn every_part_changes_the_digest() {
         let base = binding();
-        let changes: Vec<fn(&mut Binding)> = vec![
+        let changes: Vec<fn(&mut GrantBinding)> = vec![
             |b| b.principal = "user:eve".parse().expect("id"),
             |b| b.session = "s-2".parse().expect("id"),
             |b| b.database = "shop2".parse().expect("id"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::behind::{Behind, Index};
+use crate::implicit_code::{ImplicitCode, ImplicitCodeIndex};
 
 /// The first OID of user-defined objects. Lower OIDs belong to objects created by initdb.
 pub const FIRST_USER_OID: u32 = 16_384;
@@ -138,7 +138,7 @@ pub struct Catalog {
     functions_by_name: HashMap<String, Vec<usize>>,
     function_by_oid: HashMap<u32, usize>,
     children: HashMap<u32, Vec<u32>>,
-    pub(crate) behind: Index,
+    pub(crate) behind: ImplicitCodeIndex,
 }
 
 impl Catalog {
@@ -171,8 +171,8 @@ impl Catalog {
 
     /// Returns the catalog with its implicit code added.
     #[must_use]
-    pub fn with_behind(self, behind: Behind) -> Self {
-        Self { behind: Index::new(behind), ..self }
+    pub fn with_behind(self, behind: ImplicitCode) -> Self {
+        Self { behind: ImplicitCodeIndex::new(behind), ..self }
     }
 
     /// All relations.

@@ -9,9 +9,9 @@ use crate::credential::{ClientCertificate, VaultRef};
 use crate::ids::{
     ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, GroupName, PrincipalId, Tag,
 };
-use crate::label::Label;
-use crate::login::Logins;
-use crate::password::{KEY_BYTES, Passwords};
+use crate::label::LabelMode;
+use crate::login::LoginOptions;
+use crate::password::{KEY_BYTES, PasswordVerifiers};
 use crate::principal::{Actor, DELEGATION_DEPTH_MAX, Principal};
 use crate::role::RoleRule;
 use crate::secret::Secret;
@@ -55,7 +55,7 @@ pub const BEHIND_POOLER: &str = "its address is a connection pooler such as PgBo
 /// The pooling mode: how long a session keeps its database connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "mode")]
-pub enum Pooling {
+pub enum ConnectionPooling {
     /// For the whole session.
     #[default]
     Session,
@@ -93,13 +93,13 @@ pub struct Database {
     pub tls: UpstreamTls,
     /// The pooling mode.
     #[serde(default)]
-    pub pooling: Pooling,
+    pub pooling: ConnectionPooling,
     /// The kind of server that sessions may use.
     #[serde(default)]
     pub session_attrs: SessionAttrs,
     /// The session details to include in `application_name`.
     #[serde(default)]
-    pub label: Label,
+    pub label: LabelMode,
     /// The certificate that the edge presents if the database requests one in the TLS handshake.
     #[serde(default)]
     pub client_certificate: Option<ClientCertificate>,
@@ -192,7 +192,7 @@ pub struct PolicyFile {
 /// staleness limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum WhenStale {
+pub enum StaleConfigAction {
     /// Refuse every statement with 58000.
     Refuse,
     /// Allow reads and reject writes.
@@ -209,10 +209,10 @@ pub struct Environment {
     /// The maximum age of the configuration before `when_stale` applies.
     pub staleness_max: DurationMs,
     /// The behavior when the configuration is stale.
-    pub when_stale: WhenStale,
+    pub when_stale: StaleConfigAction,
     /// The authentication methods enabled in addition to tokens and passwords.
     #[serde(default)]
-    pub logins: Logins,
+    pub logins: LoginOptions,
 }
 
 /// A public key that verifies tokens.
@@ -249,7 +249,7 @@ pub struct EdgeConfig {
     /// The IDs of revoked tokens.
     pub revoked_tokens: BTreeSet<String>,
     /// The password verifiers of services.
-    pub passwords: BTreeMap<PrincipalId, Passwords>,
+    pub passwords: BTreeMap<PrincipalId, PasswordVerifiers>,
     /// The key from which mock salts are derived for principals without a password. It is the same
     /// on every edge, because differing salts would reveal who has a password. `None` if no
     /// principal has one.
@@ -295,7 +295,7 @@ pub enum ActorError {
 }
 
 /// A source of principals and token revocations.
-pub trait Principals {
+pub trait PrincipalLookup {
     /// Returns the principal with this ID.
     fn principal(&self, id: &PrincipalId) -> Option<&Principal>;
 
@@ -305,13 +305,13 @@ pub trait Principals {
     }
 }
 
-impl Principals for BTreeMap<PrincipalId, Principal> {
+impl PrincipalLookup for BTreeMap<PrincipalId, Principal> {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.get(id)
     }
 }
 
-impl Principals for EdgeConfig {
+impl PrincipalLookup for EdgeConfig {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.principals.get(id)
     }
@@ -329,7 +329,7 @@ impl EdgeConfig {
 }
 
 /// Resolves `id` and its delegation chain in `principals`; every one of them must be enabled.
-pub fn resolve_actor(principals: &dyn Principals, id: &PrincipalId) -> Result<Actor, ActorError> {
+pub fn resolve_actor(principals: &dyn PrincipalLookup, id: &PrincipalId) -> Result<Actor, ActorError> {
     let find = |id: &PrincipalId| {
         let found = principals.principal(id).ok_or_else(|| ActorError::Unknown(id.clone()))?;
         if found.disabled {

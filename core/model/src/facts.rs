@@ -220,7 +220,7 @@ pub struct RelationUse {
 
 /// An object that DDL replaces or adds, and that already decided statements may then use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Replacement {
+pub struct ReplacedObject {
     /// The object, such as `function public.f`.
     pub name: String,
     /// The relations that statements would read through it. `None` if it may do more than read.
@@ -274,7 +274,7 @@ pub struct RowsUse {
     /// True if an INSERT has ON CONFLICT, and so may touch existing rows.
     pub upserts: bool,
     /// Whether the values that it reads are retained.
-    pub copies: Copies,
+    pub copies: ValueRetention,
 }
 
 /// Describes whether a query retains the values that it reads: in other rows, in a cursor, or where
@@ -283,7 +283,7 @@ pub struct RowsUse {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
-pub enum Copies {
+pub enum ValueRetention {
     /// The values are at most returned to the client.
     #[default]
     No,
@@ -299,7 +299,7 @@ pub enum Copies {
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "snake_case")]
-pub enum Extent {
+pub enum WriteExtent {
     /// The write may affect every row.
     #[default]
     Everything,
@@ -311,20 +311,20 @@ pub enum Extent {
 
 /// The objects that a query creates, alters or drops.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Defined {
+pub struct DdlFacts {
     /// The schemas of the objects. A `None` entry stands for an unknown schema.
     pub schemas: BTreeSet<Option<String>>,
     /// The kinds of the objects, such as `table`.
     pub kinds: BTreeSet<String>,
     /// Replacements of objects on which other sessions' statements were decided.
-    pub replaces: BTreeSet<Replacement>,
+    pub replaces: BTreeSet<ReplacedObject>,
     /// Relations that are renamed or moved to another schema.
-    pub moves: BTreeSet<Moved>,
+    pub moves: BTreeSet<RenamedRelation>,
 }
 
 /// The new names of a renamed relation and its columns.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Moved {
+pub struct RenamedRelation {
     /// `pg_class.oid`.
     pub oid: u32,
     /// The new schema name.
@@ -352,7 +352,7 @@ pub struct StatementFacts {
     /// Functions called, `schema.name`.
     pub functions: BTreeSet<String>,
     /// The widest extent of any write, as far as the SQL shows it.
-    pub extent: Extent,
+    pub extent: WriteExtent,
     /// The maximum number of rows that foreign key actions change for each changed row, estimated
     /// from the server's statistics.
     #[serde(default)]
@@ -387,20 +387,20 @@ pub struct StatementFacts {
     pub uncounted_changes: bool,
     /// Details of the objects created, altered or dropped.
     #[serde(default)]
-    pub defined: Defined,
+    pub defined: DdlFacts,
 }
 
 impl StatementFacts {
     /// Returns true if every write provably affects few existing rows.
     #[must_use]
     pub fn is_bounded(&self) -> bool {
-        self.extent == Extent::Bounded
+        self.extent == WriteExtent::Bounded
     }
 
     /// Returns true if every write provably has a condition that can exclude rows.
     #[must_use]
     pub fn has_predicate(&self) -> bool {
-        self.extent >= Extent::Filtered
+        self.extent >= WriteExtent::Filtered
     }
 
     /// Returns true if the server reports the number of changed rows before the change is
@@ -444,7 +444,7 @@ impl StatementFacts {
             |kind: &StatementKind| !matches!(kind, StatementKind::Alter | StatementKind::Drop);
         let holds =
             |kind: &String| matches!(kind.as_str(), "table" | "index" | "sequence" | "schema");
-        let Defined { kinds, replaces, moves, schemas: _ } = &self.defined;
+        let DdlFacts { kinds, replaces, moves, schemas: _ } = &self.defined;
         self.session.contains(&SessionEffect::Definitions)
             && !(self.kinds.iter().all(is_new)
                 && kinds.iter().all(holds)

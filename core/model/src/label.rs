@@ -23,7 +23,7 @@ const CUT: char = '~';
 /// The session details that are added to a connection's `application_name`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Label {
+pub enum LabelMode {
     /// None. The client's application name is used as is.
     #[default]
     None,
@@ -33,7 +33,7 @@ pub enum Label {
     Session,
 }
 
-impl Label {
+impl LabelMode {
     /// All modes.
     pub const ALL: [Self; 3] = [Self::None, Self::Principal, Self::Session];
 
@@ -68,13 +68,13 @@ impl Label {
     }
 }
 
-impl fmt::Display for Label {
+impl fmt::Display for LabelMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Label {
+impl FromStr for LabelMode {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|one| one.as_str() == text);
@@ -134,21 +134,21 @@ mod tests {
     #[test]
     fn a_label_names_the_principal_and_its_own_session() {
         let alice = id("user:alice@corp");
-        assert_eq!(Label::None.of(&alice, Some(&session())), None);
-        let label = Label::Principal.of(&alice, Some(&session())).expect("a label");
+        assert_eq!(LabelMode::None.of(&alice, Some(&session())), None);
+        let label = LabelMode::Principal.of(&alice, Some(&session())).expect("a label");
         assert_eq!(label.with("psql"), "writ:user:alice@corp psql");
         assert_eq!(label.with(""), "writ:user:alice@corp");
-        let label = Label::Session.of(&alice, Some(&session())).expect("a label");
+        let label = LabelMode::Session.of(&alice, Some(&session())).expect("a label");
         assert_eq!(label.with("psql"), "writ:user:alice@corp s-01jdabcdefghjkmnpqrstvwxyz psql");
         // A connection that sessions share is of none of them.
-        let label = Label::Session.of(&alice, None).expect("a label");
+        let label = LabelMode::Session.of(&alice, None).expect("a label");
         assert_eq!(label.with("psql"), "writ:user:alice@corp psql");
     }
 
     #[test]
     fn a_label_has_room_for_the_session_and_never_more_than_the_server_keeps() {
         let long = id(&format!("user:{}", "a".repeat(100)));
-        let label = Label::Session.of(&long, Some(&session())).expect("a label");
+        let label = LabelMode::Session.of(&long, Some(&session())).expect("a label");
         let name = label.with("psql");
         assert_eq!(name.len(), APPLICATION_NAME_BYTES_MAX);
         assert!(name.ends_with("aa~ s-01jdabcdefghjkmnpqrstvwxyz"), "{name}");
@@ -160,7 +160,7 @@ mod tests {
                 "user:a@b",
                 "service:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
             ] {
-                for label in [Label::Principal, Label::Session] {
+                for label in [LabelMode::Principal, LabelMode::Session] {
                     let name = label.of(&id(who), Some(&session())).expect("a label").with(client);
                     assert!(name.len() <= APPLICATION_NAME_BYTES_MAX, "{name}");
                     assert!(name.starts_with("writ:"), "{name}");
@@ -174,15 +174,15 @@ mod tests {
         assert_eq!(client_name("psql"), "psql");
         assert_eq!(client_name("é\nx"), "???x");
         assert_eq!(client_name(&"x".repeat(64)).len(), 63);
-        let label = Label::Principal.of(&id("user:zoë"), None).expect("a label");
+        let label = LabelMode::Principal.of(&id("user:zoë"), None).expect("a label");
         assert_eq!(label.with("ü"), "writ:user:zo?? ??");
     }
 
     #[test]
     fn words_are_read_and_written_alike() {
-        for label in Label::ALL {
+        for label in LabelMode::ALL {
             assert_eq!(label.as_str().parse(), Ok(label));
         }
-        assert!("all".parse::<Label>().expect_err("no such word").contains("principal"));
+        assert!("all".parse::<LabelMode>().expect_err("no such word").contains("principal"));
     }
 }

@@ -3,9 +3,9 @@
 //!
 //! The crate is pure. It does no I/O and uses no clock or randomness.
 
-pub mod ahead;
+pub mod pre_approval;
 pub mod approval;
-pub mod behind;
+pub mod implicit_code;
 pub mod catalog;
 pub mod config;
 pub mod credential;
@@ -26,8 +26,8 @@ pub mod server;
 pub mod sqlstate;
 pub mod time;
 
-pub use approval::{BasisDigest, Binding, BindingDigest, JointDigest};
-pub use behind::Behind;
+pub use approval::{BasisDigest, GrantBinding, BindingDigest, JointDigest};
+pub use implicit_code::ImplicitCode;
 pub use catalog::{Catalog, Column, Function, Relation, RelationKind};
 pub use decision::{Decision, Denial, HoldTerms, Verdict};
 pub use facts::{OpaqueReason, RelationUse, StatementFacts, StatementKind};
@@ -35,7 +35,7 @@ pub use ids::{
     ApprovalId, ColumnRef, DatabaseName, EdgeId, EnvironmentName, Epoch, EventSeq, GroupName,
     PrincipalId, PrincipalKind, RuleId, SessionId, StatementId, Tag,
 };
-pub use limits::{BitsLimit, Budget, Counted, Limits, Span, Usage};
+pub use limits::{LeakLimit, Budget, UsageCounter, Limits, BudgetWindow, Usage};
 pub use lineage::Lineage;
 pub use mask::{ColumnMasks, MaskKind};
 pub use principal::{Actor, Principal};

@@ -6,7 +6,7 @@ use crate::ids::{PrincipalId, RuleId};
 
 /// The sliding window of a budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Span {
+pub enum BudgetWindow {
     /// The last 60 minutes, in steps of five.
     Hour,
     /// The last 24 hours, in steps of an hour.
@@ -21,7 +21,7 @@ pub struct Budget {
     /// The rule that sets the budget. Only statements that it permits are counted.
     pub rule: RuleId,
     /// The window.
-    pub span: Span,
+    pub span: BudgetWindow,
     /// The maximum number of rows returned.
     pub rows_max: Option<u64>,
     /// The maximum size of the rows returned, in bytes.
@@ -30,7 +30,7 @@ pub struct Budget {
 
 /// A cap on the bits of masked values that one principal's rolled-back writes may reveal per hour.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BitsLimit {
+pub struct LeakLimit {
     /// The connected principal, or one in its delegation chain.
     pub principal: PrincipalId,
     /// The maximum number of bits.
@@ -39,7 +39,7 @@ pub struct BitsLimit {
 
 /// A usage counter of a principal. Counters are shared by all edges and survive restarts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Counted {
+pub enum UsageCounter {
     /// The bits that rolled-back writes may have revealed.
     Bits,
     /// The data read under one rule.
@@ -47,19 +47,19 @@ pub enum Counted {
         /// The rule.
         rule: RuleId,
         /// The window.
-        span: Span,
+        span: BudgetWindow,
     },
 }
 
-impl Counted {
+impl UsageCounter {
     /// Returns the length of one step of the window, in minutes. The usage of a step expires all at
     /// once.
     #[must_use]
     pub fn step_minutes(&self) -> i64 {
         match self {
             Self::Bits => 1,
-            Self::Budget { span: Span::Hour, .. } => 5,
-            Self::Budget { span: Span::Day, .. } => 60,
+            Self::Budget { span: BudgetWindow::Hour, .. } => 5,
+            Self::Budget { span: BudgetWindow::Day, .. } => 60,
         }
     }
 
@@ -68,8 +68,8 @@ impl Counted {
     pub fn steps(&self) -> i64 {
         match self {
             Self::Bits => 60,
-            Self::Budget { span: Span::Hour, .. } => 12,
-            Self::Budget { span: Span::Day, .. } => 24,
+            Self::Budget { span: BudgetWindow::Hour, .. } => 12,
+            Self::Budget { span: BudgetWindow::Day, .. } => 24,
         }
     }
 }
@@ -98,7 +98,7 @@ pub struct Limits {
     /// The budgets of the principals in the delegation chain that have one.
     pub budgets: Vec<Budget>,
     /// The caps on revealed bits, for the principals in the chain for which policy sets one.
-    pub bits: Vec<BitsLimit>,
+    pub bits: Vec<LeakLimit>,
     /// True if the session is read-only.
     pub read_only: bool,
 }
@@ -134,7 +134,7 @@ impl Limits {
     }
 
     /// Adds a principal's cap on revealed bits, keeping the smaller one if it already has one.
-    pub fn tighten_bits(&mut self, other: BitsLimit) {
+    pub fn tighten_bits(&mut self, other: LeakLimit) {
         match self.bits.iter_mut().find(|known| known.principal == other.principal) {
             Some(known) => known.bits_max = known.bits_max.min(other.bits_max),
             None => self.bits.push(other),
@@ -158,12 +158,12 @@ mod tests {
         let budget = |rule: &str, rows: u64| Budget {
             principal: "user:dana".parse().expect("id"),
             rule: rule.parse().expect("id"),
-            span: Span::Day,
+            span: BudgetWindow::Day,
             rows_max: Some(rows),
             bytes_max: None,
         };
         let bits =
-            |who: &str, bits_max| BitsLimit { principal: who.parse().expect("id"), bits_max };
+            |who: &str, bits_max| LeakLimit { principal: who.parse().expect("id"), bits_max };
         let mut limits = Limits { rows_max: Some(10), ..Limits::default() };
         limits.tighten(&Limits {
             rows_max: Some(3),

@@ -34,7 +34,7 @@ pub enum Derivation {
 
 /// The lineage of one result column or stored value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Value {
+pub struct ValueLineage {
     /// The way in which the value is derived.
     pub derivation: Derivation,
     /// The source columns, sorted.
@@ -44,7 +44,7 @@ pub struct Value {
 /// A use of a column other than returning or storing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Place {
+pub enum IndirectUse {
     /// It filters rows: WHERE, HAVING, ON CONFLICT, WHEN.
     Filter,
     /// It joins rows.
@@ -59,11 +59,11 @@ pub enum Place {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lineage {
     /// The columns of the last query's result, in order.
-    pub outputs: Vec<Value>,
+    pub outputs: Vec<ValueLineage>,
     /// The columns written, each with the lineage of its new value.
-    pub assignments: Vec<(SourceColumn, Value)>,
+    pub assignments: Vec<(SourceColumn, ValueLineage)>,
     /// The columns that filter, join, group or order rows, sorted.
-    pub uses: Vec<(Place, SourceColumn)>,
+    pub uses: Vec<(IndirectUse, SourceColumn)>,
     /// True if `uses` may be incomplete.
     pub partial: bool,
 }

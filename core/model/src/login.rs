@@ -15,7 +15,7 @@ pub enum CertificateNames {
 
 /// The settings for client certificate authentication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientCertificates {
+pub struct CertificateLogin {
     /// The trusted CA certificates, in PEM format.
     pub ca_pem: String,
     /// The names that identify the principal.
@@ -34,9 +34,9 @@ pub struct OauthIssuer {
 
 /// The optional authentication methods of an environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Logins {
+pub struct LoginOptions {
     /// Client certificate authentication. If `None`, no certificate is requested.
-    pub certificates: Option<ClientCertificates>,
+    pub certificates: Option<CertificateLogin>,
     /// OAUTHBEARER authentication. If `None`, it is not offered.
     pub oauth: Option<OauthIssuer>,
 }

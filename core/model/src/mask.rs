@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::facts::{OpaqueReason, StatementFacts, StatementKind};
 use crate::ids::{ColumnRef, Tag};
 pub use crate::mask_kind::{
-    BucketSize, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError, Part,
+    BucketSize, HASH_CHARACTERS_MAX, HASH_CHARACTERS_MIN, MaskKind, MaskKindError, VisiblePart,
 };
 
 /// One masked column.

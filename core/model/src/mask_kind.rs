@@ -35,7 +35,7 @@ pub enum MaskKind {
     /// NULL, whatever the value was.
     Null,
     /// Leaves part of a string visible.
-    Partial(Part),
+    Partial(VisiblePart),
     /// A keyed hash: equal values stay equal, so that they can be joined and counted.
     Hash {
         /// The length of the hash of a string, in hexadecimal characters.
@@ -65,7 +65,7 @@ pub enum MaskKind {
 /// The part of a string that a `partial` mask leaves visible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Part {
+pub enum VisiblePart {
     /// Characters at both ends.
     Ends {
         /// The number of leading characters.
@@ -216,12 +216,12 @@ fn number<N: FromStr + PartialOrd + Copy + fmt::Display>(
 
 fn partial(inside: &str) -> Result<MaskKind, MaskKindError> {
     if inside.trim() == "domain" {
-        return Ok(MaskKind::Partial(Part::Domain));
+        return Ok(MaskKind::Partial(VisiblePart::Domain));
     }
     let ends = inside.split_once(',').and_then(|(first, last)| {
         let (first, last) = (first.trim().parse::<u8>().ok()?, last.trim().parse::<u8>().ok()?);
         let fits = first <= SHOWN_CHARACTERS_MAX && last <= SHOWN_CHARACTERS_MAX;
-        (fits && first + last > 0).then_some(Part::Ends { first, last })
+        (fits && first + last > 0).then_some(VisiblePart::Ends { first, last })
     });
     ends.map(MaskKind::Partial).ok_or_else(|| MaskKindError::Parameters {
         kind: "partial",
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn kinds_as_policies_write_them() {
-        let ends = |first, last| MaskKind::Partial(Part::Ends { first, last });
+        let ends = |first, last| MaskKind::Partial(VisiblePart::Ends { first, last });
         let paths = |p: &[&[&str]]| MaskKind::Json {
             paths: p.iter().map(|p| p.iter().map(|n| (*n).to_owned()).collect()).collect(),
         };
@@ -292,7 +292,7 @@ mod tests {
             (" null ", MaskKind::Null),
             ("partial(0,4)", ends(0, 4)),
             ("partial( 2 , 0 )", ends(2, 0)),
-            ("partial(domain)", MaskKind::Partial(Part::Domain)),
+            ("partial(domain)", MaskKind::Partial(VisiblePart::Domain)),
             ("hash", MaskKind::Hash { characters: 32 }),
             ("hash(11)", MaskKind::Hash { characters: 11 }),
             ("token", MaskKind::Token),

@@ -25,7 +25,7 @@ pub struct PasswordKeys {
 
 /// The verifiers of a service's passwords.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Passwords {
+pub struct PasswordVerifiers {
     /// The salt. All passwords share it, because the client receives one salt before it sends its
     /// proof.
     pub salt: [u8; SALT_BYTES],

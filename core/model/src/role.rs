@@ -19,7 +19,7 @@ const GROUP: &str = "group:";
 
 /// The principals to which a role rule applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Whom {
+pub enum RoleRuleSubject {
     /// One principal.
     Principal(PrincipalId),
     /// The members of a group.
@@ -28,7 +28,7 @@ pub enum Whom {
     Anyone,
 }
 
-impl fmt::Display for Whom {
+impl fmt::Display for RoleRuleSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Principal(id) => id.fmt(f),
@@ -43,7 +43,7 @@ impl fmt::Display for Whom {
 #[serde(try_from = "String", into = "String")]
 pub struct RoleRule {
     /// The principals to which the rule applies.
-    pub whom: Whom,
+    pub whom: RoleRuleSubject,
     /// The role, by its exact name.
     pub role: String,
 }
@@ -62,9 +62,9 @@ impl FromStr for RoleRule {
         };
         let (whom, role) = text.split_once('=').ok_or_else(|| wrong("names no role".into()))?;
         let whom = match whom.strip_prefix(GROUP) {
-            _ if whom == ANYONE => Whom::Anyone,
-            Some(group) => Whom::Group(group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
-            None => Whom::Principal(whom.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
+            _ if whom == ANYONE => RoleRuleSubject::Anyone,
+            Some(group) => RoleRuleSubject::Group(group.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
+            None => RoleRuleSubject::Principal(whom.parse().map_err(|e| wrong(format!("is invalid: {e}")))?),
         };
         // PostgreSQL reserves `none` to mean no role.
         let named = !role.is_empty() && role.len() <= ROLE_BYTES_MAX && !role.contains('\0');
@@ -90,7 +90,7 @@ impl From<RoleRule> for String {
 
 /// The result of applying a database's role rules to an actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ActsAs<'a> {
+pub enum RoleAssignment<'a> {
     /// The database has no rules, so the actor uses the edge's login role.
     Login,
     /// The actor uses this role.
@@ -105,22 +105,22 @@ pub enum ActsAs<'a> {
 /// match wins. An agent without a rule of its own inherits the rule of the principal that it acts
 /// for.
 #[must_use]
-pub fn acts_as<'a>(rules: &'a [RoleRule], actor: &Actor) -> ActsAs<'a> {
+pub fn acts_as<'a>(rules: &'a [RoleRule], actor: &Actor) -> RoleAssignment<'a> {
     if rules.is_empty() {
-        return ActsAs::Login;
+        return RoleAssignment::Login;
     }
     let named = |who: &Principal| {
-        let by_id = rules.iter().find(|rule| rule.whom == Whom::Principal(who.id.clone()));
+        let by_id = rules.iter().find(|rule| rule.whom == RoleRuleSubject::Principal(who.id.clone()));
         by_id.or_else(|| {
             rules
                 .iter()
-                .find(|rule| matches!(&rule.whom, Whom::Group(group) if who.groups.contains(group)))
+                .find(|rule| matches!(&rule.whom, RoleRuleSubject::Group(group) if who.groups.contains(group)))
         })
     };
     let chain = std::iter::once(&actor.principal).chain(&actor.chain);
     let found = chain.into_iter().find_map(named);
-    let found = found.or_else(|| rules.iter().find(|rule| rule.whom == Whom::Anyone));
-    found.map_or(ActsAs::Nobody, |rule| ActsAs::Role(&rule.role))
+    let found = found.or_else(|| rules.iter().find(|rule| rule.whom == RoleRuleSubject::Anyone));
+    found.map_or(RoleAssignment::Nobody, |rule| RoleAssignment::Role(&rule.role))
 }
 
 #[cfg(test)]
@@ -161,16 +161,16 @@ mod tests {
             (actor("agent:a", &["analysts"], &[("user:ada", &[])]), "analyst"),
             (actor("agent:a", &[], &[("agent:b", &[]), ("user:eve", &["dba"])]), "admin"),
         ] {
-            assert_eq!(acts_as(&rules, &who), ActsAs::Role(expected), "{who:?}");
+            assert_eq!(acts_as(&rules, &who), RoleAssignment::Role(expected), "{who:?}");
         }
     }
 
     #[test]
     fn nobody_acts_as_the_login_role_where_there_are_rules() {
         let ada = actor("user:ada", &[], &[]);
-        assert_eq!(acts_as(&[], &ada), ActsAs::Login);
-        assert_eq!(acts_as(&rules(&["user:bob=x"]), &ada), ActsAs::Nobody);
-        assert_eq!(acts_as(&rules(&["user:bob=x", "*=y"]), &ada), ActsAs::Role("y"));
+        assert_eq!(acts_as(&[], &ada), RoleAssignment::Login);
+        assert_eq!(acts_as(&rules(&["user:bob=x"]), &ada), RoleAssignment::Nobody);
+        assert_eq!(acts_as(&rules(&["user:bob=x", "*=y"]), &ada), RoleAssignment::Role("y"));
     }
 
     #[test]

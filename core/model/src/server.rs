@@ -12,21 +12,21 @@ pub const SERVERS_MAX: usize = 16;
 
 /// One server of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server {
+pub struct ServerAddress {
     /// Host name or address.
     pub host: String,
     /// TCP port.
     pub port: u16,
 }
 
-impl fmt::Display for Server {
+impl fmt::Display for ServerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { host, port } = self;
         if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
     }
 }
 
-impl Server {
+impl ServerAddress {
     /// Parses `host`, `host:port`, `address` or `[address]:port`. `port` is the default port.
     fn parse(text: &str, port: u16) -> Result<Self, String> {
         let (host, own_port) = match text.strip_prefix('[') {
@@ -134,9 +134,9 @@ impl FromStr for SessionAttrs {
 impl Database {
     /// Parses `host` into the list of servers, in the order in which they are tried. Entries are
     /// separated by commas and may have their own port.
-    pub fn servers(&self) -> Result<Vec<Server>, String> {
+    pub fn servers(&self) -> Result<Vec<ServerAddress>, String> {
         let parts = self.host.split(',').map(str::trim);
-        let servers: Result<Vec<_>, _> = parts.map(|part| Server::parse(part, self.port)).collect();
+        let servers: Result<Vec<_>, _> = parts.map(|part| ServerAddress::parse(part, self.port)).collect();
         let servers = servers?;
         if servers.len() > SERVERS_MAX {
             return Err(format!("{} servers are listed, but the maximum is {SERVERS_MAX}", servers.len()));
@@ -146,7 +146,7 @@ impl Database {
 
     /// Returns a copy of this database that points to `server` only.
     #[must_use]
-    pub fn at(&self, server: &Server) -> Self {
+    pub fn at(&self, server: &ServerAddress) -> Self {
         Self { host: server.host.clone(), port: server.port, ..self.clone() }
     }
 }
@@ -165,11 +165,11 @@ mod tests {
             ("[::1]", "[::1]:5432"),
             ("[fe80::1]:7", "[fe80::1]:7"),
         ] {
-            let server = Server::parse(text, 5432).expect(text);
+            let server = ServerAddress::parse(text, 5432).expect(text);
             assert_eq!(server.to_string(), expected);
         }
         for wrong in ["", "db:", "db:x", "db:70000", "db:0", "[::1", "[::1]x", ":5432", "[]:1"] {
-            assert!(Server::parse(wrong, 5432).is_err(), "{wrong}");
+            assert!(ServerAddress::parse(wrong, 5432).is_err(), "{wrong}");
         }
     }
 

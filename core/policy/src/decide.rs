@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cedar_policy::{Authorizer, EntityUid};
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::{
     Decision, Denial, HoldTerms, Limits, PrincipalId, RelationUse, RuleId, StatementFacts,
     StatementKind, Verdict,
@@ -139,7 +139,7 @@ pub(crate) fn principals(s: &Subject<'_>) -> Result<Vec<(PrincipalId, EntityUid)
 
 /// Returns the facts for a request that does not concern a statement.
 pub(crate) fn no_statement() -> StatementFacts {
-    StatementFacts { extent: Extent::Bounded, ..StatementFacts::default() }
+    StatementFacts { extent: WriteExtent::Bounded, ..StatementFacts::default() }
 }
 
 pub(crate) fn administers(kind: StatementKind) -> bool {

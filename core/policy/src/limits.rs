@@ -1,7 +1,7 @@
 //! Parses and validates the limit annotations of `permit` rules.
 
 use cedar_policy::{ActionConstraint, Effect, EntityUid, Policy};
-use writ_model::{BitsLimit, Budget, Limits, PrincipalId, RuleId, Span};
+use writ_model::{LeakLimit, Budget, Limits, PrincipalId, RuleId, BudgetWindow};
 
 use crate::compile::UNMASKED;
 
@@ -29,7 +29,7 @@ pub(crate) struct RuleLimits {
 /// A budget that applies to each principal that the rule permits.
 #[derive(Debug, Clone, Copy)]
 struct BudgetOf {
-    span: Span,
+    span: BudgetWindow,
     rows_max: Option<u64>,
     bytes_max: Option<u64>,
 }
@@ -76,12 +76,12 @@ impl RuleLimits {
             },
             budgets: [
                 BudgetOf {
-                    span: Span::Hour,
+                    span: BudgetWindow::Hour,
                     rows_max: count("rows_per_hour")?,
                     bytes_max: size("bytes_per_hour")?,
                 },
                 BudgetOf {
-                    span: Span::Day,
+                    span: BudgetWindow::Day,
                     rows_max: count("rows_per_day")?,
                     bytes_max: size("bytes_per_day")?,
                 },
@@ -106,7 +106,7 @@ impl RuleLimits {
             limits.add_budget(Budget { principal, rule, span, rows_max, bytes_max });
         }
         if let Some(bits_max) = self.bits_per_hour {
-            limits.tighten_bits(BitsLimit { principal: who.clone(), bits_max });
+            limits.tighten_bits(LeakLimit { principal: who.clone(), bits_max });
         }
     }
 }

@@ -374,7 +374,7 @@ impl<'a> Analyzer<'a> {
 
     fn has_rules(&self, relation: &Relation) -> bool {
         let mut hooks = self.catalog.hooks(relation.oid);
-        hooks.any(|hook| hook.event == writ_model::behind::HookEvent::Rule)
+        hooks.any(|hook| hook.event == writ_model::implicit_code::HookEvent::Rule)
     }
 
     /// Records a possible write to everything that a view reads.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use writ_model::Function;
-use writ_model::behind::FunctionBody;
+use writ_model::implicit_code::FunctionBody;
 use writ_model::catalog::Volatility;
 
 use crate::builtin_functions::is_comment;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use sha2::{Digest, Sha256};
-use writ_model::ahead::Digests;
+use writ_model::pre_approval::DigestList;
 use writ_model::{ApprovalId, DatabaseName, PrincipalId, Timestamp};
 
 /// The first 16 bytes of a SHA-256 digest. This is enough to resist second-preimage attacks.
@@ -75,19 +75,19 @@ fn halves(whole: [u8; 32]) -> [Half; 2] {
 impl Footing {
     /// Returns the digests in the form used by RPCs and the event log.
     #[must_use]
-    pub fn digests(&self) -> Digests {
+    pub fn digests(&self) -> DigestList {
         let whole = |(thing, definition): (&Half, &Half)| {
             let mut whole = [0; 32];
             let both = thing.iter().chain(definition);
             whole.iter_mut().zip(both).for_each(|(to, from)| *to = *from);
             whole
         };
-        Digests(self.things.iter().map(whole).collect())
+        DigestList(self.things.iter().map(whole).collect())
     }
 }
 
-impl From<&Digests> for Footing {
-    fn from(digests: &Digests) -> Self {
+impl From<&DigestList> for Footing {
+    fn from(digests: &DigestList) -> Self {
         let pair = |whole: &[u8; 32]| {
             let [thing, definition] = halves(*whole);
             (thing, definition)

@@ -9,7 +9,7 @@ use writ_decision::is_label_only;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
 use writ_model::{
-    BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, Span, StatementFacts, Timestamp,
+    BasisDigest, Budget, Decision, DurationMs, Limits, PrincipalId, BudgetWindow, StatementFacts, Timestamp,
 };
 use writ_sql::{QualifiedSql, MaskWriteBack};
 
@@ -289,7 +289,7 @@ pub struct Rest {
     /// The remaining amount.
     pub left: u64,
     /// The period that the budget covers.
-    pub span: Span,
+    pub span: BudgetWindow,
 }
 
 /// The remaining hourly budget for bits of masked values that rolled-back changes may leak.

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use writ_model::{Budget, Counted, PrincipalId, Timestamp, Usage};
+use writ_model::{Budget, UsageCounter, PrincipalId, Timestamp, Usage};
 
 /// The maximum number of principals with their own account. Further principals share one account,
 /// which only makes their limits stricter.
@@ -48,7 +48,7 @@ impl Ledger {
 
     /// Returns this edge's contribution to the counters that are shared across edges.
     #[must_use]
-    pub fn counted(&self, now: Timestamp) -> Vec<(PrincipalId, Counted, Steps)> {
+    pub fn counted(&self, now: Timestamp) -> Vec<(PrincipalId, UsageCounter, Steps)> {
         let accounts = lock(&self.accounts);
         let mut all = Vec::new();
         for (principal, account) in accounts.iter() {
@@ -67,7 +67,7 @@ impl Ledger {
     /// Replaces the usage reported by other edges.
     pub fn set_elsewhere(
         &self,
-        mut told: BTreeMap<PrincipalId, BTreeMap<Counted, Steps>>,
+        mut told: BTreeMap<PrincipalId, BTreeMap<UsageCounter, Steps>>,
         now: Timestamp,
     ) {
         for (principal, account) in lock(&self.accounts).iter() {
@@ -85,12 +85,12 @@ pub struct Account {
     /// Total usage on this edge in the last hour.
     taken: Mutex<Window>,
     /// The counters that are shared across edges.
-    counts: Mutex<BTreeMap<Counted, Window>>,
+    counts: Mutex<BTreeMap<UsageCounter, Window>>,
 }
 
 impl Default for Account {
     fn default() -> Self {
-        Self { taken: Mutex::new(Window::of(&Counted::Bits)), counts: Mutex::default() }
+        Self { taken: Mutex::new(Window::of(&UsageCounter::Bits)), counts: Mutex::default() }
     }
 }
 
@@ -107,10 +107,10 @@ impl Account {
 
     /// Charges the bits of masked values that rolled-back changes could have leaked.
     pub fn charge_bits(&self, now: Timestamp, bits: u64) {
-        self.count(Counted::Bits, now, Usage { bits, ..Usage::default() });
+        self.count(UsageCounter::Bits, now, Usage { bits, ..Usage::default() });
     }
 
-    fn count(&self, of: Counted, now: Timestamp, more: Usage) {
+    fn count(&self, of: UsageCounter, now: Timestamp, more: Usage) {
         let mut counts = lock(&self.counts);
         if !counts.contains_key(&of) {
             // Drop empty counters, whose rules may no longer exist.
@@ -128,7 +128,7 @@ impl Account {
     /// Returns the bits leaked by rolled-back changes in the last hour, on all edges.
     #[must_use]
     pub fn bits(&self, now: Timestamp) -> u64 {
-        self.counted(&Counted::Bits, now).bits
+        self.counted(&UsageCounter::Bits, now).bits
     }
 
     /// Returns the usage charged to a budget on all edges.
@@ -137,11 +137,11 @@ impl Account {
         self.counted(&of(budget), now)
     }
 
-    fn counted(&self, of: &Counted, now: Timestamp) -> Usage {
+    fn counted(&self, of: &UsageCounter, now: Timestamp) -> Usage {
         lock(&self.counts).get_mut(of).map(|window| window.sum(now)).unwrap_or_default()
     }
 
-    fn set_elsewhere(&self, mut told: BTreeMap<Counted, Steps>) {
+    fn set_elsewhere(&self, mut told: BTreeMap<UsageCounter, Steps>) {
         let mut counts = lock(&self.counts);
         for (of, window) in counts.iter_mut() {
             window.elsewhere = told.remove(of).unwrap_or_default();
@@ -157,8 +157,8 @@ impl Account {
     }
 }
 
-fn of(budget: &Budget) -> Counted {
-    Counted::Budget { rule: budget.rule.clone(), span: budget.span }
+fn of(budget: &Budget) -> UsageCounter {
+    UsageCounter::Budget { rule: budget.rule.clone(), span: budget.span }
 }
 
 #[derive(Debug)]
@@ -175,7 +175,7 @@ struct Window {
 }
 
 impl Window {
-    fn of(of: &Counted) -> Self {
+    fn of(of: &UsageCounter) -> Self {
         Self {
             minutes: of.step_minutes(),
             count: of.steps(),
@@ -237,7 +237,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use writ_model::Span;
+    use writ_model::BudgetWindow;
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp(seconds * 1_000_000)
@@ -276,11 +276,11 @@ mod tests {
         let who: PrincipalId = "user:a".parse().expect("id");
         let told = |bits| Usage { bits, ..Usage::default() };
         ledger.account(&who, at(0)).charge_bits(at(0), 3);
-        let own = (who.clone(), Counted::Bits, Steps::from([(0, told(3))]));
+        let own = (who.clone(), UsageCounter::Bits, Steps::from([(0, told(3))]));
         assert_eq!(ledger.counted(at(0)), [own]);
         let elsewhere = |minute| {
             let steps = Steps::from([(minute, told(5))]);
-            BTreeMap::from([(who.clone(), BTreeMap::from([(Counted::Bits, steps)]))])
+            BTreeMap::from([(who.clone(), BTreeMap::from([(UsageCounter::Bits, steps)]))])
         };
         ledger.set_elsewhere(elsewhere(1), at(60));
         let bits = |seconds| ledger.account(&who, at(seconds)).bits(at(seconds));
@@ -300,12 +300,12 @@ mod tests {
             rows_max: Some(1),
             bytes_max: None,
         };
-        let (day, hour) = (budget("a", Span::Day), budget("a", Span::Hour));
+        let (day, hour) = (budget("a", BudgetWindow::Day), budget("a", BudgetWindow::Hour));
         let account = Account::default();
         account.charge_budget(&day, at(0), 5, 50);
         account.charge_budget(&hour, at(0), 5, 50);
         let rows = |budget: &Budget, hours: i64| account.of_budget(budget, at(hours * 3_600)).rows;
-        assert_eq!((rows(&day, 0), rows(&budget("b", Span::Day), 0)), (5, 0));
+        assert_eq!((rows(&day, 0), rows(&budget("b", BudgetWindow::Day), 0)), (5, 0));
         assert_eq!((rows(&hour, 1), rows(&hour, 2)), (5, 0));
         assert_eq!((rows(&day, 24), rows(&day, 25)), (5, 0));
         assert_eq!(account.last_hour(at(0)), Usage::default(), "that is all that was taken");

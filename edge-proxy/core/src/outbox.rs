@@ -3,8 +3,8 @@
 
 use bytes::BytesMut;
 use writ_audit::{IntentRef, OutcomeRef};
-use writ_model::ahead::Ahead;
-use writ_model::approval::Binding;
+use writ_model::pre_approval::PreApproval;
+use writ_model::approval::GrantBinding;
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, HoldTerms, Timestamp};
 
 use crate::gate::{Permit, TouchedColumn};
@@ -42,7 +42,7 @@ pub enum Purpose {
     },
     /// Requests pre-approval. No session waits, and the statements can be run once the request is
     /// approved.
-    Ahead(Box<Ahead>),
+    Ahead(Box<PreApproval>),
 }
 
 /// A request for approval of a statement or a change.
@@ -54,7 +54,7 @@ pub struct ApprovalAsk {
     /// The idempotency key of the request.
     pub statement_id: String,
     /// Everything that the grant is bound to (C4).
-    pub binding: Binding,
+    pub binding: GrantBinding,
     /// The SQL that would be forwarded, with masks applied. Row estimates use this and never the
     /// client's SQL (E3). Empty for a change that runs later.
     pub sent: Vec<u8>,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
 
 /// The maximum length of such a call, in bytes.
@@ -58,7 +58,7 @@ impl Stop {
         StatementFacts {
             kinds: BTreeSet::from([StatementKind::Select]),
             statements: 1,
-            extent: Extent::Bounded,
+            extent: WriteExtent::Bounded,
             functions: BTreeSet::from([format!("pg_catalog.{}", self.function())]),
             ..StatementFacts::default()
         }

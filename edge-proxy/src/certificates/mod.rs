@@ -17,7 +17,7 @@ use rustls::{
 };
 use writ_edge_core::certificate::{Named, URI_PREFIX};
 use writ_model::config::EdgeConfig;
-use writ_model::login::{CertificateNames, ClientCertificates};
+use writ_model::login::{CertificateNames, CertificateLogin};
 use writ_model::sqlstate;
 use writ_model::{PrincipalId, Timestamp};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
@@ -91,7 +91,7 @@ pub(crate) fn presented(stream: &ClientStream) -> Option<&[CertificateDer<'stati
 /// match `user`.
 pub(crate) fn proven(
     presented: &[CertificateDer<'_>],
-    rule: &ClientCertificates,
+    rule: &CertificateLogin,
     config: &EdgeConfig,
     user: &str,
     now: Timestamp,
@@ -131,7 +131,7 @@ pub(crate) struct ClientCas {
 
 impl ClientCas {
     /// Builds the verifier for `rule`. Fails if its CA certificates are unusable.
-    pub(crate) fn of(rule: &ClientCertificates) -> Result<Self, Refused> {
+    pub(crate) fn of(rule: &CertificateLogin) -> Result<Self, Refused> {
         Ok(Self { verifier: verifier(rule)?, names: rule.names })
     }
 
@@ -158,7 +158,7 @@ impl ClientCas {
     }
 }
 
-fn verifier(rule: &ClientCertificates) -> Result<Arc<dyn ClientCertVerifier>, Refused> {
+fn verifier(rule: &CertificateLogin) -> Result<Arc<dyn ClientCertVerifier>, Refused> {
     let unusable = |reason: String| {
         tracing::error!(%reason, "the environment's CA for client certificates cannot be used");
         refused("cannot be checked", "ask an operator to check the edge's log")

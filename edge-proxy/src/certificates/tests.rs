@@ -40,7 +40,7 @@ fn outcome(
     seconds: i64,
 ) -> Result<String, String> {
     let rule =
-        ClientCertificates { ca_pem: trusted.pem(), names: CertificateNames::UriOrCommonName };
+        CertificateLogin { ca_pem: trusted.pem(), names: CertificateNames::UriOrCommonName };
     let now = Timestamp(seconds * 1_000_000);
     proven(chain, &rule, &EdgeConfig::default(), user, now).map(|id| id.to_string()).map_err(
         |refused| {

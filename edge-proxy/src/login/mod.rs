@@ -15,7 +15,7 @@ use writ_edge_core::scram::{AwaitsFirst, Link, NONCE_BYTES, Verifier};
 use writ_edge_core::startup::Startup;
 use writ_edge_core::write::Message;
 use writ_model::config::{ActorError, EdgeConfig};
-use writ_model::login::{Logins, OauthIssuer};
+use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;
 use writ_model::sqlstate;
 use writ_model::{Actor, PrincipalId, Secret};
@@ -80,7 +80,7 @@ struct Login<'a> {
     address: IpAddr,
 }
 
-fn logins(config: &EdgeConfig) -> Option<&Logins> {
+fn logins(config: &EdgeConfig) -> Option<&LoginOptions> {
     config.environment.as_ref().map(|environment| &environment.logins)
 }
 

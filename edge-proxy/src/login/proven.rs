@@ -115,8 +115,8 @@ mod tests {
 
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::DurationMs;
-    use writ_model::config::{Environment, TokenKey, WhenStale};
-    use writ_model::login::{CertificateNames, ClientCertificates, Logins};
+    use writ_model::config::{Environment, TokenKey, StaleConfigAction};
+    use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions};
     use writ_proto::token::{Audience, Claims, TokenVerifier, issue};
 
     use super::*;
@@ -169,12 +169,12 @@ mod tests {
     }
 
     fn trusting(ca: Option<&Issuer>, names: CertificateNames) -> EdgeConfig {
-        let certificates = ca.map(|ca| ClientCertificates { ca_pem: ca.pem(), names });
+        let certificates = ca.map(|ca| CertificateLogin { ca_pem: ca.pem(), names });
         let environment = Environment {
             name: "prod".parse().expect("a name"),
             staleness_max: DurationMs(1),
-            when_stale: WhenStale::Refuse,
-            logins: Logins { certificates, oauth: None },
+            when_stale: StaleConfigAction::Refuse,
+            logins: LoginOptions { certificates, oauth: None },
         };
         EdgeConfig { environment: Some(environment), ..config("service:robot", false) }
     }

@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use writ_edge_core::attempts::FAILURES_OF_NAME_MAX;
 use writ_edge_core::scram::{SCRAM, SCRAM_PLUS};
-use writ_model::config::{Environment, TokenKey, WhenStale};
-use writ_model::password::{PasswordKeys, Passwords};
+use writ_model::config::{Environment, TokenKey, StaleConfigAction};
+use writ_model::password::{PasswordKeys, PasswordVerifiers};
 use writ_model::{DurationMs, Timestamp};
 use writ_proto::token::{Claims, issue};
 
@@ -32,7 +32,7 @@ struct Edge {
 }
 
 /// Returns the test password's SCRAM verifier, as PostgreSQL computes it.
-fn passwords() -> Passwords {
+fn passwords() -> PasswordVerifiers {
     let text = postgres_protocol::password::scram_sha_256(PASSWORD);
     let rest = text.strip_prefix("SCRAM-SHA-256$4096:").expect("a verifier");
     let (salt, keys) = rest.split_once('$').expect("a salt");
@@ -40,7 +40,7 @@ fn passwords() -> Passwords {
     let decode = |text: &str| STANDARD.decode(text).expect("base64");
     let key = |text| Secret::new(decode(text).try_into().expect("32 bytes"));
     let keys = PasswordKeys { stored_key: key(stored_key), server_key: key(server_key) };
-    Passwords { salt: decode(salt).try_into().expect("16 bytes"), keys: vec![keys] }
+    PasswordVerifiers { salt: decode(salt).try_into().expect("16 bytes"), keys: vec![keys] }
 }
 
 /// A key that signs tokens, and its public part.
@@ -56,8 +56,8 @@ impl Edge {
         let environment = Environment {
             name: "prod".parse().expect("a name"),
             staleness_max: DurationMs(1),
-            when_stale: WhenStale::Refuse,
-            logins: Logins { certificates: None, oauth: Some(oauth) },
+            when_stale: StaleConfigAction::Refuse,
+            logins: LoginOptions { certificates: None, oauth: Some(oauth) },
         };
         let config = EdgeConfig {
             environment: Some(environment),

@@ -2,7 +2,7 @@
 
 use writ_edge_core::startup::{Startup, Version};
 use writ_model::SessionId;
-use writ_model::label::Label;
+use writ_model::label::LabelMode;
 
 use super::Asked;
 use crate::upstream::testing::{Postgres, one};
@@ -17,7 +17,7 @@ async fn log_names(server: &Postgres) {
     while one(&mut admin, "SHOW log_line_prefix").await != "[%a] " {}
 }
 
-async fn begin(server: &Postgres, label: Label, client: &str) -> Upstream {
+async fn begin(server: &Postgres, label: LabelMode, client: &str) -> Upstream {
     let startup = Startup {
         parameters: vec![("options".into(), format!("-c Application_Name={client}"))],
         asked: Version::OLDEST,
@@ -45,7 +45,7 @@ async fn the_servers_log_names_the_person_and_the_session() {
     const NAME: &str = "writ:user:alice@corp s-01jdabcdefghjkmnpqrstvwxyz psql";
     let server = Postgres::start();
     log_names(&server).await;
-    let mut upstream = begin(&server, Label::Session, "psql").await;
+    let mut upstream = begin(&server, LabelMode::Session, "psql").await;
     assert_eq!(logged(&server, &mut upstream, "a").await, NAME);
     // The client, the views and the log are told the same.
     let told = upstream.parameters.iter().find(|(name, _)| name == "application_name");
@@ -61,11 +61,11 @@ async fn the_servers_log_names_the_person_and_the_session() {
         assert_eq!(logged(&server, &mut upstream, &format!("back_{at}")).await, NAME, "{back}");
     }
 
-    let mut unlabelled = begin(&server, Label::None, "psql").await;
+    let mut unlabelled = begin(&server, LabelMode::None, "psql").await;
     assert_eq!(logged(&server, &mut unlabelled, "c").await, "psql", "control: no label");
     // 63 bytes, none of them lost to the server's own cut.
     let long = "a-client-with-a-name-that-is-longer-than-anyone-would-want-it-to-be";
-    let mut upstream = begin(&server, Label::Session, long).await;
+    let mut upstream = begin(&server, LabelMode::Session, long).await;
     let name = logged(&server, &mut upstream, "d").await;
     assert_eq!(name, format!("{}{}", &NAME[..NAME.len() - 4], &long[..63 - (NAME.len() - 4)]));
 }

@@ -190,7 +190,7 @@ mod roles;
 #[cfg(test)]
 mod tests {
     use writ_edge_core::startup::Version;
-    use writ_model::label::Label;
+    use writ_model::label::LabelMode;
 
     use super::*;
 
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_label_goes_before_the_name_and_policy_sees_the_name_alone() {
-        let label = Label::Principal.of(&ada(), None);
+        let label = LabelMode::Principal.of(&ada(), None);
         for (said, expected) in [
             (&[("options", "-c application_name=psql")][..], "writ:user:ada psql"),
             (&[], "writ:user:ada"),

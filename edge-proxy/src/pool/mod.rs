@@ -532,8 +532,8 @@ impl Pooled {
 #[must_use]
 pub fn connections_max(database: &Database) -> Option<usize> {
     match database.pooling {
-        writ_model::config::Pooling::Session => None,
-        writ_model::config::Pooling::Transaction { connections_max } => {
+        writ_model::config::ConnectionPooling::Session => None,
+        writ_model::config::ConnectionPooling::Transaction { connections_max } => {
             Some(usize::from(connections_max.max(1)))
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use writ_audit::{Effect, IntentRef, OutcomeRef, ProtocolKind, SessionProfile};
 use writ_edge_core::trace_context;
 use writ_model::Timestamp;
-use writ_model::server::Server;
+use writ_model::server::ServerAddress;
 
 use super::spans::{Finished, Interval, Part, ServerFacts, SessionFacts, StatementFacts, What};
 use super::{Place, Telemetry};
@@ -76,7 +76,7 @@ impl Telemetry {
 
 impl SessionTrace {
     /// Sets the server that the session is connected to, and the database's name on that server.
-    pub fn at_server(&mut self, dbname: &str, server: &Server) {
+    pub fn at_server(&mut self, dbname: &str, server: &ServerAddress) {
         let same = |now: &Arc<ServerFacts>| now.host == server.host && now.port == server.port;
         if !self.server.as_ref().is_some_and(same) {
             let (host, port) = (server.host.clone(), server.port);

@@ -12,7 +12,7 @@ use writ_audit::{
     BindValuesRef, Effect, EncodedSession, EncodedStatement, IntentRef, OutcomeRef, ProtocolKind,
     SessionProfile,
 };
-use writ_model::server::Server;
+use writ_model::server::ServerAddress;
 use writ_model::sqlstate::SqlState;
 use writ_model::{ApprovalId, Epoch, Timestamp};
 use writ_proto::otlp::any_value::Value;
@@ -102,7 +102,7 @@ impl World {
 
     fn session(&self) -> SessionTrace {
         let mut trace = self.telemetry.session(&profile());
-        trace.at_server("orders", &Server { host: "db1".to_owned(), port: 6543 });
+        trace.at_server("orders", &ServerAddress { host: "db1".to_owned(), port: 6543 });
         trace
     }
 }

@@ -196,7 +196,7 @@ pub(super) fn server_error(body: &[u8]) -> ServerError {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use writ_model::config::{CredentialRef, Database, Pooling, UpstreamTls};
+    use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
 
     pub(in crate::upstream) fn database() -> Database {
         Database {
@@ -210,9 +210,9 @@ pub(super) mod tests {
             username: "app".to_owned(),
             credential: CredentialRef::None,
             tls: UpstreamTls::Disable,
-            pooling: Pooling::Session,
+            pooling: ConnectionPooling::Session,
             session_attrs: writ_model::server::SessionAttrs::Any,
-            label: writ_model::label::Label::None,
+            label: writ_model::label::LabelMode::None,
             client_certificate: None,
             roles: Vec::new(),
             restricted: None,

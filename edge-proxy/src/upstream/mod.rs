@@ -26,7 +26,7 @@ use bytes::{BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use writ_edge_core::startup::CANCEL_KEY_BYTES;
 use writ_model::config::Database;
-use writ_model::server::{Server, SessionAttrs};
+use writ_model::server::{ServerAddress, SessionAttrs};
 
 #[cfg(test)]
 pub(crate) use credential::ANYWHERE;
@@ -87,7 +87,7 @@ pub struct Upstream {
 #[derive(Clone)]
 pub struct CancelKey {
     /// The backend's server.
-    pub server: Server,
+    pub server: ServerAddress,
     /// The backend's process id.
     pub process_id: i32,
     /// The secret key that authenticates a cancel request.
@@ -156,7 +156,7 @@ async fn connect_to_any(
 
 async fn connect_to(
     target: Target<'_>,
-    server: &Server,
+    server: &ServerAddress,
     startup: &[(String, String)],
     attrs: SessionAttrs,
     wait: Duration,
@@ -226,7 +226,7 @@ fn address(database: &Database) -> String {
 
 async fn log_in(
     target: Target<'_>,
-    server: &Server,
+    server: &ServerAddress,
     startup: &[(String, String)],
     mut stream: UpstreamStream,
     used: &mut Used,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use writ_model::server::Server;
+use writ_model::server::ServerAddress;
 
 use super::error::ConnectError;
 
@@ -23,7 +23,7 @@ pub(crate) struct Count {
 }
 
 /// Returns the key of a database on a server: `host:port/name`.
-pub(crate) fn name(server: &Server, dbname: &str) -> String {
+pub(crate) fn name(server: &ServerAddress, dbname: &str) -> String {
     format!("{server}/{dbname}")
 }
 

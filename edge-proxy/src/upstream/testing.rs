@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
-use writ_model::config::{CredentialRef, Database, Pooling, UpstreamTls};
+use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
 
 use super::{ConnectLimits, Upstream, connect};
 
@@ -165,7 +165,7 @@ impl Postgres {
             username: "postgres".to_owned(),
             credential: CredentialRef::File(self.password_file().display().to_string()),
             tls: UpstreamTls::Disable,
-            pooling: Pooling::Session,
+            pooling: ConnectionPooling::Session,
             session_attrs: writ_model::server::SessionAttrs::Any,
             ..super::error::tests::database()
         }

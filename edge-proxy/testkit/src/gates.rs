@@ -7,11 +7,11 @@ pub use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 pub use writ_edge_core::policy_gate::state::DatabaseState;
 pub use writ_edge_core::policy_gate::{Client, Current, PolicyGate};
 pub use writ_edge_core::{Gate, SessionNames};
-pub use writ_model::behind::{Behind, Key, KeyKind};
+pub use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 pub use writ_model::catalog::{Function, Volatility};
 pub use writ_model::config::{
     ClassificationSource, ColumnClassification, CredentialRef, Database, EdgeConfig, Environment,
-    PolicyFile, Pooling, UpstreamTls, WhenStale,
+    PolicyFile, ConnectionPooling, UpstreamTls, StaleConfigAction,
 };
 pub use writ_model::{
     Catalog, Column, ColumnRef, DurationMs, Epoch, Principal, Relation, RelationKind, Timestamp,
@@ -74,11 +74,11 @@ pub fn table(oid: u32, name: &str, columns: &[(&str, &str, char)]) -> Relation {
 }
 
 /// PRIMARY KEY (id).
-fn by_id(relation: u32) -> Key {
-    Key {
+fn by_id(relation: u32) -> RelationConstraint {
+    RelationConstraint {
         relation,
         name: "by_id".into(),
-        kind: KeyKind::Primary,
+        kind: RelationConstraintKind::Primary,
         columns: vec![1],
         referenced: 0,
         referenced_columns: vec![],
@@ -113,9 +113,9 @@ fn shop() -> Database {
         username: "app".into(),
         credential: CredentialRef::None,
         tls: UpstreamTls::Disable,
-        pooling: Pooling::Session,
+        pooling: ConnectionPooling::Session,
         session_attrs: writ_model::server::SessionAttrs::Any,
-        label: writ_model::label::Label::None,
+        label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,
@@ -142,7 +142,7 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
             security_definer: false,
         }],
     )
-    .with_behind(Behind { keys: [20_000, 20_001].map(by_id).into(), ..Behind::default() });
+    .with_behind(ImplicitCode { keys: [20_000, 20_001].map(by_id).into(), ..Behind::default() });
     let found = [
         classified("customers", "id", None),
         classified("customers", "ssn", Some("pii.national_id")),
@@ -162,8 +162,8 @@ pub fn state_with(files: &[PolicyFile]) -> Arc<DatabaseState> {
         environment: Some(Environment {
             name: "prod".parse().expect("name"),
             staleness_max: DurationMs(60_000),
-            when_stale: WhenStale::ReadOnly,
-            logins: writ_model::login::Logins::default(),
+            when_stale: StaleConfigAction::ReadOnly,
+            logins: writ_model::login::LoginOptions::default(),
         }),
         principals: principals.into_iter().map(|p| (p.id.clone(), p)).collect(),
         groups: BTreeSet::new(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::ahead::{Ahead, FOOTING_MAX, STATEMENTS_MAX};
+use writ_model::pre_approval::{PreApproval, FOOTING_MAX, STATEMENTS_MAX};
 use writ_model::{ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
@@ -14,7 +14,7 @@ use crate::state::State;
 
 /// How long a pre-approval request waits for votes. No session is held open meanwhile.
 pub const AHEAD_EXPIRES: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
-pub use writ_model::ahead::USABLE as AHEAD_USABLE;
+pub use writ_model::pre_approval::USABLE as AHEAD_USABLE;
 
 /// The position that an edge claims for a statement within a pre-approved change.
 pub(crate) struct Place<'a> {
@@ -24,7 +24,7 @@ pub(crate) struct Place<'a> {
     pub(crate) after: u32,
 }
 
-pub(crate) fn check(ahead: &Ahead) -> Result<(), Refusal> {
+pub(crate) fn check(ahead: &PreApproval) -> Result<(), Refusal> {
     let (statements, things) = (ahead.statements.0.len(), ahead.footing.0.len());
     if (1..=STATEMENTS_MAX).contains(&statements) && things <= FOOTING_MAX {
         return Ok(());
@@ -55,7 +55,7 @@ impl State {
     pub fn approved_changes(
         &self,
         environment: &EnvironmentName,
-    ) -> impl Iterator<Item = (&Approval, &Ahead)> {
+    ) -> impl Iterator<Item = (&Approval, &PreApproval)> {
         let may_run = move |approval: &&Approval| {
             approval.status == ApprovalStatus::Granted
                 && approval.request.environment == *environment

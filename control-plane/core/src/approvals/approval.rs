@@ -1,7 +1,7 @@
 //! Data types for approvals: the request, its votes and its status (C4).
 
 use serde::{Deserialize, Serialize};
-use writ_model::ahead::Ahead;
+use writ_model::pre_approval::PreApproval;
 use writ_model::{
     ApprovalId, BindingDigest, DatabaseName, DurationMs, EnvironmentName, Epoch, GroupName,
     JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
@@ -76,7 +76,7 @@ pub struct ApprovalRequest {
     /// For a pre-approval, the statements that may run once it is granted. No session waits for
     /// such a request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ahead: Option<Box<Ahead>>,
+    pub ahead: Option<Box<PreApproval>>,
 }
 
 /// One person's vote.

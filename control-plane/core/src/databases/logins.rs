@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 use writ_model::config::Environment;
-use writ_model::login::{ClientCertificates, Logins, OauthIssuer};
+use writ_model::login::{CertificateLogin, LoginOptions, OauthIssuer};
 use writ_model::{DurationMs, EnvironmentName, EventSeq, Timestamp};
 
 use crate::envelope::EventEnvelope;
@@ -31,7 +31,7 @@ pub struct WaitingLogins {
     /// The administrator who proposed it.
     pub by: ActorName,
     /// All of the environment's login methods after the change.
-    pub logins: Logins,
+    pub logins: LoginOptions,
     /// The deadline for confirming it.
     pub expires_at: Timestamp,
 }
@@ -47,9 +47,9 @@ impl WaitingLogins {
 
 /// Returns the login methods that apply until `new` is confirmed. Removals take effect immediately;
 /// additions and changes do not.
-fn meanwhile(known: Option<&Environment>, new: &Logins) -> Logins {
-    let Logins { certificates, oauth } = known.map(|e| e.logins.clone()).unwrap_or_default();
-    Logins {
+fn meanwhile(known: Option<&Environment>, new: &LoginOptions) -> LoginOptions {
+    let LoginOptions { certificates, oauth } = known.map(|e| e.logins.clone()).unwrap_or_default();
+    LoginOptions {
         certificates: certificates.filter(|_| new.certificates.is_some()),
         oauth: oauth.filter(|_| new.oauth.is_some()),
     }
@@ -130,9 +130,9 @@ pub(crate) fn proposed(state: &mut State, envelope: &EventEnvelope) {
     state.logins_waiting.insert(environment.clone(), waiting);
 }
 
-fn check(logins: &Logins) -> Result<(), Refusal> {
-    let Logins { certificates, oauth } = logins;
-    if let Some(ClientCertificates { ca_pem, names: _ }) = certificates
+fn check(logins: &LoginOptions) -> Result<(), Refusal> {
+    let LoginOptions { certificates, oauth } = logins;
+    if let Some(CertificateLogin { ca_pem, names: _ }) = certificates
         && ca_pem.len() > CLIENT_CA_BYTES_MAX
     {
         return Err(Refusal::Invalid(format!(
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     fn with(url: &str, scope: &str) -> Result<(), Refusal> {
-        check(&Logins {
+        check(&LoginOptions {
             certificates: None,
             oauth: Some(OauthIssuer { url: url.into(), scope: scope.into() }),
         })
@@ -192,8 +192,8 @@ mod tests {
     fn certificates_are_bounded() {
         let with = |bytes| {
             let names = CertificateNames::Uri;
-            let certificates = Some(ClientCertificates { ca_pem: "x".repeat(bytes), names });
-            check(&Logins { certificates, oauth: None })
+            let certificates = Some(CertificateLogin { ca_pem: "x".repeat(bytes), names });
+            check(&LoginOptions { certificates, oauth: None })
         };
         with(CLIENT_CA_BYTES_MAX).expect("control");
         assert!(matches!(with(CLIENT_CA_BYTES_MAX + 1), Err(Refusal::Invalid(_))));

@@ -1,7 +1,7 @@
 //! Environments, their databases, and column classifications.
 
 use writ_model::config::{
-    ColumnClassification, Database, Environment, Pooling, SHARED_CONNECTIONS_MAX, UpstreamTls,
+    ColumnClassification, Database, Environment, ConnectionPooling, SHARED_CONNECTIONS_MAX, UpstreamTls,
 };
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
@@ -163,7 +163,7 @@ fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusa
             database.name
         )));
     }
-    if let Pooling::Transaction { connections_max } = database.pooling
+    if let ConnectionPooling::Transaction { connections_max } = database.pooling
         && !(1..=SHARED_CONNECTIONS_MAX).contains(&connections_max)
     {
         return Err(Refusal::Invalid(format!(

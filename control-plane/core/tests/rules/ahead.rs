@@ -2,13 +2,13 @@
 
 use writ_control_core::approvals::ahead::{AHEAD_EXPIRES, AHEAD_USABLE};
 use writ_control_core::{ApprovalRequest, ApprovalStatus, Command, Refusal, approvals, identity};
-use writ_model::ahead::{Ahead, Digests};
+use writ_model::pre_approval::{PreApproval, DigestList};
 use writ_model::{ApprovalId, BindingDigest, DurationMs};
 
 use crate::world::*;
 
 fn change() -> ApprovalRequest {
-    let ahead = Ahead { statements: Digests(vec![[1; 32], [2; 32]]), footing: Digests::default() };
+    let ahead = PreApproval { statements: DigestList(vec![[1; 32], [2; 32]]), footing: DigestList::default() };
     ApprovalRequest { ahead: Some(Box::new(ahead)), ..request("user:dana", &[]) }
 }
 

@@ -6,7 +6,7 @@ use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
 use writ_control_core::{ActorName, Command, Refusal, databases, identity};
 use writ_model::DurationMs;
 use writ_model::config::Environment;
-use writ_model::login::{CertificateNames, ClientCertificates, Logins, OauthIssuer};
+use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions, OauthIssuer};
 
 use crate::invitations::{confirm, id, set_groups};
 use crate::world::*;
@@ -44,21 +44,21 @@ fn ada() -> ActorName {
     person("user:ada")
 }
 
-fn certificates(pem: &str) -> Option<ClientCertificates> {
-    Some(ClientCertificates { ca_pem: pem.to_owned(), names: CertificateNames::Uri })
+fn certificates(pem: &str) -> Option<CertificateLogin> {
+    Some(CertificateLogin { ca_pem: pem.to_owned(), names: CertificateNames::Uri })
 }
 
-fn with(logins: Logins) -> Command {
+fn with(logins: LoginOptions) -> Command {
     Command::Databases(databases::Command::SetEnvironment {
         environment: Environment { logins, ..environment("prod") },
     })
 }
 
 pub(crate) fn trusts(pem: &str) -> Command {
-    with(Logins { certificates: certificates(pem), oauth: None })
+    with(LoginOptions { certificates: certificates(pem), oauth: None })
 }
 
-fn logins(world: &World) -> &Logins {
+fn logins(world: &World) -> &LoginOptions {
     &world.state.environments[&"prod".parse().expect("id")].logins
 }
 
@@ -173,7 +173,7 @@ fn how_an_environment_opens_takes_two_administrators_once_there_are_two() {
     let mut world = World::with_two_administrators();
     let epoch = world.state.epoch;
     assert_eq!(kinds(&world.ok(ada(), trusts("own"))), ["logins_proposed"]);
-    assert_eq!((logins(&world), world.state.epoch), (&Logins::default(), epoch), "edges know none");
+    assert_eq!((logins(&world), world.state.epoch), (&LoginOptions::default(), epoch), "edges know none");
     assert_eq!(world.ok(ada(), trusts("own")), [], "again is nothing new");
     let name = change(&world);
     for who in ["user:ada", "user:ben", "service:batch"] {
@@ -200,7 +200,7 @@ fn ways_in_are_closed_by_one_and_other_rules_do_not_wait() {
     // An issuer is sent people's logins: one more way.
     let url = "https://id.example".to_owned();
     let oauth = Some(OauthIssuer { url, scope: "openid".to_owned() });
-    let both = Logins { certificates: certificates("theirs"), oauth };
+    let both = LoginOptions { certificates: certificates("theirs"), oauth };
     let mut changed = Environment { logins: both, ..environment("prod") };
     changed.staleness_max = DurationMs(5);
     let set = |environment: &Environment| {
@@ -210,11 +210,11 @@ fn ways_in_are_closed_by_one_and_other_rules_do_not_wait() {
     assert_eq!(kinds(&events), ["environment_set", "logins_proposed"]);
     let now = &world.state.environments[&"prod".parse().expect("id")];
     assert_eq!(now.staleness_max, DurationMs(5));
-    assert_eq!(now.logins, Logins { certificates: certificates("ours"), oauth: None });
+    assert_eq!(now.logins, LoginOptions { certificates: certificates("ours"), oauth: None });
     let name = change(&world);
-    let events = world.ok(ada(), with(Logins::default()));
+    let events = world.ok(ada(), with(LoginOptions::default()));
     assert_eq!(kinds(&events), ["environment_set"]);
-    assert_eq!(logins(&world), &Logins::default(), "at once");
+    assert_eq!(logins(&world), &LoginOptions::default(), "at once");
     world.refused(person("user:admin"), stand_for(&name));
     // What nobody stands for is forgotten.
     world.ok(ada(), trusts("late"));
@@ -229,7 +229,7 @@ fn a_program_that_administers_opens_no_environment() {
     world.ok(ada(), set_groups("service:batch", &["admins"]));
     let refused = world.refused(person("service:batch"), trusts("ada's own"));
     assert!(matches!(refused, Refusal::Forbidden { .. }), "{refused}");
-    world.ok(person("service:batch"), with(Logins::default()));
+    world.ok(person("service:batch"), with(LoginOptions::default()));
 }
 
 #[test]

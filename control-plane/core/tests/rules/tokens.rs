@@ -2,7 +2,7 @@
 
 use writ_control_core::identity::tokens::TOKENS_GIVEN_MAX;
 use writ_control_core::{Command, Event, IssuedToken, Refusal, identity};
-use writ_model::{DurationMs, config::Principals};
+use writ_model::{DurationMs, config::PrincipalLookup};
 
 use crate::invitations::id;
 use crate::world::*;

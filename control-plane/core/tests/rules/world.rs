@@ -7,7 +7,7 @@ use writ_control_core::{
     Submission, approvals, databases, decide, fleet, identity, seal,
 };
 use writ_model::config::{
-    CredentialRef, Database, Environment, PolicyFile, Pooling, TokenKey, UpstreamTls, WhenStale,
+    CredentialRef, Database, Environment, PolicyFile, ConnectionPooling, TokenKey, UpstreamTls, StaleConfigAction,
 };
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Principal, Timestamp};
 
@@ -198,8 +198,8 @@ pub(crate) fn environment(name: &str) -> Environment {
     Environment {
         name: name.parse().expect("id"),
         staleness_max: DurationMs(60_000),
-        when_stale: WhenStale::Refuse,
-        logins: writ_model::login::Logins::default(),
+        when_stale: StaleConfigAction::Refuse,
+        logins: writ_model::login::LoginOptions::default(),
     }
 }
 
@@ -215,9 +215,9 @@ pub(crate) fn database(name: &str) -> Database {
         username: "app".into(),
         credential: CredentialRef::File("/etc/secret".into()),
         tls: UpstreamTls::VerifyFull,
-        pooling: Pooling::Session,
+        pooling: ConnectionPooling::Session,
         session_attrs: writ_model::server::SessionAttrs::Any,
-        label: writ_model::label::Label::None,
+        label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,

@@ -1,7 +1,7 @@
 //! Findings carried over foreign keys.
 
 use writ_classify::follow_keys;
-use writ_model::behind::{Behind, Key, KeyKind};
+use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{Catalog, Column, ColumnRef, Relation, RelationKind};
 
@@ -29,8 +29,8 @@ fn table(oid: u32, name: &str, columns: &[&str]) -> Relation {
     }
 }
 
-fn key(from: (u32, i16), to: (u32, i16), kind: KeyKind) -> Key {
-    Key {
+fn key(from: (u32, i16), to: (u32, i16), kind: RelationConstraintKind) -> RelationConstraint {
+    RelationConstraint {
         relation: from.0,
         name: "k".into(),
         kind,
@@ -42,14 +42,14 @@ fn key(from: (u32, i16), to: (u32, i16), kind: KeyKind) -> Key {
     }
 }
 
-fn tags(keys: Vec<Key>, tagged: &[(&str, &str)]) -> Vec<String> {
+fn tags(keys: Vec<RelationConstraint>, tagged: &[(&str, &str)]) -> Vec<String> {
     let tables = [
         table(1, "people", &["id", "code"]),
         table(2, "visits", &["who", "at"]),
         table(3, "bills", &["visitor"]),
     ];
     let catalog = Catalog::new(150_000, tables.to_vec(), vec![]);
-    let catalog = catalog.with_behind(Behind { keys, ..Behind::default() });
+    let catalog = catalog.with_behind(ImplicitCode { keys, ..Behind::default() });
     let columns = tables.iter().flat_map(|t| t.columns.iter().map(move |c| (t, c)));
     let mut findings: Vec<ColumnClassification> = columns
         .map(|(t, c)| {
@@ -79,7 +79,7 @@ fn tags(keys: Vec<Key>, tagged: &[(&str, &str)]) -> Vec<String> {
 #[test]
 fn what_is_found_at_one_end_holds_at_all() {
     let keys =
-        || vec![key((3, 1), (2, 1), KeyKind::Foreign), key((2, 1), (1, 2), KeyKind::Foreign)];
+        || vec![key((3, 1), (2, 1), RelationConstraintKind::Foreign), key((2, 1), (1, 2), RelationConstraintKind::Foreign)];
     assert_eq!(
         tags(keys(), &[("people.code", "pii.national_id")]),
         [
@@ -102,11 +102,11 @@ fn what_is_found_at_one_end_holds_at_all() {
 fn nothing_else_is_carried() {
     // What was found is not replaced, doubt is not spread, and other constraints say nothing about other columns.
     let both = [("people.code", "pii.name"), ("visits.who", "pii.email")];
-    let foreign = || vec![key((2, 1), (1, 2), KeyKind::Foreign)];
+    let foreign = || vec![key((2, 1), (1, 2), RelationConstraintKind::Foreign)];
     assert_eq!(tags(foreign(), &both).len(), 2);
     assert_eq!(tags(foreign(), &[("people.code", "unclassified")]).len(), 1);
     let doubted = [("people.code", "unclassified"), ("visits.who", "pii.email")];
     assert!(tags(foreign(), &doubted)[0].starts_with("people.code unclassified: found"));
-    assert_eq!(tags(vec![key((2, 1), (1, 2), KeyKind::Unique)], &both[..1]).len(), 1);
-    assert_eq!(tags(vec![key((9, 1), (1, 2), KeyKind::Foreign)], &both[..1]).len(), 1);
+    assert_eq!(tags(vec![key((2, 1), (1, 2), RelationConstraintKind::Unique)], &both[..1]).len(), 1);
+    assert_eq!(tags(vec![key((9, 1), (1, 2), RelationConstraintKind::Foreign)], &both[..1]).len(), 1);
 }

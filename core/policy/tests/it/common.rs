@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::config::{CredentialRef, Database, Pooling, UpstreamTls};
+use writ_model::config::{CredentialRef, Database, ConnectionPooling, UpstreamTls};
 use writ_model::{
     Actor, ColumnMasks, ColumnRef, Decision, Epoch, Principal, RelationUse, StatementFacts,
     StatementKind, Timestamp, Verdict,
@@ -52,9 +52,9 @@ pub(crate) fn database(environment: &str) -> Database {
         username: "writ".to_owned(),
         credential: CredentialRef::None,
         tls: UpstreamTls::VerifyFull,
-        pooling: Pooling::Session,
+        pooling: ConnectionPooling::Session,
         session_attrs: writ_model::server::SessionAttrs::Any,
-        label: writ_model::label::Label::None,
+        label: writ_model::label::LabelMode::None,
         client_certificate: None,
         roles: Vec::new(),
         restricted: None,
@@ -112,7 +112,7 @@ pub(crate) fn facts(
         statements: 1,
         reads: reads.iter().cloned().collect(),
         writes: writes.iter().cloned().collect(),
-        extent: writ_model::facts::Extent::Bounded,
+        extent: writ_model::facts::WriteExtent::Bounded,
         ..StatementFacts::default()
     }
 }

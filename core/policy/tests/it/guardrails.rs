@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use writ_model::StatementKind as K;
-use writ_model::{Epoch, Limits, OpaqueReason, Span, StatementFacts, Timestamp, Usage, Verdict};
+use writ_model::{Epoch, Limits, OpaqueReason, BudgetWindow, StatementFacts, Timestamp, Usage, Verdict};
 use writ_policy::{Policies, PolicyFile, Subject};
 
 fn select() -> StatementFacts {
@@ -69,9 +69,9 @@ fn budgets_belong_to_the_principal_that_the_rule_permits() {
     assert_eq!(
         found,
         [
-            ("agent:copilot".to_owned(), Span::Hour, Some(500), None),
-            ("user:dana".to_owned(), Span::Hour, None, Some(1 << 10)),
-            ("user:dana".to_owned(), Span::Day, Some(9_000), Some(1 << 20)),
+            ("agent:copilot".to_owned(), BudgetWindow::Hour, Some(500), None),
+            ("user:dana".to_owned(), BudgetWindow::Hour, None, Some(1 << 10)),
+            ("user:dana".to_owned(), BudgetWindow::Day, Some(9_000), Some(1 << 20)),
         ]
     );
 }

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use writ_model::StatementKind as K;
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::{DurationMs, Epoch, OpaqueReason, StatementFacts, Verdict};
 
 fn verdict(
@@ -49,7 +49,7 @@ fn destructive() -> Vec<(&'static str, StatementFacts)> {
     drop.defines.insert("customers".to_owned());
     let unbounded = |kind| {
         let mut f = facts(&[kind], &[customers()], &[customers()]);
-        f.extent = Extent::Everything;
+        f.extent = WriteExtent::Everything;
         f
     };
     vec![
@@ -60,7 +60,7 @@ fn destructive() -> Vec<(&'static str, StatementFacts)> {
         ("delete", unbounded(K::Delete)),
         ("explain delete", {
             let mut f = facts(&[K::Explain, K::Delete], &[], &[customers()]);
-            f.extent = Extent::Everything;
+            f.extent = WriteExtent::Everything;
             f
         }),
     ]
@@ -269,7 +269,7 @@ fn code_that_others_would_run_is_looked_at() {
 /// `UPDATE orders SET status = 'shipped' WHERE status = 'paid'`.
 fn by_condition() -> StatementFacts {
     let mut f = facts(&[K::Update], &[customers()], &[customers()]);
-    f.extent = Extent::Filtered;
+    f.extent = WriteExtent::Filtered;
     f
 }
 
@@ -320,7 +320,7 @@ fn what_cannot_be_counted_waits_or_is_refused_unless_a_key_bounds_it() {
         assert_eq!(verdict(&p, &danas_agent(), "prod", &f), "deny");
         assert_eq!(verdict(&p, &actor("service:billing", &[]), "prod", &f), "allow");
         assert_eq!(verdict(&p, &dana(), "staging", &f), "allow");
-        let by_key = StatementFacts { extent: Extent::Bounded, ..f };
+        let by_key = StatementFacts { extent: WriteExtent::Bounded, ..f };
         assert_eq!(verdict(&p, &dana(), "prod", &by_key), "allow", "control");
         assert_eq!(verdict(&p, &danas_agent(), "prod", &by_key), "allow", "control");
     }

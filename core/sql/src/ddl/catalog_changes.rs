@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::facts::{Moved, SessionEffect};
+use writ_model::facts::{RenamedRelation, SessionEffect};
 use writ_model::{Column, OpaqueReason, Relation, RelationKind, StatementKind as Kind};
 
 use crate::statements::dml::all_columns;
@@ -329,12 +329,12 @@ impl Analyzer<'_> {
     pub(crate) fn moves(&mut self, relation: &Relation, schema: &str, name: &str) {
         let (schema, name) = (schema.to_owned(), name.to_owned());
         let columns = BTreeMap::new();
-        self.facts.defined.moves.insert(Moved { oid: relation.oid, schema, name, columns });
+        self.facts.defined.moves.insert(RenamedRelation { oid: relation.oid, schema, name, columns });
     }
 
     /// Records that a column is renamed.
     fn moves_column(&mut self, relation: &Relation, from: &str, to: &str) {
-        self.facts.defined.moves.insert(Moved {
+        self.facts.defined.moves.insert(RenamedRelation {
             oid: relation.oid,
             schema: relation.schema.clone(),
             name: relation.name.clone(),

@@ -19,7 +19,7 @@ use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::facts::Replacement;
+use writ_model::facts::ReplacedObject;
 use writ_model::{
     Catalog, ColumnMasks, Function, OpaqueReason, Relation, RelationUse, StatementFacts,
     StatementKind,
@@ -298,7 +298,7 @@ impl Analyzer<'_> {
         reads: Option<BTreeSet<RelationUse>>,
         covered_by: Option<u32>,
     ) {
-        self.facts.defined.replaces.insert(Replacement { name, reads, covered_by });
+        self.facts.defined.replaces.insert(ReplacedObject { name, reads, covered_by });
     }
 
     /// Returns true if every function of this name already has exactly this code, as when a
@@ -519,7 +519,7 @@ pub(crate) fn of(
         let relation = catalog.relation_by_oid(oid)?;
         Some(mask::of(catalog.into(), masks, relation, false))
     };
-    let shows = |replacement: &&Replacement| {
+    let shows = |replacement: &&ReplacedObject| {
         let Some(reads) = &replacement.reads else { return true };
         let before = replacement.covered_by.and_then(masked).unwrap_or_default();
         reads.iter().any(|read| match masked(read.oid) {

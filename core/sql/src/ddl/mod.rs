@@ -13,7 +13,7 @@ pub(crate) mod type_widening;
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::KeyKind;
+use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::facts::SessionEffect;
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
@@ -283,7 +283,7 @@ impl Analyzer<'_> {
         let Some(parent) = parent else { return };
         let keys = self.catalog.keys(parent.oid);
         let asked: BTreeSet<i16> = keys
-            .filter(|k| k.kind == KeyKind::DefaultPartition && k.relation == parent.oid)
+            .filter(|k| k.kind == RelationConstraintKind::DefaultPartition && k.relation == parent.oid)
             .flat_map(|key| key.columns.iter().copied())
             .collect();
         let columns = parent.columns.iter().filter(|column| asked.contains(&column.number));
@@ -298,7 +298,7 @@ impl Analyzer<'_> {
     fn primary(&self, relation: Option<&Relation>) -> Vec<String> {
         let Some(relation) = relation else { return Vec::new() };
         let mut keys = self.catalog.keys(relation.oid).filter(|k| k.relation == relation.oid);
-        let Some(key) = keys.find(|k| k.kind == KeyKind::Primary) else {
+        let Some(key) = keys.find(|k| k.kind == RelationConstraintKind::Primary) else {
             return all_columns(Some(relation));
         };
         let columns = relation.columns.iter().filter(|c| key.columns.contains(&c.number));

@@ -5,7 +5,7 @@
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::StatementKind as Kind;
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 
 use crate::ddl::catalog_changes::is_relation;
 use crate::resolve::search_path::ResolvedRelation;
@@ -52,7 +52,7 @@ impl Analyzer<'_> {
         let all_own = relations.iter().all(is_own);
         if all_own {
             self.kind(Kind::Delete);
-            self.shown(Extent::Bounded, 0);
+            self.shown(WriteExtent::Bounded, 0);
         }
         all_own
     }

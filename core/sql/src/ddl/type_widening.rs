@@ -2,7 +2,7 @@
 //! migrations may apply them to masked columns.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::{Hook, HookEvent};
+use writ_model::implicit_code::{RelationHook, HookEvent};
 use writ_model::{Column, Relation};
 
 use crate::masking::mask_expressions::split_type;
@@ -42,7 +42,7 @@ impl Analyzer<'_> {
     /// Returns true if user-defined code reads the rows when the table is rewritten: checks,
     /// generated columns or indexes.
     fn is_checked_by_users(&self, relation: &Relation) -> bool {
-        let looks = |hook: &Hook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
+        let looks = |hook: &RelationHook| matches!(hook.event, HookEvent::Write | HookEvent::Generated);
         let family = family(self.catalog, relation, false);
         family.iter().any(|member| self.catalog.hooks(member.oid).any(looks))
     }

@@ -1,6 +1,6 @@
 //! Accumulates the lineage of an expression during traversal.
 
-use writ_model::lineage::{Derivation, SourceColumn, Value};
+use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
 
 /// The lineage collected so far for one expression.
 pub(super) struct LineageAccumulator {
@@ -16,7 +16,7 @@ impl LineageAccumulator {
         Self { sources: Vec::new(), unknown: false, aggregate: false, made: false }
     }
 
-    pub(super) fn value(mut self, identity: bool) -> Value {
+    pub(super) fn value(mut self, identity: bool) -> ValueLineage {
         sort(&mut self.sources);
         let derivation = match (self.unknown, self.aggregate, self.sources.is_empty()) {
             (true, ..) => Derivation::Unknown,
@@ -25,10 +25,10 @@ impl LineageAccumulator {
             _ if identity && !self.made => Derivation::Identity,
             _ => Derivation::Transform,
         };
-        Value { derivation, sources: self.sources }
+        ValueLineage { derivation, sources: self.sources }
     }
 
-    pub(super) fn add(&mut self, value: &Value) {
+    pub(super) fn add(&mut self, value: &ValueLineage) {
         self.sources.extend_from_slice(&value.sources);
         self.unknown |= value.derivation == Derivation::Unknown;
         self.aggregate |= value.derivation == Derivation::Aggregate;

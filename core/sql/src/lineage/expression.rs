@@ -3,7 +3,7 @@
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
 use writ_model::Relation;
-use writ_model::lineage::{SourceColumn, Value};
+use writ_model::lineage::{SourceColumn, ValueLineage};
 
 use super::{COLUMNS_MAX, TracedColumn, FromItemColumns, LineageFromItem, LineagePass, LineageScope, LineageAccumulator, is_column};
 use crate::syntax_tree::parse;
@@ -306,7 +306,7 @@ fn all_of(item: &LineageFromItem<'_>, columns: &mut Vec<TracedColumn>) {
         FromItemColumns::Derived(derived) => columns.extend(derived.iter().cloned()),
         FromItemColumns::Any => {
             let value =
-                Value { derivation: writ_model::lineage::Derivation::Unknown, sources: vec![] };
+                ValueLineage { derivation: writ_model::lineage::Derivation::Unknown, sources: vec![] };
             columns.push(TracedColumn { name: String::new(), value });
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pg_query::protobuf as pb;
-use writ_model::lineage::{Derivation, Place, SourceColumn};
+use writ_model::lineage::{Derivation, IndirectUse, SourceColumn};
 use writ_model::{Catalog, ColumnMasks, ColumnRef};
 
 use super::{ViewExpansion, LineagePass};
@@ -26,8 +26,8 @@ pub(crate) fn masked_in_computations(
         let aggregates = values.filter(|value| value.derivation == Derivation::Aggregate);
         sources.extend(aggregates.flat_map(|value| &value.sources).map(|source| (*source, false)));
     }
-    let uses = pass.found.uses.iter().filter(|(place, _)| *place != Place::Order);
-    sources.extend(uses.map(|(place, source)| (*source, *place == Place::Filter)));
+    let uses = pass.found.uses.iter().filter(|(place, _)| *place != IndirectUse::Order);
+    sources.extend(uses.map(|(place, source)| (*source, *place == IndirectUse::Filter)));
     let masked = sources.into_iter().filter_map(|(source, is_filter)| {
         let relation = catalog.relation_by_oid(source.relation).filter(|r| !r.is_system())?;
         let column = relation.columns.iter().find(|c| c.number == source.column)?;

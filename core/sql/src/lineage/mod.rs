@@ -3,7 +3,7 @@
 //! Gaps are reported explicitly: a value is `Unknown`, or the uses are `partial`.
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::lineage::{Derivation, Lineage, Place, SourceColumn, Value};
+use writ_model::lineage::{Derivation, Lineage, IndirectUse, SourceColumn, ValueLineage};
 use writ_model::{Catalog, Relation};
 
 use crate::resolve::search_path::{NameContext, ResolvedRelation};
@@ -23,7 +23,7 @@ const COLUMNS_MAX: usize = 1_664;
 #[derive(Clone)]
 pub(crate) struct TracedColumn {
     pub(crate) name: String,
-    pub(crate) value: Value,
+    pub(crate) value: ValueLineage,
 }
 
 /// The columns of a FROM item.
@@ -107,7 +107,7 @@ impl<'a> LineagePass<'a> {
     }
 
     /// Adds the sources of `value` to `sum`.
-    fn add(&mut self, sum: &mut LineageAccumulator, value: &Value) {
+    fn add(&mut self, sum: &mut LineageAccumulator, value: &ValueLineage) {
         if self.afford(1 + value.sources.len()) {
             sum.add(value);
         } else {
@@ -181,14 +181,14 @@ impl<'a> LineagePass<'a> {
                     self.from(from, &mut scope);
                 }
                 self.assign(relation, &update.target_list, &scope);
-                self.uses(Place::Filter, update.where_clause.as_deref(), &scope);
+                self.uses(IndirectUse::Filter, update.where_clause.as_deref(), &scope);
                 self.returning(update.returning_clause.as_ref(), &scope);
             }
             Some(NodeEnum::DeleteStmt(delete)) => {
                 for from in &delete.using_clause {
                     self.from(from, &mut scope);
                 }
-                self.uses(Place::Filter, delete.where_clause.as_deref(), &scope);
+                self.uses(IndirectUse::Filter, delete.where_clause.as_deref(), &scope);
                 self.returning(delete.returning_clause.as_ref(), &scope);
             }
             _ => {}
@@ -240,7 +240,7 @@ impl<'a> LineagePass<'a> {
                 unqualified: false,
             });
             self.assign(target, &conflict.target_list, scope);
-            self.uses(Place::Filter, conflict.where_clause.as_deref(), scope);
+            self.uses(IndirectUse::Filter, conflict.where_clause.as_deref(), scope);
         }
         self.returning(insert.returning_clause.as_ref(), scope);
     }
@@ -269,14 +269,14 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn uses(&mut self, place: Place, node: Option<&'a Node>, scope: &LineageScope<'a, '_>) {
+    fn uses(&mut self, place: IndirectUse, node: Option<&'a Node>, scope: &LineageScope<'a, '_>) {
         let Some(node) = node else { return };
         let mut sum = LineageAccumulator::new();
         self.expression(node, scope, &mut sum);
         self.place(place, sum);
     }
 
-    fn place(&mut self, place: Place, sum: LineageAccumulator) {
+    fn place(&mut self, place: IndirectUse, sum: LineageAccumulator) {
         self.found.partial |= sum.unknown;
         self.found.uses.extend(sum.sources.into_iter().map(|s| (place, s)));
     }
@@ -317,21 +317,21 @@ impl<'a> LineagePass<'a> {
         } else {
             self.values(&select.values_lists, &scope)
         };
-        self.uses(Place::Filter, select.where_clause.as_deref(), &scope);
-        self.uses(Place::Filter, select.having_clause.as_deref(), &scope);
-        self.uses(Place::Filter, select.limit_count.as_deref(), &scope);
-        self.uses(Place::Filter, select.limit_offset.as_deref(), &scope);
+        self.uses(IndirectUse::Filter, select.where_clause.as_deref(), &scope);
+        self.uses(IndirectUse::Filter, select.having_clause.as_deref(), &scope);
+        self.uses(IndirectUse::Filter, select.limit_count.as_deref(), &scope);
+        self.uses(IndirectUse::Filter, select.limit_offset.as_deref(), &scope);
         for window in &select.window_clause {
-            self.uses(Place::Group, Some(window), &scope);
+            self.uses(IndirectUse::Group, Some(window), &scope);
         }
         for item in &select.group_clause {
-            self.sorted(Place::Group, item, &scope, &columns);
+            self.sorted(IndirectUse::Group, item, &scope, &columns);
         }
         for item in &select.distinct_clause {
             match &item.node {
                 // Plain DISTINCT compares all output columns.
-                None => columns.iter().for_each(|c| self.place_value(Place::Group, &c.value)),
-                Some(_) => self.sorted(Place::Group, item, &scope, &columns),
+                None => columns.iter().for_each(|c| self.place_value(IndirectUse::Group, &c.value)),
+                Some(_) => self.sorted(IndirectUse::Group, item, &scope, &columns),
             }
         }
         self.order(select, &scope, &columns);
@@ -343,7 +343,7 @@ impl<'a> LineagePass<'a> {
             if let Some(NodeEnum::SortBy(sort)) = &item.node
                 && let Some(node) = sort.node.as_deref()
             {
-                self.sorted(Place::Order, node, scope, columns);
+                self.sorted(IndirectUse::Order, node, scope, columns);
             }
         }
     }
@@ -351,7 +351,7 @@ impl<'a> LineagePass<'a> {
     /// Analyses an item of ORDER BY, GROUP BY or DISTINCT ON, which may be the name or position of
     /// an output column. A position counts as every column, so that statements which differ only in
     /// integers have the same facts.
-    fn sorted(&mut self, place: Place, node: &'a Node, scope: &LineageScope<'a, '_>, columns: &[TracedColumn]) {
+    fn sorted(&mut self, place: IndirectUse, node: &'a Node, scope: &LineageScope<'a, '_>, columns: &[TracedColumn]) {
         match &node.node {
             Some(NodeEnum::AConst(_)) => {
                 columns.iter().for_each(|c| self.place_value(place, &c.value));
@@ -374,7 +374,7 @@ impl<'a> LineagePass<'a> {
         }
     }
 
-    fn place_value(&mut self, place: Place, value: &Value) {
+    fn place_value(&mut self, place: IndirectUse, value: &ValueLineage) {
         let afford = self.afford(1 + value.sources.len());
         self.found.partial |= !afford || value.derivation == Derivation::Unknown;
         if !afford {
@@ -406,7 +406,7 @@ impl<'a> LineagePass<'a> {
             })
             .collect();
         if compares {
-            columns.iter().for_each(|c| self.place_value(Place::Group, &c.value));
+            columns.iter().for_each(|c| self.place_value(IndirectUse::Group, &c.value));
         }
         Some(columns)
     }
@@ -477,7 +477,7 @@ impl<'a> LineagePass<'a> {
             }
             Some(NodeEnum::RangeFunction(function)) => {
                 for part in &function.functions {
-                    self.uses(Place::Filter, Some(part), scope);
+                    self.uses(IndirectUse::Filter, Some(part), scope);
                 }
                 push(scope, function.alias.as_ref(), FromItemColumns::Any);
             }
@@ -493,13 +493,13 @@ impl<'a> LineagePass<'a> {
         for side in [&join.larg, &join.rarg].into_iter().flatten() {
             self.from(side, scope);
         }
-        self.uses(Place::Join, join.quals.as_deref(), scope);
+        self.uses(IndirectUse::Join, join.quals.as_deref(), scope);
         for name in join.using_clause.iter().filter_map(parse::string) {
             let mut sum = LineageAccumulator::new();
             for item in scope.items.iter().skip(start) {
                 self.item_column(item, name, &mut sum);
             }
-            self.place(Place::Join, sum);
+            self.place(IndirectUse::Join, sum);
         }
         // Aliases over a whole join and its unseen columns are not followed.
         if join.is_natural || join.alias.is_some() || join.join_using_alias.is_some() {

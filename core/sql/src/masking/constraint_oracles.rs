@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::behind::{Key, KeyKind};
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::{
     Catalog, ColumnMasks, Relation, RelationUse, StatementFacts, StatementKind as Kind,
 };
@@ -43,7 +43,7 @@ pub(crate) fn of(
 pub(crate) fn frees(catalog: &Catalog, masks: &ColumnMasks, facts: &StatementFacts) -> bool {
     let deletes = facts.kinds.contains(&Kind::Delete);
     let changes = deletes || [Kind::Update, Kind::Merge].iter().any(|k| facts.kinds.contains(k));
-    let answers = |kind| matches!(kind, KeyKind::Primary | KeyKind::Unique | KeyKind::Exclusion);
+    let answers = |kind| matches!(kind, RelationConstraintKind::Primary | RelationConstraintKind::Unique | RelationConstraintKind::Exclusion);
     changes
         && !masks.is_empty()
         && facts.writes.iter().any(|write| {
@@ -62,7 +62,7 @@ fn asks(
     masks: &ColumnMasks,
     facts: &StatementFacts,
     write: &RelationUse,
-    key: &Key,
+    key: &RelationConstraint,
 ) -> bool {
     let has = |kinds: &[Kind]| kinds.iter().any(|k| facts.kinds.contains(k));
     let changes = has(&[Kind::Update, Kind::Merge]);
@@ -73,17 +73,17 @@ fn asks(
     });
     let given = |columns: &[&str]| columns.iter().any(|c| write.columns.contains(*c));
     match key.kind {
-        KeyKind::Primary | KeyKind::Unique | KeyKind::Exclusion => {
+        RelationConstraintKind::Primary | RelationConstraintKind::Unique | RelationConstraintKind::Exclusion => {
             stores && given(&own) && any_masked(catalog, masks, key.relation, &own)
         }
-        KeyKind::Check => {
+        RelationConstraintKind::Check => {
             let left: Vec<&str> =
                 own.iter().filter(|c| !write.columns.contains(**c)).copied().collect();
             changes && given(&own) && any_masked(catalog, masks, key.relation, &left)
         }
         // Only DDL can probe through this, not writes.
-        KeyKind::DefaultPartition => false,
-        KeyKind::Foreign => {
+        RelationConstraintKind::DefaultPartition => false,
+        RelationConstraintKind::Foreign => {
             let other = other();
             let points = owns && stores && given(&own);
             let goes =

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::KeyKind;
+use writ_model::implicit_code::RelationConstraintKind;
 use writ_model::{Column, Relation, RelationKind};
 
 use crate::statements::tautologies::clauses;
@@ -95,7 +95,7 @@ impl Analyzer<'_> {
             column.is_some_and(|c| grouped.contains(&c.name) && !masked.contains_key(&c.name))
         };
         self.catalog.keys(relation.oid).any(|key| {
-            key.kind == KeyKind::Primary
+            key.kind == RelationConstraintKind::Primary
                 && key.relation == relation.oid
                 && !key.columns.is_empty()
                 && key.columns.iter().all(holds)

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::{HookEvent, KeyKind};
+use writ_model::implicit_code::{HookEvent, RelationConstraintKind};
 use writ_model::{
     Catalog, ColumnMasks, OpaqueReason, Relation, RelationUse, StatementFacts, StatementKind,
 };
@@ -54,7 +54,7 @@ impl Analyzer<'_> {
     pub(crate) fn cluster_order(&mut self, relation: &Relation, index: &str) {
         let catalog = self.catalog;
         let primary = catalog.keys(relation.oid).find(|key| {
-            key.relation == relation.oid && key.kind == KeyKind::Primary && key.name == index
+            key.relation == relation.oid && key.kind == RelationConstraintKind::Primary && key.name == index
         });
         let by = |number: i16| primary.is_none_or(|key| key.columns.contains(&number));
         let columns = relation.columns.iter().filter(|c| by(c.number)).map(|c| c.name.clone());

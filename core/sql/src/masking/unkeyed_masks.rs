@@ -1,6 +1,6 @@
 //! Masks that need no key: partial strings, and buckets of numbers and dates.
 
-use writ_model::mask::{BucketSize, Part};
+use writ_model::mask::{BucketSize, VisiblePart};
 
 use crate::masking::mask_expressions::{MaskInput, literal, op};
 
@@ -13,13 +13,13 @@ const HOST_CHARACTERS: &str = ".eaoincmtrslhdugpykfbwv-xzjq0123456789EAOINCMTRSL
 const FLOAT_BUCKET_MAX: &str = "1e15";
 
 /// Masks a string except for `part`.
-pub(crate) fn partial(column: &MaskInput<'_>, part: Part) -> Option<String> {
+pub(crate) fn partial(column: &MaskInput<'_>, part: VisiblePart) -> Option<String> {
     if !column.is_text() {
         return None;
     }
     match part {
-        Part::Ends { first, last } => ends(column, usize::from(first), usize::from(last)),
-        Part::Domain => Some(domain(column)),
+        VisiblePart::Ends { first, last } => ends(column, usize::from(first), usize::from(last)),
+        VisiblePart::Domain => Some(domain(column)),
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use writ_model::behind::{Cast, Domain, Operator};
+use writ_model::implicit_code::{UserCast, UserDomain, UserOperator};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::{Catalog, Function, Relation, RelationKind, StatementFacts};
 
@@ -29,11 +29,11 @@ pub struct CatalogDependencies<'c> {
     /// Functions, by oid.
     pub functions: BTreeMap<u32, &'c Function>,
     /// Operators.
-    pub operators: Vec<&'c Operator>,
+    pub operators: Vec<&'c UserOperator>,
     /// Casts that call functions.
-    pub casts: Vec<&'c Cast>,
+    pub casts: Vec<&'c UserCast>,
     /// Domains and ranges.
-    pub domains: Vec<&'c Domain>,
+    pub domains: Vec<&'c UserDomain>,
 }
 
 /// Returns all objects that `texts` may depend on. `facts` are their statement facts.
@@ -239,7 +239,7 @@ impl<'c> DependencySearch<'c> {
         let catalog = self.catalog;
         let written = |name: &str| self.signs.iter().any(|run| run.contains(name));
         let all = catalog.behind().operators.iter();
-        let found: Vec<&Operator> =
+        let found: Vec<&UserOperator> =
             all.filter(|o| self.is_seen(&o.schema) && written(&o.name)).collect();
         found.iter().for_each(|operator| self.function(operator.function));
         self.found.operators = found;
@@ -250,9 +250,9 @@ impl<'c> DependencySearch<'c> {
         let named = |name: &str| {
             words(name).last().is_some_and(|last| self.words.contains(last)) || !name.contains('.')
         };
-        let casts: Vec<&Cast> =
+        let casts: Vec<&UserCast> =
             behind.casts.iter().filter(|c| named(&c.source) && named(&c.target)).collect();
-        let domains: Vec<&Domain> = behind.domains.iter().filter(|d| named(&d.name)).collect();
+        let domains: Vec<&UserDomain> = behind.domains.iter().filter(|d| named(&d.name)).collect();
         casts.iter().for_each(|cast| self.function(cast.function));
         for domain in &domains {
             self.read(&domain.base);

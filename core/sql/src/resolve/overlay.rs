@@ -129,33 +129,33 @@ impl<'a> CatalogOverlay<'a> {
         self.base
     }
 
-    pub(crate) fn body(self, function: u32) -> Option<&'a writ_model::behind::FunctionBody> {
+    pub(crate) fn body(self, function: u32) -> Option<&'a writ_model::implicit_code::FunctionBody> {
         self.base.body(function)
     }
 
-    pub(crate) fn hooks(self, relation: u32) -> impl Iterator<Item = &'a writ_model::behind::Hook> {
+    pub(crate) fn hooks(self, relation: u32) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationHook> {
         self.base.hooks(relation)
     }
 
-    pub(crate) fn keys(self, relation: u32) -> impl Iterator<Item = &'a writ_model::behind::Key> {
+    pub(crate) fn keys(self, relation: u32) -> impl Iterator<Item = &'a writ_model::implicit_code::RelationConstraint> {
         self.base.keys(relation)
     }
 
     pub(crate) fn dependences(
         self,
         relation: u32,
-    ) -> impl Iterator<Item = &'a writ_model::behind::Dependence> {
+    ) -> impl Iterator<Item = &'a writ_model::implicit_code::ColumnDependency> {
         self.base.dependences(relation)
     }
 
-    pub(crate) fn behind(self) -> &'a writ_model::behind::Behind {
+    pub(crate) fn behind(self) -> &'a writ_model::implicit_code::ImplicitCode {
         self.base.behind()
     }
 
     pub(crate) fn operators_named(
         self,
         name: &str,
-    ) -> impl Iterator<Item = &'a writ_model::behind::Operator> {
+    ) -> impl Iterator<Item = &'a writ_model::implicit_code::UserOperator> {
         self.base.operators_named(name)
     }
 

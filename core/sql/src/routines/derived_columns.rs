@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_model::behind::{Hook, HookEvent};
+use writ_model::implicit_code::{RelationHook, HookEvent};
 use writ_model::lineage::{Derivation, SourceColumn};
 use writ_model::{Catalog, Relation, RelationKind};
 
@@ -72,7 +72,7 @@ fn all(catalog: &Catalog) -> Vec<DerivedColumn> {
 }
 
 /// Adds the columns that a default's function reads.
-fn looked_up(walk: &mut Analyzer<'_>, hook: &Hook, found: &mut BTreeSet<DerivedColumn>) {
+fn looked_up(walk: &mut Analyzer<'_>, hook: &RelationHook, found: &mut BTreeSet<DerivedColumn>) {
     let column = SourceColumn { relation: hook.relation, column: hook.column };
     let Some(body) = walk.harmless(hook.function) else { return };
     for read in &body.reads {
@@ -100,7 +100,7 @@ fn stored(catalog: &Catalog, view: &Relation, found: &mut BTreeSet<DerivedColumn
     }
 }
 
-fn triggered(catalog: &Catalog, hook: &Hook, found: &mut BTreeSet<DerivedColumn>) {
+fn triggered(catalog: &Catalog, hook: &RelationHook, found: &mut BTreeSet<DerivedColumn>) {
     let Some(relation) = catalog.relation_by_oid(hook.relation) else { return };
     let Some(function) = catalog.function_by_oid(hook.function) else { return };
     let at = |number: i16| SourceColumn { relation: relation.oid, column: number };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::FunctionBody;
+use writ_model::implicit_code::FunctionBody;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::{Function, OpaqueReason, StatementFacts, StatementKind};
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::{Domain, Hook, HookEvent, Key, Operator};
+use writ_model::implicit_code::{UserDomain, RelationHook, HookEvent, RelationConstraint, UserOperator};
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::{Function, OpaqueReason, Relation, StatementKind as Kind};
 
@@ -165,7 +165,7 @@ impl Analyzer<'_> {
         let own = |f: &&Function| catalog.body(f.oid).is_none_or(|body| body.extension.is_none());
         // An extension's operators are for its own types, and resolve the same way with the default
         // path.
-        let of_extension = |operator: &Operator| {
+        let of_extension = |operator: &UserOperator| {
             let body = catalog.body(operator.function);
             self.names.begins_with(&operator.schema)
                 && body.is_some_and(|body| body.extension.is_some())
@@ -359,7 +359,7 @@ impl Analyzer<'_> {
         let changes = inserts || kinds.contains(&Kind::Update);
         let rebuilds = kinds.contains(&Kind::Alter) || kinds.contains(&Kind::Maintenance);
         let fires = changes || kinds.contains(&Kind::Delete) || kinds.contains(&Kind::Truncate);
-        let given = |hook: &Hook| {
+        let given = |hook: &RelationHook| {
             let column = relation.columns.iter().find(|c| c.number == hook.column);
             column.is_some_and(|c| columns.contains(&c.name))
         };
@@ -384,7 +384,7 @@ impl Analyzer<'_> {
     /// Records that a relation's implicit code runs. Its author had unmasked access or an approval
     /// (see `concurrent_ddl`), so it may run; its output is checked where it becomes visible. If
     /// the session could change its name resolution, it is analysed like any other call.
-    fn hook_runs(&mut self, relation: &Relation, hook: &Hook) {
+    fn hook_runs(&mut self, relation: &Relation, hook: &RelationHook) {
         let makes = |function| self.makes_temporary(function, &mut BTreeSet::new());
         if hook.event != HookEvent::Rule && self.finds_its_names() && !makes(hook.function) {
             let function = self.catalog.function_by_oid(hook.function);
@@ -404,7 +404,7 @@ impl Analyzer<'_> {
         let catalog = self.catalog;
         let (mut next, mut seen) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
-            let acting = |key: &&Key| key.acts && key.referenced == oid;
+            let acting = |key: &&RelationConstraint| key.acts && key.referenced == oid;
             for key in catalog.keys(oid).filter(acting) {
                 let Some(relation) = catalog.relation_by_oid(key.relation) else { continue };
                 if !seen.insert(key.relation) {
@@ -413,7 +413,7 @@ impl Analyzer<'_> {
                 next.push(key.relation);
                 next.extend(catalog.children(key.relation));
                 // PostgreSQL runs these actions as the table's owner, bypassing row security.
-                let runs = |hook: &&Hook| {
+                let runs = |hook: &&RelationHook| {
                     use HookEvent as E;
                     !matches!(hook.event, E::Virtual | E::Forced | E::Policy | E::Definition)
                 };
@@ -424,7 +424,7 @@ impl Analyzer<'_> {
         }
     }
 
-    fn fire(&mut self, relation: &Relation, hook: &Hook) {
+    fn fire(&mut self, relation: &Relation, hook: &RelationHook) {
         // The function, and what the WHEN condition calls.
         let is_trigger = hook.event == HookEvent::Trigger;
         let body = if is_trigger { self.trigger(Some(relation), hook.function) } else { None };
@@ -515,7 +515,7 @@ impl Analyzer<'_> {
     pub(crate) fn values_of_domain(&mut self, name: &[String]) {
         let catalog = self.catalog;
         let (Some(last), schema) = (name.last(), name.iter().rev().nth(1)) else { return };
-        let meant = |domain: &&Domain| {
+        let meant = |domain: &&UserDomain| {
             let (of, called) = split(&domain.name);
             called == *last && schema.is_none_or(|schema| *schema == of)
         };

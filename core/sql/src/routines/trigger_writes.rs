@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_model::behind::HookEvent;
+use writ_model::implicit_code::HookEvent;
 use writ_model::catalog::FIRST_USER_OID;
 use writ_model::{Catalog, Function, Relation, RelationUse, StatementFacts, StatementKind};
 

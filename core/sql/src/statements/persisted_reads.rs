@@ -5,7 +5,7 @@
 //! persisted rows have to be rolled back (E3).
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::facts::{Copies, SessionEffect};
+use writ_model::facts::{ValueRetention, SessionEffect};
 
 use crate::statements::tautologies::clauses;
 use crate::syntax_tree::visitor::{Children, Visitor, descend};
@@ -21,7 +21,7 @@ impl Analyzer<'_> {
             return;
         }
         let ended = self.facts.session.contains(&SessionEffect::TransactionEnd);
-        let copies = if ended { Copies::KeptBehindEnd } else { Copies::Kept };
+        let copies = if ended { ValueRetention::KeptBehindEnd } else { ValueRetention::Kept };
         self.facts.rows.copies = self.facts.rows.copies.max(copies);
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::{Key, KeyKind};
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::facts::{CursorUse, SessionEffect};
 use writ_model::{OpaqueReason, Relation, StatementKind as Kind};
 
@@ -261,7 +261,7 @@ impl Analyzer<'_> {
         let (mut next, mut emptied) = (vec![oid], BTreeSet::from([oid]));
         while let Some(oid) = next.pop() {
             next.extend(catalog.children(oid));
-            let foreign = |key: &&Key| key.kind == KeyKind::Foreign && key.referenced == oid;
+            let foreign = |key: &&RelationConstraint| key.kind == RelationConstraintKind::Foreign && key.referenced == oid;
             for key in catalog.keys(oid).filter(foreign) {
                 if emptied.insert(key.relation)
                     && let Some(referring) = catalog.relation_by_oid(key.relation)

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use pg_query::{Node, NodeEnum, protobuf as pb};
-use writ_model::behind::{Key, KeyKind};
+use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::{Relation, RelationKind};
 
 use crate::statements::tautologies;
@@ -91,13 +91,13 @@ const ONE_VALUE: &[&str] = &[
 pub(crate) struct WriteExtents {
     seen: u32,
     shown: u32,
-    least: Extent,
+    least: WriteExtent,
     along: u32,
 }
 
 impl Default for WriteExtents {
     fn default() -> Self {
-        Self { seen: 0, shown: 0, least: Extent::Bounded, along: 0 }
+        Self { seen: 0, shown: 0, least: WriteExtent::Bounded, along: 0 }
     }
 }
 
@@ -114,8 +114,8 @@ impl WriteExtents {
 
     /// Returns the weakest extent of any write. If the extent of one write is unknown, so is the
     /// result.
-    pub(crate) fn extent(self) -> Extent {
-        if self.shown == self.seen { self.least } else { Extent::Everything }
+    pub(crate) fn extent(self) -> WriteExtent {
+        if self.shown == self.seen { self.least } else { WriteExtent::Everything }
     }
 
     /// Returns the maximum number of rows that foreign key actions change for each written row.
@@ -135,7 +135,7 @@ pub(crate) enum WriteAction<'c> {
 
 impl Analyzer<'_> {
     /// Records the extent of a write that [`Analyzer::kind`] has counted.
-    pub(crate) fn shown(&mut self, extent: Extent, along: u32) {
+    pub(crate) fn shown(&mut self, extent: WriteExtent, along: u32) {
         if !self.planning {
             self.changes.shown = self.changes.shown.saturating_add(1);
             self.changes.least = self.changes.least.min(extent);
@@ -173,7 +173,7 @@ impl Analyzer<'_> {
         let mut next = vec![(relation.oid, 1_u32)];
         while let Some((oid, rows)) = next.pop() {
             for member in members(oid) {
-                let acts = |key: &&Key| key.acts && key.referenced == member.oid;
+                let acts = |key: &&RelationConstraint| key.acts && key.referenced == member.oid;
                 for key in self.catalog.keys(member.oid).filter(acts) {
                     let set = key.referenced_columns.iter().any(|n| is_set(member, n));
                     if oid == relation.oid && !set {
@@ -202,11 +202,11 @@ impl Analyzer<'_> {
         let along = self.along(found, does);
         let few = self.is_own(relation) || self.names_few(condition, found, entry, along);
         let extent = if few {
-            Extent::Bounded
+            WriteExtent::Bounded
         } else if condition.is_some_and(|c| tautologies::bounds(c, target)) {
-            Extent::Filtered
+            WriteExtent::Filtered
         } else {
-            Extent::Everything
+            WriteExtent::Everything
         };
         self.shown(extent, along);
     }
@@ -247,7 +247,7 @@ impl Analyzer<'_> {
         }
         let is_one = insert.select_stmt.is_none();
         let bounded = !replaces || is_own || is_one || rows.is_some_and(|rows| rows <= few(along));
-        self.shown(if bounded { Extent::Bounded } else { Extent::Filtered }, along);
+        self.shown(if bounded { WriteExtent::Bounded } else { WriteExtent::Filtered }, along);
     }
 
     /// Returns true if the rows come from `unnest` of constants or parameters, one row per array
@@ -329,11 +329,11 @@ impl Analyzer<'_> {
         }
         let named = matched_only && self.names_few(joined, found, entry, along);
         let extent = if !changes || named || self.is_own(relation) {
-            Extent::Bounded
+            WriteExtent::Bounded
         } else if filtered {
-            Extent::Filtered
+            WriteExtent::Filtered
         } else {
-            Extent::Everything
+            WriteExtent::Everything
         };
         self.shown(extent, along);
     }
@@ -484,7 +484,7 @@ impl BoundedWriteCheck<'_> {
         if alone && pinned.iter().any(placed) {
             return true;
         }
-        let is_key = |key: &Key| key.kind == KeyKind::Primary && key.relation == oid;
+        let is_key = |key: &RelationConstraint| key.kind == RelationConstraintKind::Primary && key.relation == oid;
         (alone || self.relation.kind == RelationKind::PartitionedTable)
             && self
                 .catalog
@@ -556,7 +556,7 @@ impl BoundedWriteCheck<'_> {
 }
 
 /// Returns the maximum number of matching rows, if every column of `key` is restricted.
-fn rows(key: &Key, pinned: &[ColumnRestriction]) -> Option<usize> {
+fn rows(key: &RelationConstraint, pinned: &[ColumnRestriction]) -> Option<usize> {
     let values = |number: &i16| {
         let of_column = pinned.iter().filter_map(|p| match p {
             ColumnRestriction::Column(column, values) if column == number => Some(*values),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use writ_model::StatementKind as Kind;
-use writ_model::behind::{Behind, FunctionBody};
+use writ_model::implicit_code::{ImplicitCode, FunctionBody};
 use writ_sql::{DefaultSearchPath, NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
@@ -100,7 +100,7 @@ fn what_comes_with_a_schema_stands_in_it() {
 fn an_extension_that_is_there_is_asked_for_in_vain() {
     let body =
         FunctionBody { oid: 30_000, extension: Some("citext".into()), ..FunctionBody::default() };
-    let behind = Behind { functions: vec![body], ..Behind::default() };
+    let behind = ImplicitCode { functions: vec![body], ..Behind::default() };
     let catalog = catalog().with_behind(behind);
     let kinds = |text: &str| analyze(text, &catalog, &NameContext::default()).facts().kinds.clone();
     for text in ["CREATE EXTENSION IF NOT EXISTS citext", "CREATE EXTENSION IF NOT EXISTS plpgsql"]

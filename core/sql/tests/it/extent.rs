@@ -1,14 +1,14 @@
 //! Which changes are shown to concern few rows, and which are not.
 
-use writ_model::behind::{Behind, FunctionBody, Key, KeyKind, Operator};
-use writ_model::facts::Extent;
+use writ_model::implicit_code::{ImplicitCode, FunctionBody, RelationConstraint, RelationConstraintKind, UserOperator};
+use writ_model::facts::WriteExtent;
 use writ_model::{Catalog, StatementFacts};
 use writ_sql::{NameContext, analyze};
 
 use crate::shop;
 
-fn key(relation: u32, kind: KeyKind, columns: &[i16]) -> Key {
-    Key {
+fn key(relation: u32, kind: RelationConstraintKind, columns: &[i16]) -> RelationConstraint {
+    RelationConstraint {
         relation,
         name: "key".to_owned(),
         kind,
@@ -21,13 +21,13 @@ fn key(relation: u32, kind: KeyKind, columns: &[i16]) -> Key {
 }
 
 /// The shop with keys: `orders` by one column, `plain` by two, `customers` by a UNIQUE that may be of some rows only.
-fn behind() -> Behind {
-    Behind {
+fn behind() -> ImplicitCode {
+    ImplicitCode {
         keys: vec![
-            key(20_001, KeyKind::Primary, &[1]),
-            key(20_004, KeyKind::Primary, &[1, 2]),
-            key(20_000, KeyKind::Unique, &[1]),
-            key(20_010, KeyKind::Primary, &[1]),
+            key(20_001, RelationConstraintKind::Primary, &[1]),
+            key(20_004, RelationConstraintKind::Primary, &[1, 2]),
+            key(20_000, RelationConstraintKind::Unique, &[1]),
+            key(20_010, RelationConstraintKind::Primary, &[1]),
         ],
         ..Behind::default()
     }
@@ -118,7 +118,7 @@ fn what_only_the_data_could_bound_is_not_bounded() {
         &many,
     ] {
         let facts = facts(text);
-        assert_eq!(facts.extent, Extent::Filtered, "{text}");
+        assert_eq!(facts.extent, WriteExtent::Filtered, "{text}");
     }
 }
 
@@ -136,25 +136,25 @@ fn a_condition_on_another_table_leaves_no_row_out() {
         "DELETE FROM orders WHERE id = 1; DELETE FROM orders",
     ] {
         let facts = facts(text);
-        assert_eq!(facts.extent, Extent::Everything, "{text}");
+        assert_eq!(facts.extent, WriteExtent::Everything, "{text}");
     }
     // Control: a clause's own condition counts.
     let text =
         "MERGE INTO orders o USING (VALUES (1)) v(x) ON true WHEN MATCHED AND o.id = 1 THEN DELETE";
-    assert_eq!(facts(text).extent, Extent::Filtered);
+    assert_eq!(facts(text).extent, WriteExtent::Filtered);
 }
 
 #[test]
 fn somebodys_own_equality_names_no_rows() {
     let text = "DELETE FROM orders WHERE id = 1";
     let with = |extension: Option<&str>| {
-        let operator = Operator { schema: "public".into(), name: "=".into(), function: 30_000 };
+        let operator = UserOperator { schema: "public".into(), name: "=".into(), function: 30_000 };
         let body = FunctionBody {
             oid: 30_000,
             extension: extension.map(str::to_owned),
             ..FunctionBody::default()
         };
-        let behind = Behind { operators: vec![operator], functions: vec![body], ..behind() };
+        let behind = ImplicitCode { operators: vec![operator], functions: vec![body], ..behind() };
         facts_in(&shop::catalog().with_behind(behind), text).is_bounded()
     };
     assert!(!with(None));
@@ -180,16 +180,16 @@ fn what_is_counted_too_late_is_not_countable() {
 
 #[test]
 fn rows_that_foreign_keys_change_along_count_too() {
-    let to_orders = |relation: u32, column: i16, along: u32| Key {
+    let to_orders = |relation: u32, column: i16, along: u32| RelationConstraint {
         referenced: 20_001,
         referenced_columns: vec![1],
         acts: true,
         along,
-        ..key(relation, KeyKind::Foreign, &[column])
+        ..key(relation, RelationConstraintKind::Foreign, &[column])
     };
-    let below = |along| Key { referenced: 20_004, ..to_orders(20_010, 1, along) };
-    let facts_with = |text: &str, keys: Vec<Key>| {
-        let behind = Behind { keys: [behind().keys, keys].concat(), ..Behind::default() };
+    let below = |along| RelationConstraint { referenced: 20_004, ..to_orders(20_010, 1, along) };
+    let facts_with = |text: &str, keys: Vec<RelationConstraint>| {
+        let behind = ImplicitCode { keys: [behind().keys, keys].concat(), ..Behind::default() };
         facts_in(&shop::catalog().with_behind(behind), text)
     };
     let delete = "DELETE FROM orders WHERE id = 1";
@@ -207,10 +207,10 @@ fn rows_that_foreign_keys_change_along_count_too() {
         ),
     ] {
         let facts = facts_with(text, keys);
-        assert_eq!((facts.extent, facts.along), (Extent::Filtered, along), "{text}");
+        assert_eq!((facts.extent, facts.along), (WriteExtent::Filtered, along), "{text}");
     }
     // A key may point to a partition, whose rows are its parent's too.
-    let to_part = Key { referenced: 20_011, ..to_orders(20_004, 1, 300) };
+    let to_part = RelationConstraint { referenced: 20_011, ..to_orders(20_004, 1, 300) };
     for text in ["DELETE FROM events WHERE id = 1", "DELETE FROM events_old WHERE id = 1"] {
         assert_eq!(facts_with(text, vec![to_part.clone()]).along, 300, "{text}");
     }
@@ -219,7 +219,7 @@ fn rows_that_foreign_keys_change_along_count_too() {
         facts_with("UPDATE orders SET note = 'x' WHERE id = 1", vec![to_orders(20_004, 1, 4_000)]);
     assert!(note.is_bounded() && note.along == 0);
     // A table that references itself is not gone through for ever.
-    let itself = Key { relation: 20_001, ..to_orders(20_001, 2, 7) };
+    let itself = RelationConstraint { relation: 20_001, ..to_orders(20_001, 2, 7) };
     assert_eq!(facts_with(delete, vec![itself]).along, 7);
 }
 

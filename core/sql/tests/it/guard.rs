@@ -1,6 +1,6 @@
 //! What the facts say for guardrails: cursors, uncounted changes, ways out of read-only mode, and where objects go.
 
-use writ_model::facts::{Copies, CursorUse, SessionEffect};
+use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
 use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
@@ -87,45 +87,45 @@ fn a_new_column_may_be_named_by_what_comes_with_it() {
 #[test]
 fn what_is_read_and_kept_is_said() {
     for (text, copies) in [
-        ("SELECT note FROM orders", Copies::No),
-        ("INSERT INTO orders (id, note) VALUES (1, 'x'), (2, upper('y'))", Copies::No),
-        ("INSERT INTO orders (id, note) VALUES ($1, $2) RETURNING id, note", Copies::No),
+        ("SELECT note FROM orders", ValueRetention::No),
+        ("INSERT INTO orders (id, note) VALUES (1, 'x'), (2, upper('y'))", ValueRetention::No),
+        ("INSERT INTO orders (id, note) VALUES ($1, $2) RETURNING id, note", ValueRetention::No),
         (
             "INSERT INTO orders (id, note) SELECT a, upper(b) FROM (VALUES ($1, $2, 0)) AS v(a, b, n) ORDER BY n",
-            Copies::No,
+            ValueRetention::No,
         ),
         (
             "INSERT INTO orders (id, note) SELECT a, (SELECT note FROM orders LIMIT 1) FROM (VALUES (1)) AS v(a)",
-            Copies::Kept,
+            ValueRetention::Kept,
         ),
-        ("UPDATE orders SET note = note || 'x' WHERE id = 1", Copies::No),
-        ("UPDATE orders SET note = 'x' FROM customers c WHERE c.id = orders.id", Copies::No),
+        ("UPDATE orders SET note = note || 'x' WHERE id = 1", ValueRetention::No),
+        ("UPDATE orders SET note = 'x' FROM customers c WHERE c.id = orders.id", ValueRetention::No),
         (
             "INSERT INTO orders (id) VALUES (1) ON CONFLICT (id) DO UPDATE SET note = excluded.note",
-            Copies::No,
+            ValueRetention::No,
         ),
-        ("DELETE FROM orders WHERE id = 1 RETURNING note", Copies::No),
-        ("SELECT set_config('app.x', 'y', false)", Copies::No),
-        ("INSERT INTO orders SELECT * FROM orders", Copies::Kept),
+        ("DELETE FROM orders WHERE id = 1 RETURNING note", ValueRetention::No),
+        ("SELECT set_config('app.x', 'y', false)", ValueRetention::No),
+        ("INSERT INTO orders SELECT * FROM orders", ValueRetention::Kept),
         (
             "INSERT INTO orders (id, note) VALUES (1, (SELECT name FROM customers LIMIT 1))",
-            Copies::Kept,
+            ValueRetention::Kept,
         ),
-        ("INSERT INTO orders (id) TABLE plain", Copies::Kept),
-        ("UPDATE orders SET note = id::text WHERE id = 1", Copies::Kept),
-        ("UPDATE orders SET note = c.note FROM customers c WHERE c.id = orders.id", Copies::Kept),
-        ("UPDATE orders SET (note, id) = (SELECT name, id FROM customers LIMIT 1)", Copies::Kept),
+        ("INSERT INTO orders (id) TABLE plain", ValueRetention::Kept),
+        ("UPDATE orders SET note = id::text WHERE id = 1", ValueRetention::Kept),
+        ("UPDATE orders SET note = c.note FROM customers c WHERE c.id = orders.id", ValueRetention::Kept),
+        ("UPDATE orders SET (note, id) = (SELECT name, id FROM customers LIMIT 1)", ValueRetention::Kept),
         (
             "MERGE INTO orders o USING customers c ON c.id = o.id WHEN MATCHED THEN UPDATE SET note = c.name",
-            Copies::Kept,
+            ValueRetention::Kept,
         ),
-        ("WITH d AS (INSERT INTO plain SELECT id FROM orders RETURNING id) SELECT 1", Copies::Kept),
-        ("CREATE TABLE t AS SELECT * FROM orders", Copies::Kept),
-        ("SELECT * INTO TEMP t FROM orders", Copies::Kept),
-        ("DECLARE c CURSOR FOR SELECT * FROM orders", Copies::Kept),
-        ("SELECT set_config('app.x', note, false) FROM orders", Copies::Kept),
-        ("BEGIN; CREATE TABLE t AS SELECT * FROM orders; COMMIT", Copies::Kept),
-        ("COMMIT; CREATE TABLE t AS SELECT * FROM orders", Copies::KeptBehindEnd),
+        ("WITH d AS (INSERT INTO plain SELECT id FROM orders RETURNING id) SELECT 1", ValueRetention::Kept),
+        ("CREATE TABLE t AS SELECT * FROM orders", ValueRetention::Kept),
+        ("SELECT * INTO TEMP t FROM orders", ValueRetention::Kept),
+        ("DECLARE c CURSOR FOR SELECT * FROM orders", ValueRetention::Kept),
+        ("SELECT set_config('app.x', note, false) FROM orders", ValueRetention::Kept),
+        ("BEGIN; CREATE TABLE t AS SELECT * FROM orders; COMMIT", ValueRetention::Kept),
+        ("COMMIT; CREATE TABLE t AS SELECT * FROM orders", ValueRetention::KeptBehindEnd),
     ] {
         assert_eq!(analysis(text).facts().rows.copies, copies, "{text}");
     }

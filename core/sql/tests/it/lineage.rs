@@ -1,6 +1,6 @@
 //! Where the values of statements come from.
 
-use writ_model::lineage::{Derivation, SourceColumn, Value};
+use writ_model::lineage::{Derivation, SourceColumn, ValueLineage};
 use writ_sql::{NameContext, analyze};
 
 use crate::shop::{analysis, catalog};
@@ -12,7 +12,7 @@ fn column(source: SourceColumn) -> String {
     format!("{}.{}", relation.name, column.name)
 }
 
-fn value(value: &Value) -> String {
+fn value(value: &ValueLineage) -> String {
     let sources: Vec<String> = value.sources.iter().map(|s| column(*s)).collect();
     let kind = format!("{:?}", value.derivation).to_lowercase();
     format!("{kind}({})", sources.join(" "))
@@ -110,7 +110,7 @@ fn hostile_texts_have_bounded_lineage() {
     let text = format!("WITH c0 AS (SELECT * FROM orders){doubling} SELECT * FROM c39");
     let found = analyze(&text, &catalog(), &NameContext::default());
     let lineage = found.lineage(&catalog(), &NameContext::default());
-    let unknown = |v: &Value| v.derivation == Derivation::Unknown;
+    let unknown = |v: &ValueLineage| v.derivation == Derivation::Unknown;
     assert!(lineage.partial || lineage.outputs.iter().any(unknown));
     assert!(lineage.outputs.len() < 5_000);
 }

@@ -1,6 +1,6 @@
 //! What a text can mean by its words: all that an approval of it depends on, and nothing that has to do with others.
 
-use writ_model::behind::{Behind, FunctionBody, Hook, HookEvent, Key, KeyKind, Operator};
+use writ_model::implicit_code::{ImplicitCode, FunctionBody, RelationHook, HookEvent, RelationConstraint, RelationConstraintKind, UserOperator};
 use writ_model::catalog::Volatility;
 use writ_model::{Catalog, Column, Function, Relation, RelationKind};
 use writ_sql::{NameContext, analyze, named_relations, reached};
@@ -68,17 +68,17 @@ fn catalog() -> Catalog {
         function(30_004, "of_operator", "sql"),
         function(30_005, "unseen", "plpgsql"),
     ];
-    let trigger = Hook {
+    let trigger = RelationHook {
         relation: 20_000,
         event: HookEvent::Trigger,
         column: 0,
         function: 30_002,
         arguments: vec![],
     };
-    let cascade = Key {
+    let cascade = RelationConstraint {
         relation: 20_005,
         name: "fk".to_owned(),
-        kind: KeyKind::Foreign,
+        kind: RelationConstraintKind::Foreign,
         columns: vec![1],
         referenced: 20_000,
         referenced_columns: vec![1],
@@ -86,8 +86,8 @@ fn catalog() -> Catalog {
         along: 0,
     };
     let operator =
-        Operator { schema: "public".to_owned(), name: "@@@".to_owned(), function: 30_004 };
-    Catalog::new(150_000, relations, functions).with_behind(Behind {
+        UserOperator { schema: "public".to_owned(), name: "@@@".to_owned(), function: 30_004 };
+    Catalog::new(150_000, relations, functions).with_behind(ImplicitCode {
         functions: vec![
             body(30_000, Some("SELECT inner_one($1)")),
             body(30_001, Some("SELECT true")),

@@ -5,10 +5,7 @@
 //! records those in `pg_depend`, which omits only built-in functions.
 
 use serde::Deserialize;
-use writ_model::behind::{
-    Behind, Cast, Dependence, Domain, FunctionBody, Hook, HookEvent, Key, KeyKind, Operator,
-    Versions,
-};
+use writ_model::implicit_code::{ImplicitCode, UserCast, ColumnDependency, UserDomain, FunctionBody, RelationHook, HookEvent, RelationConstraint, RelationConstraintKind, UserOperator, DefinitionVersions};
 
 use super::CatalogError;
 
@@ -101,29 +98,29 @@ impl Spread {
 }
 
 impl BehindJson {
-    pub(super) fn read(self) -> Result<Behind, CatalogError> {
-        Ok(Behind {
+    pub(super) fn read(self) -> Result<ImplicitCode, CatalogError> {
+        Ok(ImplicitCode {
             functions: self.functions.into_iter().map(body).collect(),
             operators: self
                 .operators
                 .into_iter()
-                .map(|(schema, name, function)| Operator { schema, name, function })
+                .map(|(schema, name, function)| UserOperator { schema, name, function })
                 .collect(),
             casts: self
                 .casts
                 .into_iter()
-                .map(|(source, target, function)| Cast { source, target, function })
+                .map(|(source, target, function)| UserCast { source, target, function })
                 .collect(),
             domains: self
                 .domains
                 .into_iter()
-                .map(|(name, base, functions, types)| Domain { name, base, functions, types })
+                .map(|(name, base, functions, types)| UserDomain { name, base, functions, types })
                 .collect(),
             hooks: self.hooks.into_iter().map(hook).collect::<Result<_, _>>()?,
             dependences: self
                 .dependences
                 .into_iter()
-                .map(|(relation, column, source, source_column)| Dependence {
+                .map(|(relation, column, source, source_column)| ColumnDependency {
                     relation,
                     column,
                     source,
@@ -136,14 +133,14 @@ impl BehindJson {
     }
 }
 
-fn versions(json: VersionsJson) -> Versions {
+fn versions(json: VersionsJson) -> DefinitionVersions {
     let VersionsJson { functions, relations, definitions } = json;
     let (views, printed): (Vec<_>, Vec<_>) =
         definitions.into_iter().partition(|(sort, ..)| *sort == DefinitionSort::View);
     let by_oid = |rows: Vec<(DefinitionSort, u32, String)>| {
         rows.into_iter().map(|(_, oid, version)| (oid, version)).collect()
     };
-    Versions {
+    DefinitionVersions {
         functions: functions.into_iter().collect(),
         relations: relations.into_iter().collect(),
         views: by_oid(views),
@@ -168,7 +165,7 @@ fn body(row: BodyRow) -> FunctionBody {
     }
 }
 
-fn hook(row: HookRow) -> Result<Hook, CatalogError> {
+fn hook(row: HookRow) -> Result<RelationHook, CatalogError> {
     let HookRow(relation, event, column, function, arguments) = row;
     let event = match event.as_str() {
         "default" => HookEvent::Default,
@@ -183,7 +180,7 @@ fn hook(row: HookRow) -> Result<Hook, CatalogError> {
         _ => return Err(CatalogError::Letter { what: "hook", letter: event }),
     };
     let arguments = arguments.map_or_else(Vec::new, |hex| trigger_arguments(&hex));
-    Ok(Hook { relation, event, column, function, arguments })
+    Ok(RelationHook { relation, event, column, function, arguments })
 }
 
 /// Decodes hex-encoded `pg_trigger.tgargs`, a sequence of NUL-terminated strings.
@@ -201,19 +198,19 @@ fn trigger_arguments(hex: &str) -> Vec<String> {
     text.strip_suffix('\0').map_or_else(Vec::new, |t| t.split('\0').map(str::to_owned).collect())
 }
 
-fn key(row: KeyRow) -> Result<Key, CatalogError> {
+fn key(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
     let KeyRow(relation, name, kind, columns, referenced, referenced_columns, acts, spread) = row;
     let along = spread.as_ref().map_or(0, Spread::rows_each);
     let kind = match kind.as_str() {
-        "p" => KeyKind::Primary,
-        "u" => KeyKind::Unique,
-        "x" => KeyKind::Exclusion,
-        "f" => KeyKind::Foreign,
-        "c" => KeyKind::Check,
-        "d" => KeyKind::DefaultPartition,
+        "p" => RelationConstraintKind::Primary,
+        "u" => RelationConstraintKind::Unique,
+        "x" => RelationConstraintKind::Exclusion,
+        "f" => RelationConstraintKind::Foreign,
+        "c" => RelationConstraintKind::Check,
+        "d" => RelationConstraintKind::DefaultPartition,
         _ => return Err(CatalogError::Letter { what: "constraint", letter: kind }),
     };
-    Ok(Key { relation, name, kind, columns, referenced, referenced_columns, acts, along })
+    Ok(RelationConstraint { relation, name, kind, columns, referenced, referenced_columns, acts, along })
 }
 
 #[cfg(test)]

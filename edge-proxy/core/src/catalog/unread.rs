@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 use serde::Deserialize;
 use writ_model::Relation;
-use writ_model::behind::{Behind, Versions};
+use writ_model::implicit_code::{ImplicitCode, DefinitionVersions};
 use writ_model::catalog::Catalog;
 
 use super::{CATALOG_QUERY, CatalogError, json_error};
@@ -97,12 +97,12 @@ pub static OWN_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
 /// definitions.
 pub(super) fn fill_in(
     relations: &mut [Relation],
-    behind: Option<&mut Behind>,
+    behind: Option<&mut ImplicitCode>,
     before: Option<&Catalog>,
 ) -> Definitions {
     let mut unread = Definitions::default();
-    let mut unknown = Behind::default();
-    let Behind { functions, versions, .. } = behind.unwrap_or(&mut unknown);
+    let mut unknown = ImplicitCode::default();
+    let ImplicitCode { functions, versions, .. } = behind.unwrap_or(&mut unknown);
     for relation in relations.iter_mut().filter(|r| r.definition.as_deref() == Some(LEFT_OUT)) {
         let oid = relation.oid;
         unread.views.insert(oid);
@@ -135,8 +135,8 @@ pub(super) fn fill_in(
 /// Returns the previous catalog if it has the same version of the definition.
 fn before_it<'a>(
     before: Option<&'a Catalog>,
-    now: &Versions,
-    version: impl Fn(&Versions) -> Option<&String>,
+    now: &DefinitionVersions,
+    version: impl Fn(&DefinitionVersions) -> Option<&String>,
 ) -> Option<&'a Catalog> {
     let same = |before: &&Catalog| {
         version(now).is_some_and(|now| version(&before.behind().versions) == Some(now))

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use writ_decision::sensitivity::holds_rows;
-use writ_model::facts::Extent;
+use writ_model::facts::WriteExtent;
 use writ_model::mask::ColumnMask;
 use writ_model::{
     Catalog, ColumnMasks, MaskKind, Relation, RelationKind, RelationUse, StatementFacts,
@@ -44,7 +44,7 @@ impl<'t> Request<'t> {
         StatementFacts {
             kinds: BTreeSet::from([StatementKind::Select]),
             statements: 1,
-            extent: Extent::Bounded,
+            extent: WriteExtent::Bounded,
             functions: BTreeSet::from([format!("writ.{}", self.function)]),
             ..StatementFacts::default()
         }

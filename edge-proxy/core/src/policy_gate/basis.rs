@@ -236,7 +236,7 @@ impl Basis<'_> {
             let own = self.catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
             for key in own {
                 // Exclude the row count, which comes from statistics.
-                let key = writ_model::behind::Key { along: 0, ..key.clone() };
+                let key = writ_model::implicit_code::RelationConstraint { along: 0, ..key.clone() };
                 tell(Sort::Shape, &thing, name, &key);
             }
         }

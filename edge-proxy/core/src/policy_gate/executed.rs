@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_model::StatementFacts;
-use writ_model::facts::{Defined, RowsUse};
+use writ_model::facts::{DdlFacts, RowsUse};
 
 use crate::gate::Ruling;
 use crate::shown::PREPARED_BEFORE;
@@ -25,7 +25,7 @@ pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
         compares,
         rows: RowsUse { upserts, copies },
         uncounted_changes,
-        defined: Defined { schemas, kinds: sorts, replaces, moves },
+        defined: DdlFacts { schemas, kinds: sorts, replaces, moves },
         // These describe the outer SQL, or took effect when the statement was prepared.
         statements: _,
         parameters: _,

@@ -1,7 +1,7 @@
 //! Refuses statements when the edge's information is stale: it has had no contact with the control
 //! plane (E5), or could not read the database's catalog, for too long.
 
-use writ_model::config::WhenStale;
+use writ_model::config::StaleConfigAction;
 use writ_model::{Decision, Denial, DurationMs, StatementFacts, StatementKind as Kind, Timestamp};
 
 use super::PolicyGate;
@@ -20,7 +20,7 @@ const CATALOG_AGE_MAX: DurationMs = writ_decision::REMEMBERED;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Stale {
     /// The environment's fallback behaviour, if the configuration is stale.
-    configuration: Option<WhenStale>,
+    configuration: Option<StaleConfigAction>,
     /// True if the catalog is stale.
     catalog: bool,
     /// True if DDL has run through this edge since the catalog was last read.
@@ -59,7 +59,7 @@ impl PolicyGate {
     pub(super) fn staleness(&self, now: Timestamp) -> Stale {
         let configuration = self.state.environment().and_then(|rules| {
             let behind = || now.since(self.current.last_heard(now));
-            (rules.when_stale != WhenStale::GoOn && behind() > rules.staleness_max)
+            (rules.when_stale != StaleConfigAction::GoOn && behind() > rules.staleness_max)
                 .then_some(rules.when_stale)
         });
         let catalog = now.since(self.current.catalog_as_of()) > CATALOG_AGE_MAX;
@@ -68,7 +68,7 @@ impl PolicyGate {
 
     /// Returns a refusal if the statement may not be decided on stale inputs.
     pub(super) fn stale_decision(&self, facts: &StatementFacts) -> Option<Decision> {
-        let refuses = |when| when == WhenStale::Refuse || facts.is_strict();
+        let refuses = |when| when == StaleConfigAction::Refuse || facts.is_strict();
         if self.stale.configuration.is_some_and(refuses) {
             let reason = "this edge has not heard from its control plane for longer than the environment allows";
             let next = "ask an operator to restore the control plane, then retry";

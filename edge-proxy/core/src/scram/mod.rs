@@ -9,7 +9,7 @@ use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use writ_model::Secret;
-use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, Passwords, SALT_BYTES};
+use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};
 use writ_model::sqlstate::{self, SqlState};
 
 use crate::write::Message;
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Verifier {
 impl Verifier {
     /// Creates a verifier that accepts any of the principal's passwords.
     #[must_use]
-    pub fn of(passwords: &Passwords) -> Self {
+    pub fn of(passwords: &PasswordVerifiers) -> Self {
         let mut keys = [None; PASSWORDS_MAX];
         keys.iter_mut().zip(&passwords.keys).for_each(|(to, from)| {
             let (stored_key, server_key) = (*from.stored_key.expose(), *from.server_key.expose());

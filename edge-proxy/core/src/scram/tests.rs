@@ -17,13 +17,13 @@ fn verifier() -> Verifier {
 }
 
 /// Reads `SCRAM-SHA-256$4096:salt$StoredKey:ServerKey`, salt and keys in base64.
-fn parsed(text: &str) -> Option<Passwords> {
+fn parsed(text: &str) -> Option<PasswordVerifiers> {
     let rest = text.strip_prefix("SCRAM-SHA-256$4096:")?;
     let (salt, keys) = rest.split_once('$')?;
     let (stored_key, server_key) = keys.split_once(':')?;
     let key = |text| decode(text).map(Secret::new);
     let keys = PasswordKeys { stored_key: key(stored_key)?, server_key: key(server_key)? };
-    Some(Passwords { salt: decode(salt)?, keys: vec![keys] })
+    Some(PasswordVerifiers { salt: decode(salt)?, keys: vec![keys] })
 }
 
 fn mock_salts(byte: u8) -> Secret<Key> {
@@ -56,7 +56,7 @@ fn bound(hash: &[u8]) -> ChannelBinding {
 }
 
 /// The password's verifier, made without the code under test.
-fn derived(password: &[u8], salt: [u8; SALT_BYTES]) -> Passwords {
+fn derived(password: &[u8], salt: [u8; SALT_BYTES]) -> PasswordVerifiers {
     let mac = |key: &[u8], text: &[u8]| -> Key {
         let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key");
         mac.update(text);
@@ -70,7 +70,7 @@ fn derived(password: &[u8], salt: [u8; SALT_BYTES]) -> Passwords {
     }
     let stored_key = Secret::new(Sha256::digest(mac(&salted, b"Client Key")).into());
     let server_key = Secret::new(mac(&salted, b"Server Key"));
-    Passwords { salt, keys: vec![PasswordKeys { stored_key, server_key }] }
+    PasswordVerifiers { salt, keys: vec![PasswordKeys { stored_key, server_key }] }
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn nobody_learns_who_exists() {
 fn either_of_two_passwords_is_right_until_it_is_removed() {
     let mut passwords = derived(b"the old one", [5; SALT_BYTES]);
     passwords.keys.extend(derived(b"the new one", [5; SALT_BYTES]).keys);
-    let said = |passwords: &Passwords, password: &[u8]| {
+    let said = |passwords: &PasswordVerifiers, password: &[u8]| {
         let binding = ChannelBinding::unsupported();
         log_in(Verifier::of(passwords), Link::Unbound, SCRAM, binding, password)
     };
@@ -261,7 +261,7 @@ proptest! {
         let mechanism = if plus { SCRAM_PLUS } else { SCRAM };
         let key = |byte| Secret::new([byte; KEY_BYTES]);
         let keys = vec![PasswordKeys { stored_key: key(4), server_key: key(5) }];
-        let known = Verifier::of(&Passwords { salt: [3; SALT_BYTES], keys });
+        let known = Verifier::of(&PasswordVerifiers { salt: [3; SALT_BYTES], keys });
         if let Ok((exchange, answer)) = AwaitsFirst::new(&known, end_point(), NONCE).first(mechanism, &first) {
             prop_assert!(answer.len() <= 2 * MESSAGE_BYTES_MAX);
             prop_assert!(exchange.last(&known, "robot", &last).is_err());

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use writ_audit::{Effect as RecordEffect, ProtocolKind};
-use writ_model::approval::Binding;
+use writ_model::approval::GrantBinding;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate;
 use writ_model::{ApprovalId, BasisDigest, Decision, Verdict};
@@ -336,9 +336,9 @@ impl<G: Gate> Session<G> {
         Admit::Wait
     }
 
-    fn binding(&self, ruling: &Ruling, bind: Option<Bound<'_>>, basis: BasisDigest) -> Binding {
+    fn binding(&self, ruling: &Ruling, bind: Option<Bound<'_>>, basis: BasisDigest) -> GrantBinding {
         let names = self.gate.names();
-        Binding {
+        GrantBinding {
             principal: self.recorder.profile.principal.clone(),
             session: self.recorder.profile.session.clone(),
             database: self.recorder.profile.database.clone(),

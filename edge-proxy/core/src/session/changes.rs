@@ -10,10 +10,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use writ_audit::ProtocolKind;
-use writ_model::ahead::{
-    Ahead, Digests, FOOTING_MAX, REQUEST_END, REQUEST_START, STATEMENTS_MAX, USABLE,
-};
-use writ_model::facts::{Copies, SessionEffect};
+use writ_model::pre_approval::{PreApproval, DigestList, FOOTING_MAX, REQUEST_END, REQUEST_START, STATEMENTS_MAX, USABLE};
+use writ_model::facts::{ValueRetention, SessionEffect};
 use writ_model::{
     ApprovalId, Decision, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate,
 };
@@ -293,7 +291,7 @@ impl<G: Gate> Session<G> {
             return Purpose::Waits;
         }
         shown.statement.insert_str(0, &before);
-        Purpose::Ahead(Box::new(Ahead { statements: Digests(statements), footing }))
+        Purpose::Ahead(Box::new(PreApproval { statements: DigestList(statements), footing }))
     }
 
     /// Tracks a statement that is being forwarded.
@@ -341,7 +339,7 @@ impl<G: Gate> Session<G> {
 
 /// The content of a pre-approval request for a whole change.
 pub(crate) struct ChangeAsk {
-    pub(crate) ahead: Box<Ahead>,
+    pub(crate) ahead: Box<PreApproval>,
     pub(crate) terms: HoldTerms,
     pub(crate) rules: Vec<String>,
     pub(crate) kinds: Vec<&'static str>,
@@ -425,7 +423,7 @@ impl<G: Gate> Session<G> {
         // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
         // can be pre-approved.
         let alters = facts.kinds.iter().all(|kind| *kind == StatementKind::Alter);
-        let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == Copies::No;
+        let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
         if changes && !defines && self.gate.reads_masked(facts) {
             return Some((
                 "reads columns that are masked for you, and would change data based on the masked values",
@@ -493,7 +491,7 @@ impl<G: Gate> Session<G> {
             }
         }
         Ok(ChangeAsk {
-            ahead: Box::new(Ahead { statements: Digests(statements), footing }),
+            ahead: Box::new(PreApproval { statements: DigestList(statements), footing }),
             terms,
             rules: rules.into_iter().collect(),
             kinds: kinds.into_iter().collect(),

@@ -11,8 +11,8 @@
 //! statement.
 
 use writ_model::catalog::FIRST_USER_OID;
-use writ_model::facts::{Copies, CursorUse, SessionEffect};
-use writ_model::{Limits, RelationUse, Span, StatementFacts, StatementKind, sqlstate};
+use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
+use writ_model::{Limits, RelationUse, BudgetWindow, StatementFacts, StatementKind, sqlstate};
 
 use super::admit::detail;
 use super::overtaken::overtaken;
@@ -70,9 +70,9 @@ pub(super) enum Excess {
     Rows(u64),
     Bytes(u64),
     /// A budget of rows is used up.
-    RowsOf(Span),
+    RowsOf(BudgetWindow),
     /// A budget of bytes is used up.
-    BytesOf(Span),
+    BytesOf(BudgetWindow),
     Affected {
         /// The maximum number of rows that the statement may change.
         max: u64,
@@ -138,10 +138,10 @@ fn limit_reached(what: String, next: &str, ruling: &Ruling) -> Message {
 }
 
 /// Returns the message and hint for an exhausted budget.
-fn used_up(what: &str, span: Span) -> (String, &'static str) {
+fn used_up(what: &str, span: BudgetWindow) -> (String, &'static str) {
     let (span, next) = match span {
-        Span::Hour => ("an hour", "wait for the budget to refill every five minutes over the next hour"),
-        Span::Day => ("a day", "wait for the budget to refill hourly over the next day"),
+        BudgetWindow::Hour => ("an hour", "wait for the budget to refill every five minutes over the next hour"),
+        BudgetWindow::Day => ("a day", "wait for the budget to refill hourly over the next day"),
     };
     (format!("this principal's budget of {what} for {span} is used up"), next)
 }
@@ -197,7 +197,7 @@ impl<G: Gate> Session<G> {
     /// or if the session has uncommitted DDL.
     #[inline]
     pub(crate) fn may_be_undone(&self, facts: &StatementFacts) -> bool {
-        (facts.rows.copies != Copies::No || self.freshness.stale.catalog_in_transaction)
+        (facts.rows.copies != ValueRetention::No || self.freshness.stale.catalog_in_transaction)
             && self.reads_what_others_define(facts)
     }
 
@@ -452,7 +452,7 @@ impl<G: Gate> Session<G> {
         // The server must still reject DECLARE without HOLD outside a transaction.
         let ends = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { hold: false, .. });
         self.replies.transaction == Transaction::Idle
-            && (changes_rows(facts) || facts.rows.copies == Copies::Kept)
+            && (changes_rows(facts) || facts.rows.copies == ValueRetention::Kept)
             && !facts.cursors.iter().any(ends)
             && !ends_transactions(facts)
     }
@@ -487,7 +487,7 @@ impl Meter {
 }
 
 /// Subtracts `amount` from a budget. Returns the budget's period if the balance is too small.
-fn use_up(rest: &mut Option<Rest>, amount: u64) -> Option<Span> {
+fn use_up(rest: &mut Option<Rest>, amount: u64) -> Option<BudgetWindow> {
     let rest = rest.as_mut()?;
     match rest.left.checked_sub(amount) {
         Some(left) => {

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use writ_model::facts::Copies;
+use writ_model::facts::ValueRetention;
 use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
 
 use super::admit::detail;
@@ -459,7 +459,7 @@ impl<G: Gate> Session<G> {
 /// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.
 fn only_defines(facts: &StatementFacts) -> bool {
     use StatementKind::{Alter, Create, Drop};
-    facts.rows.copies == Copies::No
+    facts.rows.copies == ValueRetention::No
         && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | Drop))
 }
 

@@ -8,7 +8,7 @@
 //! Functions cannot be locked. One that is replaced after this check may still run.
 
 use writ_audit::ProtocolKind;
-use writ_model::facts::Copies;
+use writ_model::facts::ValueRetention;
 use writ_model::{BasisDigest, StatementFacts, StatementKind, sqlstate};
 
 use super::admit::Admission;
@@ -148,7 +148,7 @@ impl<G: Gate> Session<G> {
         if !(ends_transactions(&ruling.facts) && self.may_be_undone(&ruling.facts)) {
             return Bounds::Kept;
         }
-        if ruling.facts.rows.copies == Copies::KeptBehindEnd {
+        if ruling.facts.rows.copies == ValueRetention::KeptBehindEnd {
             return Bounds::Refused(self.gate.refuse(
                 sqlstate::REFUSED,
                 "the query string ends a transaction and then stores data that it reads",

@@ -18,7 +18,7 @@ use writ_edge_core::gate::{
 use writ_edge_core::messages::Hidden;
 use writ_edge_core::screen::{Detect, Screen};
 use writ_edge_core::{Backend, Cx, Effect, Gate, Journal, JournalFull, Outbox, Session};
-use writ_model::facts::{Copies, CursorUse, SessionEffect};
+use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
     BasisDigest, Budget, Decision, Denial, DurationMs, Epoch, HoldTerms, Limits, OpaqueReason,
@@ -80,7 +80,7 @@ fn note_settings(word: &str, shown: &str, facts: &mut StatementFacts) {
 /// What a word says of rows.
 fn note_rows(word: &str, facts: &mut StatementFacts) {
     if word.starts_with("keep") {
-        facts.rows.copies = Copies::Kept;
+        facts.rows.copies = ValueRetention::Kept;
         facts.kinds = [StatementKind::Insert].into();
     }
     facts.rows.upserts |= word == "offer";
@@ -191,7 +191,7 @@ pub const EPOCH_OF_THE_UNKNOWN: u64 = 77;
 impl WordGate {
     fn facts(&self, shown: &str, word: &str) -> StatementFacts {
         let mut facts = StatementFacts {
-            extent: writ_model::facts::Extent::Bounded,
+            extent: writ_model::facts::WriteExtent::Bounded,
             statements: 1,
             ..StatementFacts::default()
         };

@@ -1,14 +1,14 @@
 //! Databases whose `application_name` says who a connection is for: nothing that a client sends takes the label away.
 
 use writ_edge_testkit::gates::{Gate, NOW, PolicyGate, Verdict, gate, gate_with};
-use writ_model::label::{Label, LabelText};
+use writ_model::label::{LabelMode, LabelText};
 
 /// Lets everybody do everything, opaque statements too.
 const ALL: &str = "permit (principal, action, resource);";
 
 fn label(session: &str) -> LabelText {
     let who = "user:ada".parse().expect("an id");
-    Label::Session.of(&who, Some(&session.parse().expect("an id"))).expect("a label")
+    LabelMode::Session.of(&who, Some(&session.parse().expect("an id"))).expect("a label")
 }
 
 fn labelled(session: &str) -> PolicyGate {

@@ -4,7 +4,7 @@
 use writ_edge_testkit::gates::*;
 use writ_edge_core::gate::{OwnReading, Seen};
 use writ_edge_core::{Ruling, SessionNames};
-use writ_model::behind::{Behind, FunctionBody, Versions};
+use writ_model::implicit_code::{ImplicitCode, FunctionBody, DefinitionVersions};
 use writ_model::{BasisDigest, Function};
 
 const TEXT: &str = "DELETE FROM v_old WHERE expired(id)";
@@ -25,7 +25,7 @@ fn relations() -> Vec<Relation> {
 /// The basis of the text for somebody, in a database and under a configuration with a change.
 fn basis(
     who: &str,
-    change: impl FnOnce(&mut Vec<Relation>, &mut Behind, &mut EdgeConfig),
+    change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
 ) -> BasisDigest {
     let (gate, ruling) = ruled(who, change);
     gate.basis(&ruling, &[])
@@ -33,13 +33,13 @@ fn basis(
 
 fn ruled(
     who: &str,
-    change: impl FnOnce(&mut Vec<Relation>, &mut Behind, &mut EdgeConfig),
+    change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
 ) -> (PolicyGate, Arc<Ruling>) {
     let before = state();
     let (mut relations, mut config) = (relations(), EdgeConfig::clone(&before.config));
-    let mut behind = Behind {
+    let mut behind = ImplicitCode {
         functions: vec![FunctionBody { oid: 20_100, ..FunctionBody::default() }],
-        versions: Versions {
+        versions: DefinitionVersions {
             functions: [(20_100, "700".into())].into(),
             relations: [(20_001, "701".into())].into(),
             ..Versions::default()
@@ -191,7 +191,7 @@ fn what_an_approved_statement_names_is_locked() {
 
 #[test]
 fn the_footing_of_a_change_is_what_its_names_stand_for() {
-    let footing = |change: fn(&mut Vec<Relation>, &mut Behind, &mut EdgeConfig)| {
+    let footing = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
         let (gate, ruling) = ruled("user:dana", change);
         gate.footing(&[&ruling], Seen::Everywhere)
     };

@@ -3,7 +3,7 @@
 use writ_edge_testkit::gates::*;
 use writ_edge_core::gate::Rest;
 use writ_edge_core::ledger::Ledger;
-use writ_model::{Budget, Span};
+use writ_model::{Budget, BudgetWindow};
 
 const BUDGETS: &str = r#"
 @rows_per_hour("100") permit (principal is User, action == Action::"Read", resource);
@@ -68,7 +68,7 @@ fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
 }
 
 fn in_an_hour(left: u64) -> Option<Rest> {
-    Some(Rest { left, span: Span::Hour })
+    Some(Rest { left, span: BudgetWindow::Hour })
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn what_an_agent_takes_is_also_its_persons() {
 fn each_rule_counts_what_it_permitted() {
     let (mut dana, _) = sessions();
     takes(&mut dana, "orders", 40);
-    let in_a_day = |left| Some(Rest { left, span: Span::Day });
+    let in_a_day = |left| Some(Rest { left, span: BudgetWindow::Day });
     assert_eq!(left(&mut dana, "customers"), in_a_day(10), "orders do not count");
     takes(&mut dana, "customers", 7);
     assert_eq!(left(&mut dana, "customers"), in_a_day(3));

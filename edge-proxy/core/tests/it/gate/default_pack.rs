@@ -360,7 +360,7 @@ fn limits_of_the_statement_and_of_the_session_come_together() {
 #[test]
 fn what_is_executed_counts_as_it_would_alone() {
     let known = state();
-    let key = |relation, kind, column| Key {
+    let key = |relation, kind, column| RelationConstraint {
         relation,
         name: "key".into(),
         kind,
@@ -370,20 +370,20 @@ fn what_is_executed_counts_as_it_would_alone() {
         acts: false,
         along: 0,
     };
-    let orders_of = Key {
+    let orders_of = RelationConstraint {
         referenced: 20_000,
         referenced_columns: vec![1],
         acts: true,
         along: 500,
-        ..key(20_001, KeyKind::Foreign, 1)
+        ..key(20_001, RelationConstraintKind::Foreign, 1)
     };
     let keys = vec![
-        key(20_000, KeyKind::Primary, 1),
-        key(20_000, KeyKind::Unique, 2),
-        key(20_001, KeyKind::Primary, 1),
+        key(20_000, RelationConstraintKind::Primary, 1),
+        key(20_000, RelationConstraintKind::Unique, 2),
+        key(20_001, RelationConstraintKind::Primary, 1),
         orders_of,
     ];
-    let catalog = Catalog::clone(&known.catalog).with_behind(Behind { keys, ..Behind::default() });
+    let catalog = Catalog::clone(&known.catalog).with_behind(ImplicitCode { keys, ..Behind::default() });
     let found = [classified("customers", "ssn", Some("pii.national_id"))];
     let state = DatabaseState::new(
         Arc::clone(&known.config),

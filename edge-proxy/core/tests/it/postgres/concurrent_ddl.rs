@@ -6,7 +6,7 @@ use writ_testkit::PostgresServer;
 use writ_edge_testkit::rig::{MemoryJournal, bind, complete, execute, field, parse, query, ready, sync};
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
 use writ_edge_core::{Cx, Outbox, Session};
-use writ_model::behind::FunctionBody;
+use writ_model::implicit_code::FunctionBody;
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, MaskKind};
 use writ_sql::{NameContext, analyze};
@@ -203,7 +203,7 @@ impl Developer {
             vec![notes(20_010, "public"), notes(20_011, "own")],
             vec![function(20_100, "spies"), function(20_101, "adds")],
         )
-        .with_behind(Behind {
+        .with_behind(ImplicitCode {
             functions: vec![
                 body(20_100, "SELECT note FROM notes LIMIT 1"),
                 body(20_101, "SELECT 1 + 1"),

@@ -3,7 +3,7 @@
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
 use writ_edge_core::gate::{Left, Rest};
-use writ_model::{Budget, Limits, Span};
+use writ_model::{Budget, Limits, BudgetWindow};
 
 fn rows(max: u64) -> Limits {
     Limits { rows_max: Some(max), ..Limits::default() }
@@ -252,12 +252,12 @@ fn with_budget() -> Rig {
     let budget = Budget {
         principal: "user:dana".parse().expect("id"),
         rule: "site.hour".parse().expect("id"),
-        span: Span::Hour,
+        span: BudgetWindow::Hour,
         rows_max: Some(5),
         bytes_max: None,
     };
     let mut rig = limited(Limits { budgets: vec![budget], ..Limits::default() });
-    let rows = Some(Rest { left: 5, span: Span::Hour });
+    let rows = Some(Rest { left: 5, span: BudgetWindow::Hour });
     rig.with(|s, _| s.gate_mut().left = Left { rows, bytes: None });
     rig
 }

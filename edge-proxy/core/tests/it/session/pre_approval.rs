@@ -5,7 +5,7 @@ use std::sync::Arc;
 use writ_edge_testkit::rig::*;
 use writ_edge_core::ahead::{ApprovedChange, Footing, Sort, statement};
 use writ_edge_core::{ApprovalAsk, ApprovalNews, Effect, Purpose};
-use writ_model::ahead::{Ahead, REQUEST_END, REQUEST_START, USABLE};
+use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
 use writ_model::{DurationMs, Timestamp};
 
 fn asked(rig: &mut Rig) -> ApprovalAsk {
@@ -25,9 +25,9 @@ fn pending(rig: &mut Rig, number: u64) {
     is_news(rig, number, ApprovalNews::Pending { id, expires: DurationMs(9_000) });
 }
 
-fn ahead(ask: &ApprovalAsk) -> Ahead {
+fn ahead(ask: &ApprovalAsk) -> PreApproval {
     let Purpose::Ahead(ahead) = &ask.purpose else { panic!("it waits: {:?}", ask.purpose) };
-    Ahead::clone(ahead)
+    PreApproval::clone(ahead)
 }
 
 /// A transaction in which rows were changed.
@@ -40,7 +40,7 @@ fn with_locks() -> Rig {
     rig
 }
 
-fn approved(ahead: &Ahead) -> ApprovedChange {
+fn approved(ahead: &PreApproval) -> ApprovedChange {
     ApprovedChange {
         id: "apr-1".parse().expect("an id"),
         principal: "user:dana".parse().expect("an id"),

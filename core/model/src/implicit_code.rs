@@ -35,7 +35,7 @@ pub struct FunctionBody {
 
 /// A user-defined operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Operator {
+pub struct UserOperator {
     /// The schema's exact name.
     pub schema: String,
     /// The operator.
@@ -46,7 +46,7 @@ pub struct Operator {
 
 /// A cast that calls a user-defined function.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cast {
+pub struct UserCast {
     /// The source type, as `format_type` prints it.
     pub source: String,
     /// The target type, as `format_type` prints it.
@@ -57,7 +57,7 @@ pub struct Cast {
 
 /// A domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Domain {
+pub struct UserDomain {
     /// The domain, as `format_type` prints it.
     pub name: String,
     /// The base type.
@@ -74,11 +74,11 @@ pub struct Domain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HookEvent {
-    /// A row is inserted without a value for [`Hook::column`].
+    /// A row is inserted without a value for [`RelationHook::column`].
     Default,
-    /// A row is written that has the generated column [`Hook::column`].
+    /// A row is written that has the generated column [`RelationHook::column`].
     Generated,
-    /// A row is read that has the virtual generated column [`Hook::column`].
+    /// A row is read that has the virtual generated column [`RelationHook::column`].
     Virtual,
     /// A row is written: CHECK, index or partition expressions.
     Write,
@@ -96,7 +96,7 @@ pub enum HookEvent {
 
 /// A function that runs implicitly when a relation is used.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hook {
+pub struct RelationHook {
     /// The relation's oid; 0 for event triggers.
     pub relation: u32,
     /// The event that runs the function.
@@ -111,7 +111,7 @@ pub struct Hook {
 
 /// A column that is read by a generated column or a row security policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Dependence {
+pub struct ColumnDependency {
     /// The relation that has the expression.
     pub relation: u32,
     /// The generated column that the expression fills; 0 for a row security policy.
@@ -125,7 +125,7 @@ pub struct Dependence {
 /// The kind of a constraint, which determines what its errors reveal about existing rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum KeyKind {
+pub enum RelationConstraintKind {
     /// A non-deferred PRIMARY KEY. It reveals whether a value exists. The table's other columns
     /// depend on it.
     Primary,
@@ -143,13 +143,13 @@ pub enum KeyKind {
 
 /// A constraint whose errors can reveal data in existing rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key {
+pub struct RelationConstraint {
     /// The relation's oid.
     pub relation: u32,
     /// The constraint's or the index's name.
     pub name: String,
     /// The kind of constraint.
-    pub kind: KeyKind,
+    pub kind: RelationConstraintKind,
     /// The columns that it reads, including those in expressions.
     pub columns: Vec<i16>,
     /// For a foreign key, the referenced relation. Otherwise 0.
@@ -168,7 +168,7 @@ pub struct Key {
 /// replaced. Versions cover details that are not listed elsewhere: function bodies, trigger
 /// conditions, rules, and default and check expressions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Versions {
+pub struct DefinitionVersions {
     /// The versions of functions.
     pub functions: BTreeMap<u32, String>,
     /// The versions of each relation's implicit code.
@@ -185,30 +185,30 @@ pub struct Versions {
 /// All implicit code and constraints of a database. Only user-defined objects are listed. Built-in
 /// functions are recognized by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Behind {
+pub struct ImplicitCode {
     /// Function bodies.
     pub functions: Vec<FunctionBody>,
     /// Operators.
-    pub operators: Vec<Operator>,
+    pub operators: Vec<UserOperator>,
     /// Casts.
-    pub casts: Vec<Cast>,
+    pub casts: Vec<UserCast>,
     /// Domains.
-    pub domains: Vec<Domain>,
+    pub domains: Vec<UserDomain>,
     /// Functions that run implicitly when a relation is used.
-    pub hooks: Vec<Hook>,
+    pub hooks: Vec<RelationHook>,
     /// Columns that generated columns and row security policies read.
-    pub dependences: Vec<Dependence>,
+    pub dependences: Vec<ColumnDependency>,
     /// Constraints that can reveal data.
-    pub keys: Vec<Key>,
+    pub keys: Vec<RelationConstraint>,
     /// Versions of definitions.
     #[serde(default)]
-    pub versions: Versions,
+    pub versions: DefinitionVersions,
 }
 
-/// [`Behind`] with indexes for lookups.
+/// [`ImplicitCode`] with indexes for lookups.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Index {
-    pub(crate) all: Behind,
+pub(crate) struct ImplicitCodeIndex {
+    pub(crate) all: ImplicitCode,
     bodies: HashMap<u32, usize>,
     operators: HashMap<String, Vec<usize>>,
     hooks: HashMap<u32, Vec<usize>>,
@@ -233,12 +233,12 @@ fn at<'a, T, K: std::hash::Hash + Eq>(
     index.get(key).map_or(&[][..], Vec::as_slice).iter().filter_map(|at| all.get(*at))
 }
 
-impl Index {
-    pub(crate) fn new(all: Behind) -> Self {
+impl ImplicitCodeIndex {
+    pub(crate) fn new(all: ImplicitCode) -> Self {
         let mut keys: HashMap<u32, Vec<usize>> = HashMap::new();
         for (at, key) in all.keys.iter().enumerate() {
             keys.entry(key.relation).or_default().push(at);
-            if key.kind == KeyKind::Foreign && key.referenced != key.relation {
+            if key.kind == RelationConstraintKind::Foreign && key.referenced != key.relation {
                 keys.entry(key.referenced).or_default().push(at);
             }
         }
@@ -264,7 +264,7 @@ impl crate::Catalog {
 
     /// Returns all implicit code and constraints.
     #[must_use]
-    pub fn behind(&self) -> &Behind {
+    pub fn behind(&self) -> &ImplicitCode {
         &self.behind.all
     }
 
@@ -275,23 +275,23 @@ impl crate::Catalog {
     }
 
     /// Returns the user-defined operators with this name, in any schema.
-    pub fn operators_named(&self, name: &str) -> impl Iterator<Item = &Operator> {
+    pub fn operators_named(&self, name: &str) -> impl Iterator<Item = &UserOperator> {
         let found = self.behind.operators.get(name).map_or(&[][..], Vec::as_slice);
         found.iter().filter_map(|at| self.behind.all.operators.get(*at))
     }
 
     /// Returns the functions that run implicitly when a relation is used.
-    pub fn hooks(&self, relation: u32) -> impl Iterator<Item = &Hook> {
+    pub fn hooks(&self, relation: u32) -> impl Iterator<Item = &RelationHook> {
         at(&self.behind.all.hooks, &self.behind.hooks, &relation)
     }
 
     /// Returns the columns that a relation's generated columns and row security policies read.
-    pub fn dependences(&self, relation: u32) -> impl Iterator<Item = &Dependence> {
+    pub fn dependences(&self, relation: u32) -> impl Iterator<Item = &ColumnDependency> {
         at(&self.behind.all.dependences, &self.behind.dependences, &relation)
     }
 
     /// Returns a relation's constraints and the foreign keys that reference it.
-    pub fn keys(&self, relation: u32) -> impl Iterator<Item = &Key> {
+    pub fn keys(&self, relation: u32) -> impl Iterator<Item = &RelationConstraint> {
         at(&self.behind.all.keys, &self.behind.keys, &relation)
     }
 }

@@ -22,19 +22,19 @@ pub const REQUEST_END: &str = "')";
 
 /// The subject of an approval request that is made before its statements run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ahead {
+pub struct PreApproval {
     /// The SHA-256 digest of each statement's normalized SQL.
-    pub statements: Digests,
+    pub statements: DigestList,
     /// One digest for each object on which the statements depend: half of a SHA-256 of its name,
     /// then half of a SHA-256 of its definition.
-    pub footing: Digests,
+    pub footing: DigestList,
 }
 
 /// An ordered list of digests. The event log stores it as one hexadecimal string.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Digests(pub Vec<[u8; 32]>);
+pub struct DigestList(pub Vec<[u8; 32]>);
 
-impl Digests {
+impl DigestList {
     /// Splits `bytes` into digests. Returns `None` if the length is not a multiple of 32.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
@@ -49,7 +49,7 @@ impl Digests {
     }
 }
 
-impl Serialize for Digests {
+impl Serialize for DigestList {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut text = String::with_capacity(self.0.len() * 64);
         for byte in self.0.iter().flatten() {
@@ -60,7 +60,7 @@ impl Serialize for Digests {
     }
 }
 
-impl<'de> Deserialize<'de> for Digests {
+impl<'de> Deserialize<'de> for DigestList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         let digit = |b: u8| char::from(b).to_digit(16).and_then(|d| u8::try_from(d).ok());
@@ -80,13 +80,13 @@ mod tests {
 
     #[test]
     fn digests_are_one_text() {
-        let digests = Digests(vec![[0xa7; 32], [1; 32]]);
+        let digests = DigestList(vec![[0xa7; 32], [1; 32]]);
         let text = serde_json::to_string(&digests).expect("a text");
         assert_eq!(text.len(), 2 * 64 + 2);
-        assert_eq!(serde_json::from_str::<Digests>(&text).expect("read"), digests);
-        assert_eq!(Digests::from_bytes(&digests.to_bytes()), Some(digests));
+        assert_eq!(serde_json::from_str::<DigestList>(&text).expect("read"), digests);
+        assert_eq!(DigestList::from_bytes(&digests.to_bytes()), Some(digests));
         for damaged in ["\"a\"", "\"a7\"", "\"zz\"", "7"] {
-            assert!(serde_json::from_str::<Digests>(damaged).is_err(), "{damaged}");
+            assert!(serde_json::from_str::<DigestList>(damaged).is_err(), "{damaged}");
         }
     }
 }
