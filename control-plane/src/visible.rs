@@ -8,7 +8,7 @@ use writ_control_core::table::Shared;
 use writ_control_core::{Event, EventEnvelope, GROUP_ADMINS, State};
 use writ_model::config::{Database, PolicyFile};
 use writ_model::{Actor, Timestamp, Usage, Verdict};
-use writ_policy::{Policies, RequestContext, Subject};
+use writ_policy::{Policies, RequestContext, PolicySubject};
 use writ_proto::places;
 use writ_proto::v1;
 
@@ -41,7 +41,7 @@ impl Visible {
             rows_undone: None,
         };
         let may_connect = |database: &&Database| {
-            let subject = Subject { actor, database, epoch: state.epoch };
+            let subject = PolicySubject { actor, database, epoch: state.epoch };
             matches!(policies.connect(&subject, &context).verdict, Verdict::Allow)
         };
         all.filter(may_connect).map(without_place).collect()

@@ -11,7 +11,7 @@ use writ_model::{
     Actor, ColumnMasks, Decision, Denial, MaskKind, Principal, PrincipalId, RelationUse,
     StatementFacts, StatementKind, Timestamp, Usage, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 use writ_proto::v1;
 
 use crate::client::{self, Admin};
@@ -97,7 +97,7 @@ impl Reader {
     /// be determined.
     fn all(&self, known: &[ColumnClassification]) -> Result<Vec<Value>> {
         let subject =
-            Subject { actor: &self.actor, database: &self.database, epoch: writ_model::Epoch(0) };
+            PolicySubject { actor: &self.actor, database: &self.database, epoch: writ_model::Epoch(0) };
         let context = RequestContext {
             now: Timestamp(now_micros()),
             client_address: None,

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use writ_model::{Catalog, ColumnMasks, ColumnRef, Denial, StatementFacts, Tag};
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 
 use crate::former::FormerNames;
 use crate::sensitivity::{KnownColumns, of_work};
@@ -82,7 +82,7 @@ impl Sensitive {
 /// permits them. They would otherwise be a side channel (E3).
 pub fn masks(
     policies: &Policies,
-    subject: &Subject<'_>,
+    subject: &PolicySubject<'_>,
     context: &RequestContext,
     sensitive: &[ColumnSensitivity],
     catalog: &Catalog,

@@ -7,7 +7,7 @@ use writ_model::{
     Catalog, ColumnMasks, ColumnRef, Decision, Denial, Epoch, Limits, OpaqueReason, RuleId,
     StatementFacts, StatementKind, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 use writ_sql::{Analysis, NameContext, QualifiedSql, Rewrite, MaskWriteBack};
 
 use crate::contents::{Contents, Sensitive};
@@ -21,7 +21,7 @@ pub struct Asker<'a> {
     /// The policy set in force.
     pub policies: &'a Policies,
     /// The principal and the target database.
-    pub subject: Subject<'a>,
+    pub subject: PolicySubject<'a>,
     /// The time, the client's origin, and what is known about the statement before it runs.
     pub context: &'a RequestContext,
     /// The rules that apply to every statement of the session.

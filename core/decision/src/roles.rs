@@ -4,7 +4,7 @@ use writ_model::config::Database;
 use writ_model::label::LabelText;
 use writ_model::role::{RoleAssignment, acts_as};
 use writ_model::{Actor, Denial, Limits, OpaqueReason, StatementFacts, StatementKind, Verdict};
-use writ_policy::{Policies, RequestContext, Subject};
+use writ_policy::{Policies, RequestContext, PolicySubject};
 
 /// The rule ID reported when a statement could change the session's role.
 const ROLE_RULE: &str = "mapped-role";
@@ -25,7 +25,7 @@ pub struct SessionRules<'a> {
 /// Returns the limits of an actor's session, or the denial if the actor may not connect.
 pub fn connect(
     policies: &Policies,
-    subject: &Subject<'_>,
+    subject: &PolicySubject<'_>,
     context: &RequestContext,
 ) -> Result<Limits, Denial> {
     let decision = policies.connect(subject, context);

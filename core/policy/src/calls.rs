@@ -8,14 +8,14 @@ use std::borrow::Cow;
 use cedar_policy::EntityUid;
 use writ_model::{OpaqueReason, PrincipalId, StatementFacts};
 
-use crate::ask::{Answer, Asker};
-use crate::decide::{Tally, note};
-use crate::entities::{Called, Subject, function_uid};
-use crate::explain::{Refusal, broken, errored, forbidden};
+use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
+use crate::decide::{DecisionBuilder, note};
+use crate::entities::{CalledFunction, PolicySubject, function_uid};
+use crate::explain::{PolicyDenial, broken, errored, forbidden};
 
 /// Returns the functions to authorize. If `all` is true, harmless functions are included.
-pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<Called> {
-    let mut found: Vec<Called> = facts.opaque.iter().filter_map(untrusted).collect();
+pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<CalledFunction> {
+    let mut found: Vec<CalledFunction> = facts.opaque.iter().filter_map(untrusted).collect();
     if all {
         let harmless = facts.functions.iter().filter_map(|name| called(name, true));
         for function in harmless {
@@ -28,7 +28,7 @@ pub(crate) fn of(facts: &StatementFacts, all: bool) -> Vec<Called> {
 }
 
 /// Returns the function that makes a statement opaque, if its name is unambiguous.
-fn untrusted(reason: &OpaqueReason) -> Option<Called> {
+fn untrusted(reason: &OpaqueReason) -> Option<CalledFunction> {
     match reason {
         OpaqueReason::UntrustedFunction(name) => called(name, false),
         _ => None,
@@ -37,7 +37,7 @@ fn untrusted(reason: &OpaqueReason) -> Option<Called> {
 
 /// Parses `schema.name`, or the bare name of a built-in function. Returns `None` if `text` is
 /// ambiguous or is not a function name.
-fn called(text: &str, trusted: bool) -> Option<Called> {
+fn called(text: &str, trusted: bool) -> Option<CalledFunction> {
     if text.contains(char::is_whitespace) {
         return None;
     }
@@ -46,18 +46,18 @@ fn called(text: &str, trusted: bool) -> Option<Called> {
         [schema, name] => (*schema, *name),
         _ => return None,
     };
-    Some(Called { schema: schema.to_owned(), name: name.to_owned(), trusted })
+    Some(CalledFunction { schema: schema.to_owned(), name: name.to_owned(), trusted })
 }
 
 /// Authorizes every function. Returns the facts without the opaque reasons of the functions that
 /// policy permits.
 pub(crate) fn ask<'f>(
-    asker: &Asker<'_>,
+    asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
-    s: &Subject<'_>,
+    s: &PolicySubject<'_>,
     facts: &'f StatementFacts,
-    tally: &mut Tally,
-) -> Result<Cow<'f, StatementFacts>, Refusal> {
+    tally: &mut DecisionBuilder,
+) -> Result<Cow<'f, StatementFacts>, PolicyDenial> {
     let mut open = Cow::Borrowed(facts);
     for function in of(facts, asker.policies.forbids_calls) {
         if permitted(asker, principals, s, &function, tally)? {
@@ -73,21 +73,21 @@ pub(crate) fn ask<'f>(
 /// Returns true if every principal in the chain may call the function. Fails if a rule forbids the
 /// call.
 fn permitted(
-    asker: &Asker<'_>,
+    asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
-    s: &Subject<'_>,
-    function: &Called,
-    tally: &mut Tally,
-) -> Result<bool, Refusal> {
+    s: &PolicySubject<'_>,
+    function: &CalledFunction,
+    tally: &mut DecisionBuilder,
+) -> Result<bool, PolicyDenial> {
     let resource = function_uid(s, function).map_err(|e| broken(&e))?;
     let mut all = true;
     for (id, principal) in principals {
         tally.asked = Some(id.clone());
         match asker.ask(principal, "Call", &resource) {
-            Answer::Yes(rules) => note(&rules, tally),
-            Answer::No(rules) if rules.is_empty() => all = false,
-            Answer::No(rules) => return Err(forbidden(&rules)),
-            Answer::Broken(rule, error) => return Err(errored(rule, &error)),
+            AuthorizationResult::Yes(rules) => note(&rules, tally),
+            AuthorizationResult::No(rules) if rules.is_empty() => all = false,
+            AuthorizationResult::No(rules) => return Err(forbidden(&rules)),
+            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
         }
     }
     Ok(all)

@@ -11,7 +11,7 @@ use miette::Diagnostic;
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, GroupName, HoldTerms, MaskKind, RuleId};
 
-use crate::depth::{self, DEPTH_MAX, TooDeep};
+use crate::depth::{self, DEPTH_MAX, DepthExceeded};
 use crate::limits::{LIMITS, RuleLimits, covers};
 
 /// The action that permits seeing a column unmasked.
@@ -85,7 +85,7 @@ fn lines(problems: &[PolicyProblem]) -> String {
 
 /// The parsed annotations of a rule.
 #[derive(Debug, Clone)]
-pub(crate) struct Rule {
+pub(crate) struct CompiledRule {
     pub(crate) id: RuleId,
     pub(crate) reason: Option<String>,
     pub(crate) next_step: Option<String>,
@@ -102,7 +102,7 @@ pub struct Policies {
     /// The nesting depth of the deepest rule, which determines the stack size for evaluation.
     pub(crate) depth: usize,
     pub(crate) set: PolicySet,
-    pub(crate) rules: HashMap<PolicyId, Rule>,
+    pub(crate) rules: HashMap<PolicyId, CompiledRule>,
     /// True if all columns with the same tag get the same result, so that one request per tag is
     /// enough.
     pub(crate) masks_by_tag: bool,
@@ -131,7 +131,7 @@ impl Policies {
     pub fn compile(files: &[PolicyFile]) -> Result<Self, PolicyError> {
         match depth::of_files(files) {
             Ok(depth) => depth::on_stack(depth, || Self::compile_deep(files, depth)),
-            Err((file, TooDeep(offset))) => {
+            Err((file, DepthExceeded(offset))) => {
                 let message = format!(
                     "the rule is nested deeper than {DEPTH_MAX} levels; split it into several rules, or use a list such as \
                      `principal is User && [User::\"a\", User::\"b\"].contains(principal)`"
@@ -299,7 +299,7 @@ fn mask(policy: &Policy) -> Result<MaskKind, String> {
         .to_owned())
 }
 
-fn rule(id: RuleId, policy: &Policy) -> Result<Rule, String> {
+fn rule(id: RuleId, policy: &Policy) -> Result<CompiledRule, String> {
     let known = |key: &str| ANNOTATIONS.contains(&key) || LIMITS.contains(&key);
     if let Some((unknown, _)) = policy.annotations().find(|(key, _)| !known(key)) {
         // A misspelled @audit or @quorum would silently weaken the rule.
@@ -317,7 +317,7 @@ fn rule(id: RuleId, policy: &Policy) -> Result<Rule, String> {
         Some("redact") => true,
         Some(other) => return Err(format!("@record(\"{other}\") is not known; write \"redact\"")),
     };
-    Ok(Rule {
+    Ok(CompiledRule {
         limits: RuleLimits::of(policy)?,
         redact_record,
         reason: text("reason"),

@@ -9,18 +9,18 @@ use writ_model::{
     StatementKind, Verdict,
 };
 
-use crate::ask::{Answer, Asker};
+use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::calls;
-use crate::compile::{Policies, Rule};
+use crate::compile::{Policies, CompiledRule};
 use crate::entities::{
-    BuildError, ColumnSensitivity, Others, RequestContext, Subject, context, database_uid,
+    BuildError, ColumnSensitivity, ExtraEntities, RequestContext, PolicySubject, context, database_uid,
     entities, principal_uid, schema_uid, table_uid,
 };
-use crate::explain::{Refusal, broken, closed, errored, forbidden};
+use crate::explain::{PolicyDenial, broken, closed, errored, forbidden};
 
 /// The partial decision, accumulated over the authorization requests so far.
 #[derive(Default)]
-pub(crate) struct Tally {
+pub(crate) struct DecisionBuilder {
     rules: BTreeSet<RuleId>,
     hold: Option<HoldTerms>,
     strict: bool,
@@ -30,15 +30,15 @@ pub(crate) struct Tally {
 }
 
 /// The result of one check. Evaluation stops at the first denial.
-pub(crate) type Step = Result<(), Refusal>;
+pub(crate) type CheckResult = Result<(), PolicyDenial>;
 
 impl Policies {
     /// Decides whether the actor may connect to the database.
     #[must_use]
-    pub fn connect(&self, s: &Subject<'_>, c: &RequestContext) -> Decision {
+    pub fn connect(&self, s: &PolicySubject<'_>, c: &RequestContext) -> Decision {
         let facts = no_statement();
         self.run(s, c, &facts, &[], |asker, principals, tally| {
-            let question = Question::new("Connect", database_uid(s).map_err(|e| broken(&e))?);
+            let question = RequiredPermission::new("Connect", database_uid(s).map_err(|e| broken(&e))?);
             for (id, principal) in principals {
                 tally.asked = Some(id.clone());
                 require(asker, principal, &question, &facts, tally)?;
@@ -51,7 +51,7 @@ impl Policies {
     #[must_use]
     pub fn decide(
         &self,
-        s: &Subject<'_>,
+        s: &PolicySubject<'_>,
         c: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
@@ -79,19 +79,19 @@ impl Policies {
 
     fn run(
         &self,
-        s: &Subject<'_>,
+        s: &PolicySubject<'_>,
         c: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
-        ask: impl FnOnce(&Asker<'_>, &[(PrincipalId, EntityUid)], &mut Tally) -> Step,
+        ask: impl FnOnce(&PolicyEvaluator<'_>, &[(PrincipalId, EntityUid)], &mut DecisionBuilder) -> CheckResult,
     ) -> Decision {
-        let mut tally = Tally { strict: facts.is_strict(), ..Tally::default() };
+        let mut tally = DecisionBuilder { strict: facts.is_strict(), ..Tally::default() };
         let outcome =
             self.asker(s, c, facts, sensitive).map_err(|e| broken(&e)).and_then(|asker| {
                 let principals = principals(s).map_err(|e| broken(&e))?;
                 ask(&asker, &principals, &mut tally)
             });
-        let Tally { rules, hold, strict, limits, asked: _ } = tally;
+        let DecisionBuilder { rules, hold, strict, limits, asked: _ } = tally;
         let (verdict, rules) = match (outcome, hold) {
             (Err((rules, denial)), _) => (Verdict::Deny(denial), rules),
             (Ok(()), Some(terms)) => (Verdict::Hold(terms), rules),
@@ -103,11 +103,11 @@ impl Policies {
 
     fn asker(
         &self,
-        s: &Subject<'_>,
+        s: &PolicySubject<'_>,
         c: &RequestContext,
         facts: &StatementFacts,
         sensitive: &[ColumnSensitivity],
-    ) -> Result<Asker<'_>, BuildError> {
+    ) -> Result<PolicyEvaluator<'_>, BuildError> {
         let tables = facts
             .reads
             .iter()
@@ -121,8 +121,8 @@ impl Policies {
         let through_views: Vec<_> =
             below.map(|read| (read.schema.as_str(), read.name.as_str())).collect();
         let others =
-            Others { schemas: &schemas, functions: &functions, through_views: &through_views };
-        Ok(Asker {
+            ExtraEntities { schemas: &schemas, functions: &functions, through_views: &through_views };
+        Ok(PolicyEvaluator {
             policies: self,
             entities: entities(s, &tables, &[], &others)?,
             context: context(s, c, facts, sensitive)?,
@@ -132,7 +132,7 @@ impl Policies {
 }
 
 /// Returns the connected principal and its delegation chain.
-pub(crate) fn principals(s: &Subject<'_>) -> Result<Vec<(PrincipalId, EntityUid)>, BuildError> {
+pub(crate) fn principals(s: &PolicySubject<'_>) -> Result<Vec<(PrincipalId, EntityUid)>, BuildError> {
     let all = std::iter::once(&s.actor.principal).chain(&s.actor.chain);
     all.map(|principal| Ok((principal.id.clone(), principal_uid(principal)?))).collect()
 }
@@ -148,7 +148,7 @@ pub(crate) fn administers(kind: StatementKind) -> bool {
 }
 
 /// One permission that a statement needs.
-struct Question {
+struct RequiredPermission {
     action: &'static str,
     resource: EntityUid,
     /// True if the permission is granted unless a rule forbids it. As in PostgreSQL, a view reads
@@ -156,7 +156,7 @@ struct Question {
     unless_forbidden: bool,
 }
 
-impl Question {
+impl RequiredPermission {
     fn new(action: &'static str, resource: EntityUid) -> Self {
         Self { action, resource, unless_forbidden: false }
     }
@@ -164,17 +164,17 @@ impl Question {
 
 /// Returns the permissions that the statement needs, ordered so that the first denial is the most
 /// informative.
-fn questions(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, BuildError> {
+fn questions(s: &PolicySubject<'_>, facts: &StatementFacts) -> Result<Vec<RequiredPermission>, BuildError> {
     use StatementKind as K;
     let database = database_uid(s)?;
     let has = |wanted: &[K]| facts.kinds.iter().any(|k| wanted.contains(k));
     let mut asked = Vec::new();
     if facts.kinds.iter().any(|k| administers(*k)) {
-        asked.push(Question::new("Administer", database.clone()));
+        asked.push(RequiredPermission::new("Administer", database.clone()));
     }
     // E2: these are opaque even where the analysis gave no reason.
     if !facts.opaque.is_empty() || has(&[K::Unknown, K::Do, K::Call]) {
-        asked.push(Question::new("RunOpaque", database.clone()));
+        asked.push(RequiredPermission::new("RunOpaque", database.clone()));
     }
     if has(&[K::Create, K::Alter, K::Drop, K::Maintenance]) {
         let place = |schema: &Option<String>| match schema {
@@ -182,23 +182,23 @@ fn questions(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, B
             None => Ok(database.clone()),
         };
         for schema in &facts.defined.schemas {
-            asked.push(Question::new("Define", place(schema)?));
+            asked.push(RequiredPermission::new("Define", place(schema)?));
         }
         if facts.defined.schemas.is_empty() {
-            asked.push(Question::new("Define", database.clone()));
+            asked.push(RequiredPermission::new("Define", database.clone()));
         }
     }
     let writes_kind = has(&[K::Insert, K::Update, K::Delete, K::Merge, K::Truncate, K::CopyIn])
         || !facts.is_bounded();
     if writes_kind && facts.writes.is_empty() {
-        asked.push(Question::new("Write", database.clone()));
+        asked.push(RequiredPermission::new("Write", database.clone()));
     }
     for table in &facts.writes {
-        asked.push(Question::new("Write", table_uid(s, &table.schema, &table.name)?));
+        asked.push(RequiredPermission::new("Write", table_uid(s, &table.schema, &table.name)?));
     }
     let read = |action, table: &RelationUse| {
         let resource = table_uid(s, &table.schema, &table.name)?;
-        Ok(Question { action, resource, unless_forbidden: table.through_view })
+        Ok(RequiredPermission { action, resource, unless_forbidden: table.through_view })
     };
     for table in &facts.reads {
         asked.push(read("Read", table)?);
@@ -208,18 +208,18 @@ fn questions(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, B
             asked.push(read("Export", table)?);
         }
         if facts.reads.is_empty() {
-            asked.push(Question::new("Export", database.clone()));
+            asked.push(RequiredPermission::new("Export", database.clone()));
         }
     }
     if asked.is_empty() {
-        asked.push(Question::new("Read", database));
+        asked.push(RequiredPermission::new("Read", database));
     }
     Ok(asked)
 }
 
 /// Returns the `WithoutApproval` requests: one per table that the statement uses, and one for the
 /// database if it uses no table or defines objects.
-fn without_approval(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Question>, BuildError> {
+fn without_approval(s: &PolicySubject<'_>, facts: &StatementFacts) -> Result<Vec<RequiredPermission>, BuildError> {
     let mut found = BTreeMap::new();
     for table in facts.reads.iter().chain(&facts.writes) {
         let unless_forbidden =
@@ -229,7 +229,7 @@ fn without_approval(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Quest
     if found.is_empty() || !facts.defines.is_empty() {
         found.insert(database_uid(s)?, false);
     }
-    let question = |(resource, unless_forbidden)| Question {
+    let question = |(resource, unless_forbidden)| RequiredPermission {
         action: "WithoutApproval",
         resource,
         unless_forbidden,
@@ -238,57 +238,57 @@ fn without_approval(s: &Subject<'_>, facts: &StatementFacts) -> Result<Vec<Quest
 }
 
 fn require(
-    asker: &Asker<'_>,
+    asker: &PolicyEvaluator<'_>,
     principal: &EntityUid,
-    question: &Question,
+    question: &RequiredPermission,
     facts: &StatementFacts,
-    tally: &mut Tally,
-) -> Step {
-    let Question { action, resource, unless_forbidden } = question;
+    tally: &mut DecisionBuilder,
+) -> CheckResult {
+    let RequiredPermission { action, resource, unless_forbidden } = question;
     match asker.ask(principal, action, resource) {
-        Answer::Yes(rules) => {
+        AuthorizationResult::Yes(rules) => {
             note(&rules, tally);
             Ok(())
         }
-        Answer::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
-        Answer::No(rules) if rules.is_empty() => {
+        AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
+        AuthorizationResult::No(rules) if rules.is_empty() => {
             Err(closed(action, resource.id().unescaped(), facts))
         }
-        Answer::No(rules) => {
+        AuthorizationResult::No(rules) => {
             note(&rules, tally);
             Err(forbidden(&rules))
         }
-        Answer::Broken(rule, error) => Err(errored(rule, &error)),
+        AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
     }
 }
 
 fn approval(
-    asker: &Asker<'_>,
+    asker: &PolicyEvaluator<'_>,
     principal: &EntityUid,
-    question: &Question,
+    question: &RequiredPermission,
     facts: &StatementFacts,
-    tally: &mut Tally,
-) -> Step {
-    let Question { action, resource, unless_forbidden } = question;
+    tally: &mut DecisionBuilder,
+) -> CheckResult {
+    let RequiredPermission { action, resource, unless_forbidden } = question;
     match asker.ask(principal, action, resource) {
-        Answer::Yes(rules) => {
+        AuthorizationResult::Yes(rules) => {
             note(&rules, tally);
             Ok(())
         }
-        Answer::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
-        Answer::No(rules) if rules.is_empty() => {
+        AuthorizationResult::No(rules) if rules.is_empty() && *unless_forbidden => Ok(()),
+        AuthorizationResult::No(rules) if rules.is_empty() => {
             Err(closed(action, resource.id().unescaped(), facts))
         }
-        Answer::No(rules) if rules.iter().any(|r| r.hold.is_none()) => Err(forbidden(&rules)),
-        Answer::No(rules) => {
+        AuthorizationResult::No(rules) if rules.iter().any(|r| r.hold.is_none()) => Err(forbidden(&rules)),
+        AuthorizationResult::No(rules) => {
             note(&rules, tally);
             rules.iter().filter_map(|r| r.hold.as_ref()).try_for_each(|terms| merge(tally, terms))
         }
-        Answer::Broken(rule, error) => Err(errored(rule, &error)),
+        AuthorizationResult::Broken(rule, error) => Err(errored(rule, &error)),
     }
 }
 
-pub(crate) fn note(rules: &[&Rule], tally: &mut Tally) {
+pub(crate) fn note(rules: &[&CompiledRule], tally: &mut DecisionBuilder) {
     if let Some(who) = tally.asked.clone() {
         rules.iter().for_each(|rule| rule.limits.add_to(&mut tally.limits, &who, &rule.id));
     }
@@ -299,7 +299,7 @@ pub(crate) fn note(rules: &[&Rule], tally: &mut Tally) {
 /// Merges `terms` into the hold, keeping the common approvers, the largest quorum and the shortest
 /// expiry. If the rules have no approver in common, no set of votes can satisfy them all, so the
 /// statement is denied.
-fn merge(tally: &mut Tally, terms: &HoldTerms) -> Step {
+fn merge(tally: &mut DecisionBuilder, terms: &HoldTerms) -> CheckResult {
     let Some(hold) = &mut tally.hold else {
         tally.hold = Some(terms.clone());
         return Ok(());

@@ -22,7 +22,7 @@ const RELATING: [&str; 4] = ["in", "is", "has", "like"];
 
 /// The byte offset at which a policy exceeds [`DEPTH_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TooDeep(pub(crate) usize);
+pub(crate) struct DepthExceeded(pub(crate) usize);
 
 /// Runs `work` on a stack that is large enough for expressions of `depth` levels.
 pub(crate) fn on_stack<T>(depth: usize, work: impl FnOnce() -> T) -> T {
@@ -31,7 +31,7 @@ pub(crate) fn on_stack<T>(depth: usize, work: impl FnOnce() -> T) -> T {
 }
 
 /// Returns an upper bound on the depth of the deepest rule in `files`.
-pub(crate) fn of_files(files: &[PolicyFile]) -> Result<usize, (&PolicyFile, TooDeep)> {
+pub(crate) fn of_files(files: &[PolicyFile]) -> Result<usize, (&PolicyFile, DepthExceeded)> {
     files.iter().try_fold(0, |deepest, file| {
         let depth = of(&file.text).map_err(|too_deep| (file, too_deep))?;
         Ok(deepest.max(depth))
@@ -40,7 +40,7 @@ pub(crate) fn of_files(files: &[PolicyFile]) -> Result<usize, (&PolicyFile, TooD
 
 /// The depth counters for the current pair of brackets, or for the top level of a file.
 #[derive(Default)]
-struct Group {
+struct BracketDepth {
     /// The number of joining operators since the last comma or semicolon. Each adds a level.
     joins: usize,
     /// The depth of the deepest joined term.
@@ -53,7 +53,7 @@ struct Group {
     before: usize,
 }
 
-impl Group {
+impl BracketDepth {
     fn term(&self) -> usize {
         self.terms.max(self.operators + self.brackets)
     }
@@ -74,9 +74,9 @@ impl Group {
 
 /// Computes the depth of `text` from its tokens, without parsing. The result is arbitrary for input
 /// that Cedar rejects.
-fn of(text: &str) -> Result<usize, TooDeep> {
-    let mut outer: Vec<Group> = Vec::new();
-    let mut group = Group::default();
+fn of(text: &str) -> Result<usize, DepthExceeded> {
+    let mut outer: Vec<BracketDepth> = Vec::new();
+    let mut group = BracketDepth::default();
     let mut deepest = 0;
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
@@ -98,7 +98,7 @@ fn of(text: &str) -> Result<usize, TooDeep> {
         }
         deepest = deepest.max(outer.len() + group.depth());
         if deepest > DEPTH_MAX {
-            return Err(TooDeep(text.len() - rest.len()));
+            return Err(DepthExceeded(text.len() - rest.len()));
         }
         rest = after;
     }
@@ -161,10 +161,10 @@ mod tests {
     #[test]
     fn what_goes_too_deep_is_found_where_it_does() {
         assert_eq!(of(&"(".repeat(DEPTH_MAX)), Ok(DEPTH_MAX));
-        assert_eq!(of(&"(".repeat(10 * DEPTH_MAX)), Err(TooDeep(DEPTH_MAX)));
+        assert_eq!(of(&"(".repeat(10 * DEPTH_MAX)), Err(DepthExceeded(DEPTH_MAX)));
         let chain = vec!["a"; DEPTH_MAX + 1].join("&&");
         assert!(of(&chain).is_ok());
-        assert_eq!(of(&format!("{chain}&&a")), Err(TooDeep(chain.len())));
+        assert_eq!(of(&format!("{chain}&&a")), Err(DepthExceeded(chain.len())));
         assert!(of(&vec!["a && b"; 10 * DEPTH_MAX].join(", ")).is_ok(), "a long list is not deep");
     }
 }

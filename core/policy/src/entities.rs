@@ -14,7 +14,7 @@ use writ_model::{
 
 /// The actor and the target database of a request.
 #[derive(Debug, Clone, Copy)]
-pub struct Subject<'a> {
+pub struct PolicySubject<'a> {
     /// The principal and everyone it acts for.
     pub actor: &'a Actor,
     /// The target.
@@ -90,33 +90,33 @@ pub(crate) fn principal_uid(principal: &Principal) -> Result<EntityUid, BuildErr
     uid(kind, principal.id.name())
 }
 
-pub(crate) fn database_uid(s: &Subject<'_>) -> Result<EntityUid, BuildError> {
+pub(crate) fn database_uid(s: &PolicySubject<'_>) -> Result<EntityUid, BuildError> {
     uid("Database", s.database.name.as_str())
 }
 
 pub(crate) fn table_uid(
-    s: &Subject<'_>,
+    s: &PolicySubject<'_>,
     schema: &str,
     name: &str,
 ) -> Result<EntityUid, BuildError> {
     uid("Table", &path(&[s.database.name.as_str(), schema, name]))
 }
 
-pub(crate) fn column_uid(s: &Subject<'_>, c: &ColumnRef) -> Result<EntityUid, BuildError> {
+pub(crate) fn column_uid(s: &PolicySubject<'_>, c: &ColumnRef) -> Result<EntityUid, BuildError> {
     uid("Column", &path(&[s.database.name.as_str(), &c.schema, &c.relation, &c.column]))
 }
 
-pub(crate) fn schema_uid(s: &Subject<'_>, schema: &str) -> Result<EntityUid, BuildError> {
+pub(crate) fn schema_uid(s: &PolicySubject<'_>, schema: &str) -> Result<EntityUid, BuildError> {
     uid("Schema", &path(&[s.database.name.as_str(), schema]))
 }
 
-pub(crate) fn function_uid(s: &Subject<'_>, f: &Called) -> Result<EntityUid, BuildError> {
+pub(crate) fn function_uid(s: &PolicySubject<'_>, f: &CalledFunction) -> Result<EntityUid, BuildError> {
     uid("Function", &path(&[s.database.name.as_str(), &f.schema, &f.name]))
 }
 
 /// A function that a statement calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Called {
+pub(crate) struct CalledFunction {
     pub(crate) schema: String,
     pub(crate) name: String,
     pub(crate) trusted: bool,
@@ -150,9 +150,9 @@ fn principal_entity(principal: &Principal) -> Result<Entity, BuildError> {
 
 /// The entities of a request other than tables and columns.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Others<'a> {
+pub(crate) struct ExtraEntities<'a> {
     pub(crate) schemas: &'a [&'a str],
-    pub(crate) functions: &'a [Called],
+    pub(crate) functions: &'a [CalledFunction],
     /// Tables that the statement uses only through views.
     pub(crate) through_views: &'a [(&'a str, &'a str)],
 }
@@ -160,10 +160,10 @@ pub(crate) struct Others<'a> {
 /// Builds all entities that a request can refer to: the delegation chain, the database, and the
 /// given tables and columns.
 pub(crate) fn entities(
-    s: &Subject<'_>,
+    s: &PolicySubject<'_>,
     tables: &BTreeSet<(&str, &str)>,
     columns: &[ColumnSensitivity],
-    others: &Others<'_>,
+    others: &ExtraEntities<'_>,
 ) -> Result<Entities, BuildError> {
     let database = s.database;
     let mut all = vec![principal_entity(&s.actor.principal)?];
@@ -221,7 +221,7 @@ pub(crate) fn entities(
 
 /// Builds the Cedar context of a request. `facts` is empty if there is no statement.
 pub(crate) fn context(
-    s: &Subject<'_>,
+    s: &PolicySubject<'_>,
     c: &RequestContext,
     facts: &StatementFacts,
     sensitive: &[ColumnSensitivity],

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use writ_model::{Denial, OpaqueReason, RuleId, StatementFacts};
 
-use crate::compile::Rule;
+use crate::compile::CompiledRule;
 use crate::decide::administers;
 use crate::entities::BuildError;
 
 /// The denying rules and the message for the client.
-pub(crate) type Refusal = (BTreeSet<RuleId>, Denial);
+pub(crate) type PolicyDenial = (BTreeSet<RuleId>, Denial);
 
-pub(crate) fn forbidden(rules: &[&Rule]) -> Refusal {
+pub(crate) fn forbidden(rules: &[&CompiledRule]) -> PolicyDenial {
     let ids: BTreeSet<RuleId> = rules.iter().map(|r| r.id.clone()).collect();
-    let first = |pick: fn(&Rule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
+    let first = |pick: fn(&CompiledRule) -> Option<&String>| rules.iter().find_map(|r| pick(r)).cloned();
     let denial = Denial {
         reason: first(|r| r.reason.as_ref()).unwrap_or_else(|| "a policy forbids it".to_owned()),
         next_step: first(|r| r.next_step.as_ref())
@@ -22,14 +22,14 @@ pub(crate) fn forbidden(rules: &[&Rule]) -> Refusal {
     (ids, denial)
 }
 
-fn built_in(rule: &str, reason: String, next_step: &str) -> Refusal {
+fn built_in(rule: &str, reason: String, next_step: &str) -> PolicyDenial {
     let rules = rule.parse().into_iter().collect();
     (rules, Denial { reason, next_step: next_step.to_owned() })
 }
 
 /// Explains a default denial, in which no rule permits `action`. `resource` is the ID of the
 /// resource, such as `shop/public/orders`.
-pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Refusal {
+pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> PolicyDenial {
     match action {
         "RunOpaque" => opaque(facts),
         "Administer" => {
@@ -60,7 +60,7 @@ pub(crate) fn closed(action: &str, resource: &str, facts: &StatementFacts) -> Re
     }
 }
 
-fn opaque(facts: &StatementFacts) -> Refusal {
+fn opaque(facts: &StatementFacts) -> PolicyDenial {
     let Some(why) = facts.opaque.first() else {
         let reason = "the statement type is not recognized".to_owned();
         return built_in("closed.opaque", reason, "use a plain SQL statement");
@@ -138,7 +138,7 @@ fn untrusted(detail: &str) -> (String, &'static str) {
     }
 }
 
-pub(crate) fn errored(rule: Option<RuleId>, error: &str) -> Refusal {
+pub(crate) fn errored(rule: Option<RuleId>, error: &str) -> PolicyDenial {
     let (mut rules, denial) = built_in(
         "closed.error",
         format!("a policy could not be evaluated, so the request is denied: {error}"),
@@ -148,6 +148,6 @@ pub(crate) fn errored(rule: Option<RuleId>, error: &str) -> Refusal {
     (rules, denial)
 }
 
-pub(crate) fn broken(error: &BuildError) -> Refusal {
+pub(crate) fn broken(error: &BuildError) -> PolicyDenial {
     errored(None, &error.0)
 }

@@ -4,7 +4,7 @@
 //! Evaluation is pure and total. An evaluation error is a denial (C5), and anything that no rule
 //! permits is denied.
 
-mod ask;
+mod evaluator;
 mod calls;
 mod compile;
 mod decide;
@@ -16,7 +16,7 @@ mod masks;
 
 pub use compile::{Policies, PolicyError, PolicyProblem, default_pack};
 pub use depth::DEPTH_MAX;
-pub use entities::{ColumnSensitivity, RequestContext, Subject};
+pub use entities::{ColumnSensitivity, RequestContext, PolicySubject};
 pub use writ_model::config::PolicyFile;
 
 /// Returns the effective policy set: the default pack plus `files`. A file replaces the pack file

@@ -22,13 +22,13 @@ pub(crate) const LIMITS: [&str; 9] = [
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RuleLimits {
     limits: Limits,
-    budgets: Vec<BudgetOf>,
+    budgets: Vec<RuleBudget>,
     bits_per_hour: Option<u64>,
 }
 
 /// A budget that applies to each principal that the rule permits.
 #[derive(Debug, Clone, Copy)]
-struct BudgetOf {
+struct RuleBudget {
     span: BudgetWindow,
     rows_max: Option<u64>,
     bytes_max: Option<u64>,
@@ -75,12 +75,12 @@ impl RuleLimits {
                 ..Limits::default()
             },
             budgets: [
-                BudgetOf {
+                RuleBudget {
                     span: BudgetWindow::Hour,
                     rows_max: count("rows_per_hour")?,
                     bytes_max: size("bytes_per_hour")?,
                 },
-                BudgetOf {
+                RuleBudget {
                     span: BudgetWindow::Day,
                     rows_max: count("rows_per_day")?,
                     bytes_max: size("bytes_per_day")?,
@@ -101,7 +101,7 @@ impl RuleLimits {
     /// Adds the limits of `rule`, which permitted `who`, to `limits`.
     pub(crate) fn add_to(&self, limits: &mut Limits, who: &PrincipalId, rule: &RuleId) {
         limits.tighten(&self.limits);
-        for BudgetOf { span, rows_max, bytes_max } in self.budgets.iter().copied() {
+        for RuleBudget { span, rows_max, bytes_max } in self.budgets.iter().copied() {
             let (principal, rule) = (who.clone(), rule.clone());
             limits.add_budget(Budget { principal, rule, span, rows_max, bytes_max });
         }

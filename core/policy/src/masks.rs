@@ -6,20 +6,20 @@ use cedar_policy::{Authorizer, EntityUid};
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, ColumnRef, Denial, MaskKind, PrincipalId, Tag};
 
-use crate::ask::{Answer, Asker};
+use crate::evaluator::{AuthorizationResult, PolicyEvaluator};
 use crate::compile::{MATCH, Policies, UNMASKED};
 use crate::decide::{no_statement, principals};
 use crate::entities::{
-    ColumnSensitivity, Others, RequestContext, Subject, column_uid, context, entities,
+    ColumnSensitivity, ExtraEntities, RequestContext, PolicySubject, column_uid, context, entities,
 };
-use crate::explain::{Refusal, broken, errored};
+use crate::explain::{PolicyDenial, broken, errored};
 
 impl Policies {
     /// Returns the actor's masks. A column is masked unless every principal in the chain may see it
     /// unmasked. Fails if any rule cannot be evaluated (C5).
     pub fn masks(
         &self,
-        s: &Subject<'_>,
+        s: &PolicySubject<'_>,
         c: &RequestContext,
         sensitive: &[ColumnSensitivity],
     ) -> Result<ColumnMasks, Denial> {
@@ -28,13 +28,13 @@ impl Policies {
 
     fn try_masks(
         &self,
-        s: &Subject<'_>,
+        s: &PolicySubject<'_>,
         c: &RequestContext,
         sensitive: &[ColumnSensitivity],
-    ) -> Result<ColumnMasks, Refusal> {
+    ) -> Result<ColumnMasks, PolicyDenial> {
         let mut masks = ColumnMasks::default();
         let principals = principals(s).map_err(|e| broken(&e))?;
-        let mut by_tag: BTreeMap<&Tag, Option<Hidden>> = BTreeMap::new();
+        let mut by_tag: BTreeMap<&Tag, Option<MaskDecision>> = BTreeMap::new();
         for found in rounds(sensitive) {
             let asked = self.columns_to_ask(&found);
             let tables = asked
@@ -42,8 +42,8 @@ impl Policies {
                 .map(|f| (f.column.schema.as_str(), f.column.relation.as_str()))
                 .collect();
             let entities =
-                entities(s, &tables, &asked, &Others::default()).map_err(|e| broken(&e))?;
-            let asker = Asker {
+                entities(s, &tables, &asked, &ExtraEntities::default()).map_err(|e| broken(&e))?;
+            let asker = PolicyEvaluator {
                 policies: self,
                 entities,
                 context: context(s, c, &no_statement(), &[]).map_err(|e| broken(&e))?,
@@ -99,12 +99,12 @@ fn rounds(sensitive: &[ColumnSensitivity]) -> Vec<Vec<&ColumnSensitivity>> {
 
 /// Adds a mask. For a column with several tags, the masks are combined, and matching is allowed
 /// only if every tag allows it.
-fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Hidden) {
+fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: MaskDecision) {
     let before = masks
         .relation(&column.schema, &column.relation)
         .and_then(|columns| columns.get(&column.column))
         .map(|mask| (mask.kind.clone(), masks.may_match(column)));
-    let Hidden { kind, matches } = hidden;
+    let MaskDecision { kind, matches } = hidden;
     let (kind, matches) = match before {
         Some((other, matched)) => (other.and(kind), matched && matches),
         None => (kind, matches),
@@ -116,7 +116,7 @@ fn add(masks: &mut ColumnMasks, column: &ColumnRef, tag: &Tag, hidden: Hidden) {
 
 /// The masking decision for one column and tag.
 #[derive(Clone)]
-struct Hidden {
+struct MaskDecision {
     kind: MaskKind,
     /// True if the real values may still be compared for equality.
     matches: bool,
@@ -125,10 +125,10 @@ struct Hidden {
 /// Returns the masking decision, or `None` if every principal in the chain may see the column
 /// unmasked.
 fn hidden(
-    asker: &Asker<'_>,
+    asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
-) -> Result<Option<Hidden>, Refusal> {
+) -> Result<Option<MaskDecision>, PolicyDenial> {
     let Some(kind) = mask_kind(asker, principals, column)? else { return Ok(None) };
     let mut matches = asker.policies.permits_match;
     for (_, principal) in principals {
@@ -136,25 +136,25 @@ fn hidden(
             break;
         }
         match asker.ask(principal, MATCH, column) {
-            Answer::Yes(_) => {}
-            Answer::No(_) => matches = false,
-            Answer::Broken(rule, error) => return Err(errored(rule, &error)),
+            AuthorizationResult::Yes(_) => {}
+            AuthorizationResult::No(_) => matches = false,
+            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
         }
     }
-    Ok(Some(Hidden { kind, matches }))
+    Ok(Some(MaskDecision { kind, matches }))
 }
 
 /// Returns the combination of the masks of all denials, or `None` if no principal is denied.
 fn mask_kind(
-    asker: &Asker<'_>,
+    asker: &PolicyEvaluator<'_>,
     principals: &[(PrincipalId, EntityUid)],
     column: &EntityUid,
-) -> Result<Option<MaskKind>, Refusal> {
+) -> Result<Option<MaskKind>, PolicyDenial> {
     let mut strongest: Option<MaskKind> = None;
     for (_, principal) in principals {
         match asker.ask(principal, UNMASKED, column) {
-            Answer::Yes(_) => {}
-            Answer::No(rules) => {
+            AuthorizationResult::Yes(_) => {}
+            AuthorizationResult::No(rules) => {
                 let kinds = rules.iter().map(|r| r.mask.clone());
                 let kind = kinds.reduce(MaskKind::and).unwrap_or(MaskKind::Redact);
                 strongest = Some(match strongest {
@@ -162,7 +162,7 @@ fn mask_kind(
                     None => kind,
                 });
             }
-            Answer::Broken(rule, error) => return Err(errored(rule, &error)),
+            AuthorizationResult::Broken(rule, error) => return Err(errored(rule, &error)),
         }
     }
     Ok(strongest)

@@ -7,7 +7,7 @@ use writ_model::{
     Actor, ColumnMasks, ColumnRef, Decision, Epoch, Principal, RelationUse, StatementFacts,
     StatementKind, Timestamp, Verdict,
 };
-use writ_policy::{ColumnSensitivity, Policies, PolicyFile, RequestContext, Subject, default_pack};
+use writ_policy::{ColumnSensitivity, Policies, PolicyFile, RequestContext, PolicySubject, default_pack};
 
 pub(crate) fn principal(id: &str, groups: &[&str]) -> Principal {
     Principal {
@@ -143,18 +143,18 @@ pub(crate) fn decide(
     facts: &StatementFacts,
 ) -> Decision {
     let database = database(environment);
-    let subject = Subject { actor, database: &database, epoch: Epoch(7) };
+    let subject = PolicySubject { actor, database: &database, epoch: Epoch(7) };
     p.decide(&subject, &request(), facts, &sensitive())
 }
 
 pub(crate) fn connect(p: &Policies, actor: &Actor, environment: &str) -> Decision {
     let database = database(environment);
-    p.connect(&Subject { actor, database: &database, epoch: Epoch(7) }, &request())
+    p.connect(&PolicySubject { actor, database: &database, epoch: Epoch(7) }, &request())
 }
 
 pub(crate) fn masks(p: &Policies, actor: &Actor) -> ColumnMasks {
     let database = database("prod");
-    let subject = Subject { actor, database: &database, epoch: Epoch(7) };
+    let subject = PolicySubject { actor, database: &database, epoch: Epoch(7) };
     p.masks(&subject, &request(), &sensitive()).expect("masks")
 }
 

@@ -3,7 +3,7 @@
 use crate::common::*;
 use writ_model::StatementKind as K;
 use writ_model::{Epoch, Limits, OpaqueReason, BudgetWindow, StatementFacts, Timestamp, Usage, Verdict};
-use writ_policy::{Policies, PolicyFile, Subject};
+use writ_policy::{Policies, PolicyFile, PolicySubject};
 
 fn select() -> StatementFacts {
     facts(&[K::Select], &[customers()], &[])
@@ -40,7 +40,7 @@ fn an_approved_statement_keeps_no_limit_that_only_lack_of_approval_set() {
     );
     let ask = |rows| {
         let (dana, database) = (dana(), database("prod"));
-        let subject = Subject { actor: &dana, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject { actor: &dana, database: &database, epoch: Epoch(7) };
         let mut request = request();
         request.rows_expected = rows;
         p.decide(&subject, &request, &select(), &sensitive())
@@ -87,7 +87,7 @@ fn a_rule_can_look_at_what_was_taken_in_the_last_hour() {
         [(0, 0, "allow"), (1_000, 65_536, "allow"), (1_001, 0, "deny"), (0, u64::MAX, "deny")]
     {
         let (dana, database) = (dana(), database("prod"));
-        let subject = Subject { actor: &dana, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject { actor: &dana, database: &database, epoch: Epoch(7) };
         let mut request = request();
         request.usage = Usage { rows, bytes, bits: 0 };
         let decision = p.decide(&subject, &request, &select(), &sensitive());
@@ -119,7 +119,7 @@ fn a_time_window_is_in_utc() {
         (-365 * 24 * 60 + 12, "allow"),
     ] {
         let (dana, database) = (dana(), database("prod"));
-        let subject = Subject { actor: &dana, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject { actor: &dana, database: &database, epoch: Epoch(7) };
         let mut request = request();
         request.now = Timestamp((MONDAY + hours * HOUR) * 1_000_000);
         let decision = p.decide(&subject, &request, &insert, &sensitive());

@@ -3,7 +3,7 @@
 use crate::common::*;
 use writ_model::StatementKind as K;
 use writ_model::{Actor, ColumnRef, DurationMs, Epoch, OpaqueReason, Verdict};
-use writ_policy::{Policies, Subject};
+use writ_policy::{Policies, PolicySubject};
 
 const ALL: &str = r#"@id("all") permit (principal, action, resource);"#;
 /// Overflows when evaluated: passes validation, fails at run time.
@@ -42,7 +42,7 @@ fn a_rule_that_fails_to_evaluate_refuses() {
         assert_eq!(connect(&p, &dana(), "dev").verdict.as_str(), "deny", "{effect}");
         let database = database("dev");
         let ada = actor("user:ada", &["admins"]);
-        let subject = Subject { actor: &ada, database: &database, epoch: Epoch(1) };
+        let subject = PolicySubject { actor: &ada, database: &database, epoch: Epoch(1) };
         let masks = p.masks(&subject, &request(), &sensitive());
         assert!(masks.is_err_and(|d| d.reason.contains("could not be evaluated")), "{effect}");
     }
@@ -214,7 +214,7 @@ fn matching_is_permitted_by_tag_for_everyone_in_the_chain() {
         let p = with_pack(rules);
         let actor = dana();
         let database = database("prod");
-        let subject = Subject { actor: &actor, database: &database, epoch: Epoch(7) };
+        let subject = PolicySubject { actor: &actor, database: &database, epoch: Epoch(7) };
         let tags = [
             sensitivity("customers", "ssn", "pii.email"),
             sensitivity("customers", "ssn", "pii.national_id"),

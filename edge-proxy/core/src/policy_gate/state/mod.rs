@@ -11,7 +11,7 @@ use writ_model::config::{Database, EdgeConfig, Environment};
 use writ_model::{
     Actor, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId, StatementFacts, Timestamp, Usage,
 };
-use writ_policy::{ColumnSensitivity, Policies, RequestContext, Subject};
+use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 use writ_sql::{StatementShape, ShapeTemplate};
 
 use super::room::{OfAll, Room};
@@ -167,8 +167,8 @@ impl DatabaseState {
         lock(&self.decided.scopes).len()
     }
 
-    pub(super) fn subject<'a>(&'a self, actor: &'a Actor) -> Subject<'a> {
-        Subject { actor, database: &self.database, epoch: self.config.epoch }
+    pub(super) fn subject<'a>(&'a self, actor: &'a Actor) -> PolicySubject<'a> {
+        PolicySubject { actor, database: &self.database, epoch: self.config.epoch }
     }
 
     /// Returns the shared catalog with its classifications.

@@ -8,7 +8,7 @@ use writ_audit::{
 use writ_decision::{Asker, SessionRules, connect, masks, role_of};
 use writ_edge_core::Ruling;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
-use writ_policy::{ColumnSensitivity, RequestContext, Subject};
+use writ_policy::{ColumnSensitivity, RequestContext, PolicySubject};
 
 fn session(who: &str) -> SessionProfile {
     SessionProfile {
@@ -55,7 +55,7 @@ fn again(state: &DatabaseState, intent: &Intent, facts: &Facts) -> (DecisionKind
     let inputs = intent.inputs.as_ref().expect("asked");
     assert_eq!(inputs.facts, facts.digest());
     let actor = state.config.actor(&intent.session.principal).expect("known");
-    let subject = Subject { actor: &actor, database: &state.database, epoch: intent.profile.epoch };
+    let subject = PolicySubject { actor: &actor, database: &state.database, epoch: intent.profile.epoch };
     let usage = |count: Option<u64>| count.unwrap_or_default();
     let context = RequestContext {
         now: inputs.at.unwrap_or(NOW),

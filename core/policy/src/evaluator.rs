@@ -3,39 +3,39 @@
 use cedar_policy::{Authorizer, Context, Decision as Cedar, Entities, EntityUid, Request};
 use writ_model::RuleId;
 
-use crate::compile::{Policies, Rule};
+use crate::compile::{Policies, CompiledRule};
 use crate::depth;
 use crate::entities::{BuildError, uid};
 
 /// The result of one authorization request.
 #[derive(Debug)]
-pub(crate) enum Answer<'p> {
+pub(crate) enum AuthorizationResult<'p> {
     /// Permitted by these rules.
-    Yes(Vec<&'p Rule>),
+    Yes(Vec<&'p CompiledRule>),
     /// Denied by these rules. If the list is empty, no rule permits the request.
-    No(Vec<&'p Rule>),
+    No(Vec<&'p CompiledRule>),
     /// A rule could not be evaluated; counts as a deny (C5).
     Broken(Option<RuleId>, String),
 }
 
 /// The parts of an authorization request other than the principal, action and resource.
-pub(crate) struct Asker<'p> {
+pub(crate) struct PolicyEvaluator<'p> {
     pub(crate) policies: &'p Policies,
     pub(crate) entities: Entities,
     pub(crate) context: Context,
     pub(crate) authorizer: Authorizer,
 }
 
-impl<'p> Asker<'p> {
+impl<'p> PolicyEvaluator<'p> {
     pub(crate) fn ask(
         &self,
         principal: &EntityUid,
         action: &str,
         resource: &EntityUid,
-    ) -> Answer<'p> {
+    ) -> AuthorizationResult<'p> {
         match self.try_ask(principal, action, resource) {
             Ok(answer) => answer,
-            Err(error) => Answer::Broken(None, error.0),
+            Err(error) => AuthorizationResult::Broken(None, error.0),
         }
     }
 
@@ -44,7 +44,7 @@ impl<'p> Asker<'p> {
         principal: &EntityUid,
         action: &str,
         resource: &EntityUid,
-    ) -> Result<Answer<'p>, BuildError> {
+    ) -> Result<AuthorizationResult<'p>, BuildError> {
         let action = uid("Action", action)?;
         let request =
             Request::new(principal.clone(), action, resource.clone(), self.context.clone(), None)
@@ -56,14 +56,14 @@ impl<'p> Asker<'p> {
         if let Some(error) = response.diagnostics().errors().next() {
             let cedar_policy::AuthorizationError::PolicyEvaluationError(inner) = error;
             let rule = self.policies.rules.get(inner.policy_id()).map(|r| r.id.clone());
-            return Ok(Answer::Broken(rule, error.to_string()));
+            return Ok(AuthorizationResult::Broken(rule, error.to_string()));
         }
-        let mut rules: Vec<&Rule> =
+        let mut rules: Vec<&CompiledRule> =
             response.diagnostics().reason().filter_map(|id| self.policies.rules.get(id)).collect();
         rules.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(match response.decision() {
-            Cedar::Allow => Answer::Yes(rules),
-            Cedar::Deny => Answer::No(rules),
+            Cedar::Allow => AuthorizationResult::Yes(rules),
+            Cedar::Deny => AuthorizationResult::No(rules),
         })
     }
 }
