@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use writ_edge_core::policy_gate::meant::Meant;
+use writ_edge_core::policy_gate::override_bindings::OverrideBindings;
 use writ_model::config::ColumnClassification;
 use writ_model::lineage::SourceColumn;
 use writ_model::{Catalog, ColumnRef, DatabaseName};
@@ -13,7 +13,7 @@ use writ_proto::node::{read_file, write_file};
 #[derive(Debug, Default)]
 pub struct Spoken {
     file: Option<PathBuf>,
-    meant: Meant,
+    meant: OverrideBindings,
 }
 
 impl Spoken {
@@ -34,7 +34,7 @@ impl Spoken {
         Self { file: Some(file), meant: known.into_iter().collect() }
     }
 
-    /// Calls [`Meant::follow`], and saves the bindings if they changed.
+    /// Calls [`OverrideBindings::follow`], and saves the bindings if they changed.
     pub fn follow(
         &mut self,
         known: &[ColumnClassification],

@@ -5,7 +5,7 @@ use writ_model::label::APPLICATION_NAME;
 use writ_model::{Denial, StatementFacts};
 use writ_sql::Analysis;
 
-use crate::question::Question;
+use crate::request::DecisionRequest;
 
 /// The rule ID reported when a change of `application_name` is denied.
 pub(crate) const LABEL_RULE: &str = "labelled-application-name";
@@ -17,7 +17,7 @@ pub fn is_label_only(facts: &StatementFacts) -> bool {
     facts.settings.contains(APPLICATION_NAME) && facts.reads.is_empty() && facts.executes.is_empty()
 }
 
-impl Question<'_> {
+impl DecisionRequest<'_> {
     /// Returns the SQL to send, with the label prefixed to each `application_name` that it sets.
     pub(crate) fn labelled(
         &self,

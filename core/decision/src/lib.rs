@@ -2,23 +2,23 @@
 //! outputs are the verdict, the SQL to run, and the statement facts on which policy was evaluated.
 //!
 //! The crate is pure, and the edge's gate is a cache in front of it. Code that replays, plans or
-//! explains decisions also calls [`Question::decide`], or [`Asker::decide`] if only the facts in an
+//! explains decisions also calls [`DecisionRequest::decide`], or [`PolicyContext::decide`] if only the facts in an
 //! audit record are available.
 
-mod bounds;
-mod contents;
-mod former;
+mod limit_checks;
+mod classified_catalog;
+mod recent_renames;
 mod labels;
-pub mod meant;
-mod missing;
-mod moves;
-mod question;
+pub mod override_bindings;
+mod undefined_objects;
+mod renames;
+mod request;
 pub mod restricted;
 mod roles;
 pub mod sensitivity;
 
-pub use contents::{Contents, Sensitive, masks};
-pub use former::{FormerNames, REMEMBERED};
+pub use classified_catalog::{ClassifiedCatalog, SensitiveColumns, masks};
+pub use recent_renames::{RecentRenames, REMEMBERED};
 pub use labels::is_label_only;
-pub use question::{Asker, Decided, Masking, Question, refusal, unknown};
+pub use request::{PolicyContext, DecisionOutcome, MaskingEffect, DecisionRequest, refusal, unknown};
 pub use roles::{SessionRules, connect, role_of};

@@ -11,9 +11,9 @@ use crate::sensitivity::{UNCLASSIFIED, holds_rows};
 
 /// The columns that the restricted role may read: column numbers by relation oid.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Grants(pub BTreeMap<u32, BTreeSet<i16>>);
+pub struct ColumnGrants(pub BTreeMap<u32, BTreeSet<i16>>);
 
-impl Grants {
+impl ColumnGrants {
     fn has(&self, relation: &Relation, column: i16) -> bool {
         self.0.get(&relation.oid).is_some_and(|columns| columns.contains(&column))
     }
@@ -45,7 +45,7 @@ pub fn hides_everything(masks: &ColumnMasks, sensitive: &[ColumnSensitivity]) ->
 
 /// Turns `masks` into those of a session that connects as the restricted role. A column that is not granted is masked too, so
 /// `SELECT *` keeps working after a migration adds a column.
-pub fn restrict(masks: &mut ColumnMasks, catalog: &Catalog, grants: &Grants) {
+pub fn restrict(masks: &mut ColumnMasks, catalog: &Catalog, grants: &ColumnGrants) {
     // A query of a parent needs no privilege on its partitions, but a mask on a partition would apply to the parent.
     let is_read_directly =
         |r: &&Relation| holds_rows(r.kind) && !r.is_system() && r.parents.is_empty();

@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 
 use writ_audit::{EncodedInputs, EncodedStatement};
-pub use writ_decision::Masking;
+pub use writ_decision::MaskingEffect;
 use writ_decision::is_label_only;
 use writ_model::mask::ColumnMask;
 use writ_model::sqlstate::SqlState;
@@ -56,7 +56,7 @@ pub struct Ruling {
     /// The SQL to send instead, rewritten to apply masks. `None` if nothing is masked.
     pub rewritten: Option<Box<[u8]>>,
     /// The effect of that rewrite on the result.
-    pub masking: Masking,
+    pub masking: MaskingEffect,
     /// The SQL to send instead if the only rewrite is to schema-qualify names.
     pub qualified: Option<Box<QualifiedSql>>,
     /// The part of the audit record that is the same for every execution.

@@ -1,12 +1,12 @@
 //! Reads which columns a database's restricted role may select.
 
-use writ_edge_core::policy_gate::restricted::Grants;
+use writ_edge_core::policy_gate::restricted::ColumnGrants;
 
 use super::{ReadFailure, ask, only_text};
 use crate::upstream::Upstream;
 
 /// Returns the privileges of `role`, including those of PUBLIC. A role that does not exist has none.
-pub(super) async fn read(upstream: &mut Upstream, role: &str) -> Result<Grants, ReadFailure> {
+pub(super) async fn read(upstream: &mut Upstream, role: &str) -> Result<ColumnGrants, ReadFailure> {
     let role = role.replace('\'', "''");
     let query = format!(
         "SELECT COALESCE(json_object_agg(attrelid, numbers), '{{}}') FROM (
@@ -16,5 +16,5 @@ pub(super) async fn read(upstream: &mut Upstream, role: &str) -> Result<Grants, 
            GROUP BY a.attrelid) AS granted"
     );
     let json = only_text(ask(upstream, &query).await?)?;
-    serde_json::from_str(&json).map(Grants).map_err(|_| ReadFailure::Shape)
+    serde_json::from_str(&json).map(ColumnGrants).map_err(|_| ReadFailure::Shape)
 }

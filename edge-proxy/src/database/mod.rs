@@ -15,7 +15,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_edge_core::policy_gate::restricted::Grants;
+use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::Catalog;
 use writ_model::config::{BEHIND_POOLER, ColumnClassification};
 
@@ -45,7 +45,7 @@ pub struct DatabaseView {
     /// The database's catalog.
     pub catalog: Arc<Catalog>,
     /// The column privileges of the restricted role, if the database has one.
-    pub grants: Arc<Grants>,
+    pub grants: Arc<ColumnGrants>,
     /// The detected column classifications, ordered by relation OID.
     pub findings: Arc<Vec<ColumnClassification>>,
     /// True if all tables have been sampled. Until then, text columns of unsampled tables count as

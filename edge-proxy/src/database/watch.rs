@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use writ_classify::follow_keys;
 use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, Definitions};
-use writ_edge_core::policy_gate::restricted::Grants;
+use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
 use writ_proto::node::Clock;
@@ -178,7 +178,7 @@ struct Reader {
     /// The findings' change counter at the time of the published view.
     looks: u64,
     publish: watch::Sender<Option<Arc<DatabaseView>>>,
-    grants: Arc<Grants>,
+    grants: Arc<ColumnGrants>,
     observed: Arc<Observed>,
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use writ_audit::EncodedInputs;
-use writ_decision::{Asker, Decided, Question, SessionRules, unknown};
+use writ_decision::{PolicyContext, DecisionOutcome, DecisionRequest, SessionRules, unknown};
 use writ_model::sqlstate;
 use writ_model::{ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict};
 use writ_policy::RequestContext;
@@ -61,7 +61,7 @@ impl PolicyGate {
     fn decide_own_call(
         &self,
         text: &str,
-        question: &Question<'_>,
+        question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> Option<Ruling> {
         let (facts, sent, stops) = if let Some(stop) = Stop::read(text) {
@@ -131,7 +131,7 @@ impl PolicyGate {
         &'a self,
         context: &'a RequestContext,
         masks: &'a ColumnMasks,
-    ) -> Question<'a> {
+    ) -> DecisionRequest<'a> {
         let session = SessionRules {
             limits: &self.session_limits,
             read_only: self.key.read_only,
@@ -139,8 +139,8 @@ impl PolicyGate {
             label: self.connection.label.as_ref(),
         };
         let (policies, subject) = (&*self.state.policies, self.state.subject(&self.actor));
-        Question {
-            asker: Asker { policies, subject, context, session },
+        DecisionRequest {
+            asker: PolicyContext { policies, subject, context, session },
             names: &self.sql_names,
             catalog: self.catalog(),
             sensitive: self.sensitive(),
@@ -150,7 +150,7 @@ impl PolicyGate {
     }
 
     /// Returns policy's decision on these facts, and its source.
-    fn answer(&self, question: &Question<'_>, facts: &StatementFacts) -> (Decision, Answered) {
+    fn answer(&self, question: &DecisionRequest<'_>, facts: &StatementFacts) -> (Decision, Answered) {
         if let Some(refusal) = self.stale_decision(facts) {
             return (refusal, Answered::default());
         }
@@ -163,7 +163,7 @@ impl PolicyGate {
                 Answered { inputs: known.inputs.clone(), known: Some(known) },
             ),
             None => {
-                let Asker { context, policies, .. } = question.asker;
+                let PolicyContext { context, policies, .. } = question.asker;
                 let asked = inputs::encoded(facts, question.sensitive, context, policies);
                 (question.ask(facts), Answered { inputs: Some(asked), known: None })
             }
@@ -176,12 +176,12 @@ impl PolicyGate {
         text: &[u8],
         facts: StatementFacts,
         outer: Option<&Ruling>,
-        question: &Question<'_>,
+        question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> Ruling {
         let (answer, answered) = self.answer(question, &facts);
         let (decision, sqlstate) = question.judge(&facts, answer);
-        let mut decided = Decided::new(facts, decision, sqlstate);
+        let mut decided = DecisionOutcome::new(facts, decision, sqlstate);
         if let Some(Ruling { rewritten: Some(sql), masking, .. }) = outer {
             decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
             decided.masking = masking.clone();
@@ -192,9 +192,9 @@ impl PolicyGate {
     fn ruling(
         &self,
         text: &[u8],
-        mut decided: Decided,
+        mut decided: DecisionOutcome,
         inputs: Option<Arc<EncodedInputs>>,
-        question: &Question<'_>,
+        question: &DecisionRequest<'_>,
         expected: Option<Option<u64>>,
     ) -> Ruling {
         if stale::made(&decided.decision) {
@@ -227,12 +227,12 @@ impl PolicyGate {
         let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
         self.plain_ruling(
             text,
-            Decided::new(StatementFacts::default(), decision, sqlstate::REFUSED),
+            DecisionOutcome::new(StatementFacts::default(), decision, sqlstate::REFUSED),
         )
     }
 
     /// Builds a `Ruling` for a statement that uses no relation.
-    pub(super) fn plain_ruling(&self, text: &[u8], decided: Decided) -> Ruling {
+    pub(super) fn plain_ruling(&self, text: &[u8], decided: DecisionOutcome) -> Ruling {
         profile::ruling(text, decided, &[], &ColumnMasks::default(), self.sensitive())
     }
 }
@@ -248,8 +248,8 @@ struct Answered {
 
 /// Returns whether `decided` would give the ruling `known`, which has the same facts, apart from the text. Every field is named,
 /// so that a new one cannot be left out of the comparison.
-fn is_built_from(known: &Ruling, decided: &Decided, masks: &ColumnMasks) -> bool {
-    let Decided {
+fn is_built_from(known: &Ruling, decided: &DecisionOutcome, masks: &ColumnMasks) -> bool {
+    let DecisionOutcome {
         facts,
         decision,
         sqlstate,

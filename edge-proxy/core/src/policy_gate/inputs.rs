@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_audit::{DecisionInputs, EncodedInputs, Facts};
-use writ_decision::Sensitive;
+use writ_decision::SensitiveColumns;
 use writ_model::{RelationUse, StatementFacts};
 use writ_policy::{Policies, RequestContext};
 
@@ -13,7 +13,7 @@ use super::profile::{column_ref, unquoted};
 /// because they would differ for every execution.
 pub(super) fn encoded(
     facts: &StatementFacts,
-    sensitive: &Sensitive,
+    sensitive: &SensitiveColumns,
     context: &RequestContext,
     policies: &Policies,
 ) -> Arc<EncodedInputs> {

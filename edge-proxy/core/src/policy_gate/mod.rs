@@ -22,7 +22,7 @@ mod watching;
 
 use std::sync::Arc;
 
-use writ_decision::{Decided, Sensitive, unknown};
+use writ_decision::{DecisionOutcome, SensitiveColumns, unknown};
 use writ_model::facts::OpaqueReason;
 use writ_model::label::LabelText;
 use writ_model::sqlstate::SqlState;
@@ -46,7 +46,7 @@ use state::{DatabaseState, Scope, ScopeKey};
 use undone::Undone;
 
 pub use current::{Client, Current, OwnSessions};
-pub use writ_decision::{meant, restricted, sensitivity};
+pub use writ_decision::{override_bindings, restricted, sensitivity};
 
 /// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
 const DECISION_AGE: i64 = 10_000_000;
@@ -208,7 +208,7 @@ impl PolicyGate {
         self.own.as_ref().map_or(&self.state.catalog, |own| &own.catalog)
     }
 
-    fn sensitive(&self) -> &Sensitive {
+    fn sensitive(&self) -> &SensitiveColumns {
         self.own.as_ref().map_or(self.state.sensitive_set(), |own| &own.sensitive)
     }
 }
@@ -279,7 +279,7 @@ impl Gate for PolicyGate {
             statements: 1,
             ..StatementFacts::default()
         };
-        Arc::new(self.plain_ruling(&ruling.text, Decided::new(facts, decision, ruling.sqlstate)))
+        Arc::new(self.plain_ruling(&ruling.text, DecisionOutcome::new(facts, decision, ruling.sqlstate)))
     }
 
     fn once_defined(&self, ruling: &Ruling) -> Decision {
@@ -323,7 +323,7 @@ impl Gate for PolicyGate {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
-        Arc::new(self.plain_ruling(b"", Decided::new(facts, decision, sqlstate)))
+        Arc::new(self.plain_ruling(b"", DecisionOutcome::new(facts, decision, sqlstate)))
     }
 
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use writ_decision::Sensitive;
+use writ_decision::SensitiveColumns;
 use writ_model::{Catalog, Relation, Timestamp};
 
 use super::sensitivity::{KnownColumns, holds_rows, sensitive_columns};
@@ -13,7 +13,7 @@ use crate::gate::OwnReading;
 /// The catalog as seen by the session's own transaction.
 pub(super) struct OwnCatalog {
     pub(super) catalog: Arc<Catalog>,
-    pub(super) sensitive: Sensitive,
+    pub(super) sensitive: SensitiveColumns,
     /// True if other sessions have created tables that the shared catalog does not have yet.
     pub(super) has_more: bool,
     /// The shared catalog and classifications at the time this catalog was read.
@@ -49,7 +49,7 @@ impl OwnCatalog {
         let carried = state.known.carried(shared, &catalog);
         let list = sensitive_columns(&catalog, carried.as_ref().unwrap_or(&state.known), is_own);
         let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known));
-        let sensitive = Sensitive::new(list);
+        let sensitive = SensitiveColumns::new(list);
         Ok(Self {
             catalog: Arc::new(catalog),
             sensitive,

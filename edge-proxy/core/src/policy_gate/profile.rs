@@ -4,7 +4,7 @@
 use sha2::{Digest, Sha256};
 use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_decision::{Decided, Sensitive, is_label_only};
+use writ_decision::{DecisionOutcome, SensitiveColumns, is_label_only};
 use writ_model::{
     ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind,
     Verdict,
@@ -19,13 +19,13 @@ const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// Builds the ruling on `text`. `by_triggers` are the relations that triggers may write when it runs.
 pub(super) fn ruling(
     text: &[u8],
-    decided: Decided,
+    decided: DecisionOutcome,
     by_triggers: &[RelationUse],
     masks: &ColumnMasks,
-    sensitive: &Sensitive,
+    sensitive: &SensitiveColumns,
 ) -> Ruling {
-    let Decided { facts, decision, sqlstate, rewritten, masking, qualified, .. } = decided;
-    let Decided { written_back, asks_constraints, tries, frees_keys, .. } = decided;
+    let DecisionOutcome { facts, decision, sqlstate, rewritten, masking, qualified, .. } = decided;
+    let DecisionOutcome { written_back, asks_constraints, tries, frees_keys, .. } = decided;
     let masked = rewritten.is_some() && !masking.is_precaution && !is_label_only(&facts);
     let mut profile = StatementProfile {
         text: TextValue::Redacted,
@@ -176,7 +176,7 @@ fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> Tex
 fn uses<'a>(
     relations: impl IntoIterator<Item = &'a RelationUse>,
     masks: &ColumnMasks,
-    sensitive: &Sensitive,
+    sensitive: &SensitiveColumns,
 ) -> Vec<record::RelationUse> {
     relations
         .into_iter()

@@ -273,7 +273,7 @@ impl WordGate {
                 limits: self.limits.clone(),
             }),
             sqlstate: code,
-            masking: writ_edge_core::gate::Masking::default(),
+            masking: writ_edge_core::gate::MaskingEffect::default(),
             rewritten: word
                 .ends_with("mask")
                 .then(|| format!("masked by {}", self.epoch).into_bytes().into_boxed_slice()),

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use writ_decision::restricted::{self, Grants};
-use writ_decision::{Contents, FormerNames, Sensitive};
+use writ_decision::restricted::{self, ColumnGrants};
+use writ_decision::{ClassifiedCatalog, RecentRenames, SensitiveColumns};
 use writ_model::config::{Database, EdgeConfig, Environment};
 use writ_model::{
     Actor, BasisDigest, Catalog, ColumnMasks, Denial, PrincipalId, StatementFacts, Timestamp, Usage,
@@ -45,12 +45,12 @@ pub struct DatabaseState {
     /// The classifications of its columns.
     pub known: Arc<KnownColumns>,
     /// The privileges of its restricted role.
-    grants: Arc<Grants>,
+    grants: Arc<ColumnGrants>,
     /// The time at which the catalog last changed.
     pub(super) defined_at: Timestamp,
     /// Names that recently referred to a different object.
-    former: FormerNames,
-    sensitive: Sensitive,
+    former: RecentRenames,
+    sensitive: SensitiveColumns,
     decided: Arc<Decided>,
 }
 
@@ -72,7 +72,7 @@ impl DatabaseState {
         known: KnownColumns,
     ) -> Self {
         let known = known.over_partitions(&catalog);
-        let sensitive = Sensitive::new(sensitive_columns(&catalog, &known, |_| false));
+        let sensitive = SensitiveColumns::new(sensitive_columns(&catalog, &known, |_| false));
         Self {
             config,
             policies,
@@ -81,7 +81,7 @@ impl DatabaseState {
             known: Arc::new(known),
             grants: Arc::default(),
             defined_at: Timestamp(0),
-            former: FormerNames::default(),
+            former: RecentRenames::default(),
             sensitive,
             decided: Arc::default(),
         }
@@ -89,7 +89,7 @@ impl DatabaseState {
 
     /// Returns the same state with the privileges of the database's restricted role.
     #[must_use]
-    pub fn with_grants(self, grants: Arc<Grants>) -> Self {
+    pub fn with_grants(self, grants: Arc<ColumnGrants>) -> Self {
         Self { grants, ..self }
     }
 
@@ -97,7 +97,7 @@ impl DatabaseState {
     /// if none of their inputs changed (E5).
     #[must_use]
     pub fn after(mut self, before: &Self, at: Timestamp) -> Self {
-        self.former = FormerNames::after(before.contents(), &self.catalog, at);
+        self.former = RecentRenames::after(before.contents(), &self.catalog, at);
         let is_same = Arc::ptr_eq(&self.catalog, &before.catalog);
         self.defined_at = if is_same { before.defined_at } else { at };
         if self.known == before.known {
@@ -157,7 +157,7 @@ impl DatabaseState {
         self.sensitive.list()
     }
 
-    pub(super) fn sensitive_set(&self) -> &Sensitive {
+    pub(super) fn sensitive_set(&self) -> &SensitiveColumns {
         &self.sensitive
     }
 
@@ -172,8 +172,8 @@ impl DatabaseState {
     }
 
     /// Returns the shared catalog with its classifications.
-    pub(super) fn contents(&self) -> Contents<'_> {
-        Contents {
+    pub(super) fn contents(&self) -> ClassifiedCatalog<'_> {
+        ClassifiedCatalog {
             catalog: &self.catalog,
             known: &self.known,
             sensitive: &self.sensitive,

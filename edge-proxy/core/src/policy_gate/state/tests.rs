@@ -43,7 +43,7 @@ fn ruling(text: &str) -> Arc<Ruling> {
         }),
         sqlstate: REFUSED,
         rewritten: None,
-        masking: crate::gate::Masking::default(),
+        masking: crate::gate::MaskingEffect::default(),
         qualified: None,
         profile: (&profile).into(),
         inputs: None,

@@ -5,7 +5,7 @@ use writ_audit::{
     BindValuesRef, Body, DecisionKind, Effect, EncodedSession, Facts, Header, Intent, IntentRef,
     ProtocolKind, Record, SessionProfile, encode_facts, encode_intent,
 };
-use writ_decision::{Asker, SessionRules, connect, masks, role_of};
+use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
 use writ_edge_core::Ruling;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
 use writ_policy::{ColumnSensitivity, RequestContext, PolicySubject};
@@ -80,7 +80,7 @@ fn again(state: &DatabaseState, intent: &Intent, facts: &Facts) -> (DecisionKind
     let used =
         facts.sensitive().map(|(column, tag)| ColumnSensitivity { column, tag: tag.clone() });
     let (used, found) = (Vec::from_iter(used), facts.found().expect("known"));
-    let asker = Asker { policies: &state.policies, subject, context: &context, session };
+    let asker = PolicyContext { policies: &state.policies, subject, context: &context, session };
     let decision = asker.decide(&found, &used, &intent.session.database_role);
     let masks = masks(&state.policies, &subject, &context, &used, &Catalog::default());
     let is_masked = reads_masked(&found, &masks.expect("masks"));

@@ -14,15 +14,15 @@ use crate::sensitivity::{name_of, place_of};
 
 /// The column that each overridden name referred to when this edge first saw the override.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Meant(BTreeMap<ColumnRef, SourceColumn>);
+pub struct OverrideBindings(BTreeMap<ColumnRef, SourceColumn>);
 
-impl FromIterator<(ColumnRef, SourceColumn)> for Meant {
+impl FromIterator<(ColumnRef, SourceColumn)> for OverrideBindings {
     fn from_iter<I: IntoIterator<Item = (ColumnRef, SourceColumn)>>(all: I) -> Self {
         Self(all.into_iter().collect())
     }
 }
 
-impl Meant {
+impl OverrideBindings {
     /// Returns all bindings, so that they can be persisted.
     pub fn iter(&self) -> impl Iterator<Item = (&ColumnRef, &SourceColumn)> {
         self.0.iter()
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_word_stays_with_the_column_that_was_meant() {
-        let mut meant = Meant::default();
+        let mut meant = OverrideBindings::default();
         let known = [said("note", None), said("ssn", Some("pii.national_id"))];
         let before = catalog(20_000, &[(1, "note"), (2, "ssn")]);
         assert_eq!(names(&meant.follow(&known, &before)), [("note", false), ("ssn", true)]);

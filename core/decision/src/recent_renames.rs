@@ -8,14 +8,14 @@
 use writ_model::{Catalog, ColumnRef, DurationMs, Relation, Tag, Timestamp};
 use writ_policy::ColumnSensitivity;
 
-use crate::contents::Contents;
+use crate::classified_catalog::ClassifiedCatalog;
 
 /// The time for which an old name may still be resolved. No edge decides with an older catalog.
 pub const REMEMBERED: DurationMs = DurationMs::from_seconds(30);
 
 /// A relation as it was before it was renamed, altered or dropped.
 #[derive(Debug, Clone)]
-struct Former {
+struct FormerRelation {
     relation: Relation,
     sensitive: Vec<ColumnSensitivity>,
     /// The time at which the change was detected.
@@ -24,22 +24,22 @@ struct Former {
 
 /// The previous names of recently renamed, altered or dropped relations.
 #[derive(Debug, Clone, Default)]
-pub struct FormerNames(Vec<Former>);
+pub struct RecentRenames(Vec<FormerRelation>);
 
-impl FormerNames {
+impl RecentRenames {
     /// Returns the relations that were dropped or renamed, or lost a column name, between `before`
     /// and `now`. Earlier entries are kept until they expire.
     #[must_use]
-    pub fn after(before: Contents<'_>, now: &Catalog, at: Timestamp) -> Self {
-        let is_recent = |former: &&Former| at.since(former.until) <= REMEMBERED;
-        let mut all: Vec<Former> = before.former.0.iter().filter(is_recent).cloned().collect();
+    pub fn after(before: ClassifiedCatalog<'_>, now: &Catalog, at: Timestamp) -> Self {
+        let is_recent = |former: &&FormerRelation| at.since(former.until) <= REMEMBERED;
+        let mut all: Vec<FormerRelation> = before.former.0.iter().filter(is_recent).cloned().collect();
         let gone = |relation: &&Relation| {
             !relation.is_system()
                 && now.relation(&relation.schema, &relation.name).is_none_or(|other| {
                     other.oid != relation.oid || !has_columns_of(other, relation)
                 })
         };
-        all.extend(before.catalog.relations().iter().filter(gone).map(|relation| Former {
+        all.extend(before.catalog.relations().iter().filter(gone).map(|relation| FormerRelation {
             relation: relation.clone(),
             sensitive: tags_of(before.sensitive.list(), relation),
             until: at,
@@ -63,7 +63,7 @@ fn tags_of(sensitive: &[ColumnSensitivity], relation: &Relation) -> Vec<ColumnSe
     sensitive.iter().filter(own).cloned().collect()
 }
 
-impl Contents<'_> {
+impl ClassifiedCatalog<'_> {
     /// Returns true if a session could still read `column` without the mask for `tag`. That happens
     /// if its name refers, or recently referred, to another relation or column.
     pub(crate) fn is_read_as_another(
@@ -87,7 +87,7 @@ impl Contents<'_> {
         };
         let here = self.catalog.relation(&name.schema, &name.relation);
         let here = here.filter(|holder| shows(holder, &tags_of(self.sensitive.list(), holder)));
-        let is_called_so = |former: &&Former| {
+        let is_called_so = |former: &&FormerRelation| {
             former.relation.schema == name.schema
                 && former.relation.name == name.relation
                 && now.since(former.until) <= REMEMBERED

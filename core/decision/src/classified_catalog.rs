@@ -5,30 +5,30 @@ use std::collections::HashMap;
 use writ_model::{Catalog, ColumnMasks, ColumnRef, Denial, StatementFacts, Tag};
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 
-use crate::former::FormerNames;
+use crate::recent_renames::RecentRenames;
 use crate::sensitivity::{KnownColumns, of_work};
 
 /// The committed state of a database, which all sessions share.
 #[derive(Debug, Clone, Copy)]
-pub struct Contents<'a> {
+pub struct ClassifiedCatalog<'a> {
     /// The catalog.
     pub catalog: &'a Catalog,
     /// The column classifications.
     pub known: &'a KnownColumns,
     /// The columns that hold, or may hold, sensitive data.
-    pub sensitive: &'a Sensitive,
+    pub sensitive: &'a SensitiveColumns,
     /// Recently renamed or dropped relations and columns.
-    pub former: &'a FormerNames,
+    pub former: &'a RecentRenames,
 }
 
 /// The sensitive columns of a database, as a list for policy evaluation and as a map for lookups.
 #[derive(Debug, Clone, Default)]
-pub struct Sensitive {
+pub struct SensitiveColumns {
     list: Vec<ColumnSensitivity>,
     tags: HashMap<ColumnRef, Vec<Tag>>,
 }
 
-impl Sensitive {
+impl SensitiveColumns {
     /// Builds the index from a list of columns.
     #[must_use]
     pub fn new(list: Vec<ColumnSensitivity>) -> Self {

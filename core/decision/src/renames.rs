@@ -5,11 +5,11 @@ use writ_model::facts::RenamedRelation;
 use writ_model::{ColumnRef, OpaqueReason, Relation, StatementFacts};
 use writ_policy::{ColumnSensitivity, RequestContext};
 
-use crate::contents::masks;
-use crate::former::REMEMBERED;
-use crate::question::{Asker, Question};
+use crate::classified_catalog::masks;
+use crate::recent_renames::REMEMBERED;
+use crate::request::{PolicyContext, DecisionRequest};
 
-impl Question<'_> {
+impl DecisionRequest<'_> {
     /// Returns the reason to reject a rename if masked data would be readable under the new name.
     pub(crate) fn shows_by_moving(&self, facts: &StatementFacts) -> Option<OpaqueReason> {
         let mut moves = facts.defined.moves.iter();
@@ -37,7 +37,7 @@ impl Question<'_> {
             then.push(ColumnSensitivity { column, tag: found.tag.clone() });
         }
         // Masks are evaluated independently of any statement.
-        let Asker { policies, subject, context, .. } = self.asker;
+        let PolicyContext { policies, subject, context, .. } = self.asker;
         let context = RequestContext { rows_expected: None, rows_undone: None, ..context.clone() };
         let then = match masks(policies, &subject, &context, &then, self.catalog) {
             Ok(then) => then,

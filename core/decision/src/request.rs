@@ -10,14 +10,14 @@ use writ_model::{
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 use writ_sql::{Analysis, NameContext, QualifiedSql, Rewrite, MaskWriteBack};
 
-use crate::contents::{Contents, Sensitive};
+use crate::classified_catalog::{ClassifiedCatalog, SensitiveColumns};
 use crate::roles::{self, SessionRules};
-use crate::{bounds, labels, missing};
+use crate::{limit_checks, labels, undefined_objects};
 
 /// The inputs of a decision other than the SQL and the database: the principal, the policies and
 /// the request context.
 #[derive(Debug, Clone, Copy)]
-pub struct Asker<'a> {
+pub struct PolicyContext<'a> {
     /// The policy set in force.
     pub policies: &'a Policies,
     /// The principal and the target database.
@@ -30,25 +30,25 @@ pub struct Asker<'a> {
 
 /// All inputs of a decision except the SQL (E5).
 #[derive(Debug, Clone, Copy)]
-pub struct Question<'a> {
+pub struct DecisionRequest<'a> {
     /// The principal, policies and request context.
-    pub asker: Asker<'a>,
+    pub asker: PolicyContext<'a>,
     /// The context in which the statement's names are resolved.
     pub names: &'a NameContext,
     /// The catalog that the statement sees: the shared one, or that of the session's open
     /// transaction.
     pub catalog: &'a Catalog,
     /// The sensitive columns in `catalog`.
-    pub sensitive: &'a Sensitive,
+    pub sensitive: &'a SensitiveColumns,
     /// The principal's masks. See [`crate::masks`].
     pub masks: &'a ColumnMasks,
     /// The committed state of the database, which all sessions share.
-    pub shared: Contents<'a>,
+    pub shared: ClassifiedCatalog<'a>,
 }
 
 /// The outcome of deciding one query.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Decided {
+pub struct DecisionOutcome {
     /// The facts on which policy was evaluated.
     pub facts: StatementFacts,
     /// The decision.
@@ -58,7 +58,7 @@ pub struct Decided {
     /// The SQL to send instead, with masks or a label added.
     pub rewritten: Option<String>,
     /// The effect of the rewrite on the result.
-    pub masking: Masking,
+    pub masking: MaskingEffect,
     /// The SQL to send instead if the only change is to schema-qualify its names.
     pub qualified: Option<QualifiedSql>,
     /// Values written to masked columns that may be masks which the client read earlier.
@@ -73,7 +73,7 @@ pub struct Decided {
 
 /// The effect of a statement's rewrite on its result.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Masking {
+pub struct MaskingEffect {
     /// True if the statement was rewritten only because it names a relation with masked columns.
     /// Its result is unchanged.
     pub is_precaution: bool,
@@ -110,10 +110,10 @@ fn unmaskable() -> Denial {
     }
 }
 
-impl Question<'_> {
+impl DecisionRequest<'_> {
     /// Analyzes and decides a query.
     #[must_use]
-    pub fn decide(&self, text: &str) -> Decided {
+    pub fn decide(&self, text: &str) -> DecisionOutcome {
         let analysis = writ_sql::analyze(text, self.catalog, self.names);
         self.decide_on(text, &analysis, |facts| self.ask(facts))
     }
@@ -129,25 +129,25 @@ impl Question<'_> {
     #[must_use]
     pub fn judge(&self, facts: &StatementFacts, decision: Decision) -> (Decision, SqlState) {
         let mut decision = self.asker.bound(decision, facts, &self.names.role);
-        let sqlstate = missing::refusal_code(facts, self.catalog, &mut decision);
+        let sqlstate = undefined_objects::refusal_code(facts, self.catalog, &mut decision);
         (decision, sqlstate)
     }
 
     /// Decides a query that is already analyzed. `answer` replaces policy evaluation, so that the
-    /// caller can return a cached result of [`Question::ask`].
+    /// caller can return a cached result of [`DecisionRequest::ask`].
     #[must_use]
     pub fn decide_on(
         &self,
         text: &str,
         analysis: &Analysis,
         answer: impl FnOnce(&StatementFacts) -> Decision,
-    ) -> Decided {
+    ) -> DecisionOutcome {
         let (catalog, masks) = (self.catalog, self.masks);
         let mut facts = analysis.facts().clone();
         facts.opaque.extend(analysis.oracles(catalog, masks));
         facts.opaque.extend(self.shows_by_moving(&facts));
         let rewrite = analysis.rewrite_noting(catalog, self.names, masks);
-        let mut masking = Masking::default();
+        let mut masking = MaskingEffect::default();
         let (rewritten, written_back) = match rewrite {
             Ok(found) => {
                 facts.opaque.extend(found.defined_over);
@@ -167,19 +167,19 @@ impl Question<'_> {
                 if !matches!(decision.verdict, Verdict::Deny(_)) {
                     decision.verdict = Verdict::Deny(unmaskable());
                 }
-                return Decided::new(facts, decision, sqlstate);
+                return DecisionOutcome::new(facts, decision, sqlstate);
             }
         };
         let rewritten = match self.labelled(analysis, rewritten) {
             Ok(rewritten) => rewritten,
             Err(denial) => {
                 let decision = refusal(labels::LABEL_RULE, denial, self.asker.subject.epoch);
-                return Decided::new(facts, decision, sqlstate::REFUSED);
+                return DecisionOutcome::new(facts, decision, sqlstate::REFUSED);
             }
         };
         let (decision, sqlstate) = self.judge(&facts, answer(&facts));
         let qualified = analysis.qualified(text).filter(|_| rewritten.is_none());
-        Decided {
+        DecisionOutcome {
             asks_constraints: !analysis.constraints_asked(catalog, masks).is_empty(),
             tries: analysis.values_tried(catalog, masks).unwrap_or(1),
             frees_keys: analysis.tells_of_masked_keys(catalog, masks),
@@ -194,7 +194,7 @@ impl Question<'_> {
     }
 }
 
-impl Asker<'_> {
+impl PolicyContext<'_> {
     /// Decides a statement from its facts alone, such as those in a past audit record. `used` lists
     /// the sensitive columns among them. `role` is the session's role as reported by the database.
     #[must_use]
@@ -219,7 +219,7 @@ impl Asker<'_> {
         }
         let refusal = roles::refusal(self.session.role, role, facts);
         let refusal =
-            refusal.or_else(|| bounds::refusal(facts, &decision.limits, self.session.read_only));
+            refusal.or_else(|| limit_checks::refusal(facts, &decision.limits, self.session.read_only));
         if let Some((rule, denial)) = refusal {
             decision.rules = rule.parse::<RuleId>().into_iter().collect();
             decision.verdict = Verdict::Deny(denial);
@@ -228,7 +228,7 @@ impl Asker<'_> {
     }
 }
 
-impl Decided {
+impl DecisionOutcome {
     /// Creates the outcome for a query that is either forwarded unchanged or not at all.
     #[must_use]
     pub fn new(facts: StatementFacts, decision: Decision, sqlstate: SqlState) -> Self {
@@ -237,7 +237,7 @@ impl Decided {
             decision,
             sqlstate,
             rewritten: None,
-            masking: Masking::default(),
+            masking: MaskingEffect::default(),
             qualified: None,
             written_back: Vec::new(),
             asks_constraints: false,
