@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use writ_classify::{ColumnSample, Kind, Scanner, classify_table};
+use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
 use writ_edge_core::screen::Detect;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{ColumnRef, Tag};
@@ -12,16 +12,16 @@ use writ_model::{ColumnRef, Tag};
 use crate::database::{Classifier, SampledColumn, TableSample};
 
 /// The kinds of value that can be recognized inside free text.
-const DETECTED: [Kind; 9] = [
-    Kind::Email,
-    Kind::Phone,
-    Kind::NationalId,
-    Kind::Ip,
-    Kind::Mac,
-    Kind::Card,
-    Kind::Iban,
-    Kind::Password,
-    Kind::Key,
+const DETECTED: [DataCategory; 9] = [
+    DataCategory::Email,
+    DataCategory::Phone,
+    DataCategory::NationalId,
+    DataCategory::Ip,
+    DataCategory::Mac,
+    DataCategory::Card,
+    DataCategory::Iban,
+    DataCategory::Password,
+    DataCategory::Key,
 ];
 
 /// Finds sensitive values in results.

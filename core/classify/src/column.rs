@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use writ_model::ColumnRef;
 
-use crate::tags::Kind;
-use crate::{
-    ColumnSample, Finding, checks, dates, embedded, encoded, hints, numbers, people, phones, shapes,
-};
+use crate::tags::DataCategory;
+use crate::{ColumnSample, ColumnFinding, embedded, encoded, name_hints, numbers};
+use crate::detectors::{checksums, dates, person_names, phones, formats};
 
 /// The number of bytes of a value that are examined. The rest is ignored.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
@@ -29,21 +28,21 @@ pub(crate) const PROSE_SAMPLES_MIN: usize = 20;
 
 /// Classifies one column without considering the rest of its table.
 #[must_use]
-pub fn classify(sample: &ColumnSample) -> Finding {
+pub fn classify(sample: &ColumnSample) -> ColumnFinding {
     match judge(sample) {
-        Judged::Is(kind, confidence, reason) => {
+        ColumnAssessment::Is(kind, confidence, reason) => {
             finding(&sample.column, Some(kind), confidence, reason)
         }
-        Judged::Harmless(confidence, reason) => {
+        ColumnAssessment::Harmless(confidence, reason) => {
             finding(&sample.column, None, confidence, reason.to_owned())
         }
-        Judged::Unsure(reason) => finding(&sample.column, None, 30, reason.to_owned()),
+        ColumnAssessment::Unsure(reason) => finding(&sample.column, None, 30, reason.to_owned()),
     }
 }
 
 /// The assessment of a column before its table is considered.
-pub(crate) enum Judged {
-    Is(Kind, u8, String),
+pub(crate) enum ColumnAssessment {
+    Is(DataCategory, u8, String),
     Harmless(u8, &'static str),
     /// Nothing sensitive was found, but there is no evidence that the column is harmless.
     Unsure(&'static str),
@@ -51,12 +50,12 @@ pub(crate) enum Judged {
 
 pub(crate) fn finding(
     column: &ColumnRef,
-    kind: Option<Kind>,
+    kind: Option<DataCategory>,
     confidence_percent: u8,
     reason: String,
-) -> Finding {
+) -> ColumnFinding {
     let tag = kind.and_then(|k| k.as_str().parse().ok());
-    Finding { column: column.clone(), tag, confidence_percent, reason }
+    ColumnFinding { column: column.clone(), tag, confidence_percent, reason }
 }
 
 /// Returns the non-empty values, trimmed. Arrays are split into their elements.
@@ -83,7 +82,7 @@ pub(crate) fn percent(values: &[&str], test: impl Fn(&str) -> bool) -> usize {
 }
 
 /// The kind of data that a column type can hold.
-enum Sort {
+enum TypeClass {
     Text,
     Number,
     Date,
@@ -110,12 +109,12 @@ pub(crate) fn type_name(sample: &ColumnSample) -> String {
 }
 
 /// Returns the category suggested by the column name, or else by the name of its user-defined type.
-fn hint(sample: &ColumnSample) -> Option<Kind> {
-    let of_type = || sample.type_name.contains('.').then(|| hints::tag(&type_name(sample)));
-    hints::tag(&sample.column.column).or_else(|| of_type().flatten())
+fn hint(sample: &ColumnSample) -> Option<DataCategory> {
+    let of_type = || sample.type_name.contains('.').then(|| name_hints::tag(&type_name(sample)));
+    name_hints::tag(&sample.column.column).or_else(|| of_type().flatten())
 }
 
-fn sort(sample: &ColumnSample) -> Sort {
+fn sort(sample: &ColumnSample) -> TypeClass {
     let name = sample.type_name.trim_start_matches('_').trim_end_matches("[]").to_lowercase();
     // The name of a user-defined type is not reliable. Extension types are recognized in any
     // schema.
@@ -125,98 +124,98 @@ fn sort(sample: &ColumnSample) -> Sort {
         _ => name,
     };
     match name.as_str() {
-        "uuid" | "oid" | "money" | "interval" | "bit" | "varbit" => Sort::Nothing,
-        "json" | "jsonb" | "xml" | "hstore" => Sort::Document,
-        "bytea" | "tsvector" => Sort::Blob,
-        "inet" | "cidr" => Sort::Network,
-        "macaddr" | "macaddr8" => Sort::Hardware,
-        "point" | "geometry" | "geography" => Sort::Geometry,
-        "citext" => Sort::Text,
-        _ if name.starts_with("time") || name.starts_with("date") => Sort::Date,
+        "uuid" | "oid" | "money" | "interval" | "bit" | "varbit" => TypeClass::Nothing,
+        "json" | "jsonb" | "xml" | "hstore" => TypeClass::Document,
+        "bytea" | "tsvector" => TypeClass::Blob,
+        "inet" | "cidr" => TypeClass::Network,
+        "macaddr" | "macaddr8" => TypeClass::Hardware,
+        "point" | "geometry" | "geography" => TypeClass::Geometry,
+        "citext" => TypeClass::Text,
+        _ if name.starts_with("time") || name.starts_with("date") => TypeClass::Date,
         _ if name.starts_with("int") || name.starts_with("numeric") || name == "bigint" => {
-            Sort::Number
+            TypeClass::Number
         }
-        _ if name.starts_with("text") || name.contains("char") => Sort::Text,
+        _ if name.starts_with("text") || name.contains("char") => TypeClass::Text,
         _ => match sample.type_category {
-            'S' | 'A' => Sort::Text,
-            'N' => Sort::Number,
-            'D' => Sort::Date,
-            'I' => Sort::Network,
-            'U' | 'C' | 'X' => Sort::Blob,
-            _ => Sort::Nothing,
+            'S' | 'A' => TypeClass::Text,
+            'N' => TypeClass::Number,
+            'D' => TypeClass::Date,
+            'I' => TypeClass::Network,
+            'U' | 'C' | 'X' => TypeClass::Blob,
+            _ => TypeClass::Nothing,
         },
     }
 }
 
 /// Returns true if the column holds text or documents, which can contain any kind of data.
 pub(crate) fn can_be_read(sample: &ColumnSample) -> bool {
-    matches!(sort(sample), Sort::Text | Sort::Document)
+    matches!(sort(sample), TypeClass::Text | TypeClass::Document)
 }
 
 /// Returns the category suggested by the column name if it is a personal name or a national ID. The
 /// values alone may not reveal these two.
-pub(crate) fn suggests_a_person(sample: &ColumnSample) -> Option<Kind> {
-    hint(sample).filter(|kind| matches!(kind, Kind::Name | Kind::NationalId))
+pub(crate) fn suggests_a_person(sample: &ColumnSample) -> Option<DataCategory> {
+    hint(sample).filter(|kind| matches!(kind, DataCategory::Name | DataCategory::NationalId))
 }
 
-pub(crate) fn judge(sample: &ColumnSample) -> Judged {
+pub(crate) fn judge(sample: &ColumnSample) -> ColumnAssessment {
     let values = values(sample);
     let name = sample.column.column.as_str();
     let hint = hint(sample);
     match sort(sample) {
-        Sort::Text => text(name, hint, &values),
-        Sort::Number => number(hint, &values),
-        Sort::Date => match hint {
-            Some(Kind::BirthDate) => named(Kind::BirthDate, 95),
-            _ => Judged::Harmless(80, "dates and times"),
+        TypeClass::Text => text(name, hint, &values),
+        TypeClass::Number => number(hint, &values),
+        TypeClass::Date => match hint {
+            Some(DataCategory::BirthDate) => named(DataCategory::BirthDate, 95),
+            _ => ColumnAssessment::Harmless(80, "dates and times"),
         },
-        Sort::Network if percent(&values, shapes::network) >= MOST_PERCENT => {
-            Judged::Harmless(80, "network ranges, not host addresses")
+        TypeClass::Network if percent(&values, formats::network) >= MOST_PERCENT => {
+            ColumnAssessment::Harmless(80, "network ranges, not host addresses")
         }
-        Sort::Network => is(Kind::Ip, 90, "the type holds IP addresses"),
-        Sort::Hardware => is(Kind::Mac, 90, "the type holds MAC addresses"),
-        Sort::Geometry => geometry(hint, &sample.type_name, &values),
-        Sort::Document => document(hint, &values),
-        Sort::Blob => match hint {
+        TypeClass::Network => is(DataCategory::Ip, 90, "the type holds IP addresses"),
+        TypeClass::Hardware => is(DataCategory::Mac, 90, "the type holds MAC addresses"),
+        TypeClass::Geometry => geometry(hint, &sample.type_name, &values),
+        TypeClass::Document => document(hint, &values),
+        TypeClass::Blob => match hint {
             Some(kind) => named(kind, 70),
             // Results of these types cannot be screened either.
             None if matches!(type_name(sample).as_str(), "bytea" | "tsvector")
                 || values.iter().any(|value| encoded::is_undecodable(value)) =>
             {
-                is(Kind::Unclassified, 70, "values of this type cannot be decoded")
+                is(DataCategory::Unclassified, 70, "values of this type cannot be decoded")
             }
             None => hidden(&values)
                 .or_else(|| encoded::embedded(&values))
-                .unwrap_or(Judged::Unsure("the values cannot be decoded")),
+                .unwrap_or(ColumnAssessment::Unsure("the values cannot be decoded")),
         },
         // Tokens are often UUIDs, and nothing about them shows it.
-        Sort::Nothing if hint == Some(Kind::Key) && sample.type_name == "uuid" => {
-            named(Kind::Key, 75)
+        TypeClass::Nothing if hint == Some(DataCategory::Key) && sample.type_name == "uuid" => {
+            named(DataCategory::Key, 75)
         }
-        Sort::Nothing => Judged::Harmless(95, "the type cannot hold personal data"),
+        TypeClass::Nothing => ColumnAssessment::Harmless(95, "the type cannot hold personal data"),
     }
 }
 
-fn is(kind: Kind, confidence: u8, reason: &str) -> Judged {
-    Judged::Is(kind, confidence, reason.to_owned())
+fn is(kind: DataCategory, confidence: u8, reason: &str) -> ColumnAssessment {
+    ColumnAssessment::Is(kind, confidence, reason.to_owned())
 }
 
-fn named(kind: Kind, confidence: u8) -> Judged {
+fn named(kind: DataCategory, confidence: u8) -> ColumnAssessment {
     is(kind, confidence, "suggested by the column name")
 }
 
-pub(crate) fn valued(kind: Kind, percent: usize, what: &str, hint: Option<Kind>) -> Judged {
+pub(crate) fn valued(kind: DataCategory, percent: usize, what: &str, hint: Option<DataCategory>) -> ColumnAssessment {
     let bonus = if hint == Some(kind) { 5 } else { 0 };
     let confidence = u8::try_from(percent.min(94)).unwrap_or(94) + bonus;
-    Judged::Is(kind, confidence, format!("{percent} % of the sampled values {what}"))
+    ColumnAssessment::Is(kind, confidence, format!("{percent} % of the sampled values {what}"))
 }
 
-fn text(name: &str, hint: Option<Kind>, values: &[&str]) -> Judged {
+fn text(name: &str, hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     if values.is_empty() {
         return match hint {
             Some(kind) => named(kind, 75),
-            None if hints::harmless(name) => Judged::Harmless(50, "the column name suggests nothing sensitive"),
-            None => Judged::Unsure("no values were sampled"),
+            None if name_hints::harmless(name) => ColumnAssessment::Harmless(50, "the column name suggests nothing sensitive"),
+            None => ColumnAssessment::Unsure("no values were sampled"),
         };
     }
     by_value(hint, values)
@@ -229,26 +228,26 @@ fn text(name: &str, hint: Option<Kind>, values: &[&str]) -> Judged {
 
 /// A value detector: the category, the test, the percentage of values that must pass, and the
 /// wording of the reason.
-type Shape = (Kind, fn(&str) -> bool, usize, &'static str);
+type ValueRule = (DataCategory, fn(&str) -> bool, usize, &'static str);
 
 const SSNS: &str = "are social security numbers";
 
 /// Detects categories that can be recognized from the values alone.
-fn by_value(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
+fn by_value(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
-    let most: [Shape; 12] = [
-        (Kind::Password, shapes::password_hash, NAMED_PERCENT, "are password hashes"),
-        (Kind::Key, shapes::known_key, NAMED_PERCENT, "are keys or tokens"),
-        (Kind::Email, shapes::email, NAMED_PERCENT, "are e-mail addresses"),
-        (Kind::Iban, checks::iban, MOST_PERCENT, "are IBANs with a valid checksum"),
-        (Kind::NationalId, shapes::ssn, MOST_PERCENT, SSNS),
-        (Kind::Phone, shapes::phone, MOST_PERCENT, "are telephone numbers"),
-        (Kind::Address, shapes::street, 60, "are postal addresses"),
-        (Kind::Diagnosis, shapes::icd_10, CHECKED_PERCENT, "are diagnosis codes"),
-        (Kind::Password, shapes::chosen_password, 70, "are plaintext passwords"),
-        (Kind::BankAccount, checks::aba_routing, CHECKED_PERCENT, "are bank routing numbers"),
-        (Kind::Key, shapes::random_token, CHECKED_PERCENT, "are long random tokens"),
-        (Kind::HealthRecord, shapes::blood_group, CHECKED_PERCENT, "are blood groups"),
+    let most: [ValueRule; 12] = [
+        (DataCategory::Password, formats::password_hash, NAMED_PERCENT, "are password hashes"),
+        (DataCategory::Key, formats::known_key, NAMED_PERCENT, "are keys or tokens"),
+        (DataCategory::Email, formats::email, NAMED_PERCENT, "are e-mail addresses"),
+        (DataCategory::Iban, checksums::iban, MOST_PERCENT, "are IBANs with a valid checksum"),
+        (DataCategory::NationalId, formats::ssn, MOST_PERCENT, SSNS),
+        (DataCategory::Phone, formats::phone, MOST_PERCENT, "are telephone numbers"),
+        (DataCategory::Address, formats::street, 60, "are postal addresses"),
+        (DataCategory::Diagnosis, formats::icd_10, CHECKED_PERCENT, "are diagnosis codes"),
+        (DataCategory::Password, formats::chosen_password, 70, "are plaintext passwords"),
+        (DataCategory::BankAccount, checksums::aba_routing, CHECKED_PERCENT, "are bank routing numbers"),
+        (DataCategory::Key, formats::random_token, CHECKED_PERCENT, "are long random tokens"),
+        (DataCategory::HealthRecord, formats::blood_group, CHECKED_PERCENT, "are blood groups"),
     ];
     let checked = cards(hint, values)
         .or_else(|| numbers::forms(hint, values))
@@ -263,10 +262,10 @@ fn by_value(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
         let weak = what != SSNS
             && matches!(
                 kind,
-                Kind::Diagnosis | Kind::HealthRecord | Kind::BankAccount | Kind::NationalId
+                DataCategory::Diagnosis | DataCategory::HealthRecord | DataCategory::BankAccount | DataCategory::NationalId
             );
         let proven = match kind {
-            Kind::HealthRecord => distinct > 2 && values.len() >= CHECKED_VALUES_MIN,
+            DataCategory::HealthRecord => distinct > 2 && values.len() >= CHECKED_VALUES_MIN,
             _ => distinct >= CHANCE_VALUES_MIN,
         };
         if found >= least && (!weak || hint == Some(kind) || proven) {
@@ -281,136 +280,136 @@ fn by_value(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
 
 /// Detects phone numbers in mixed formats: some values are unambiguous, and nearly all are
 /// plausible.
-fn phones(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let clear = percent(values, shapes::phone);
-    let possible = percent(values, shapes::phone_ish);
+fn phones(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let clear = percent(values, formats::phone);
+    let possible = percent(values, formats::phone_ish);
     (values.len() >= WORDS_VALUES_MIN && clear >= NAMED_PERCENT && possible >= CHECKED_PERCENT)
-        .then(|| valued(Kind::Phone, possible, "are or may be telephone numbers", hint))
+        .then(|| valued(DataCategory::Phone, possible, "are or may be telephone numbers", hint))
 }
 
 /// Detects phone numbers that have no distinctive format but are valid in one country's numbering
 /// plan.
-fn phones_of_a_country(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let found = phones::percent_of_one_country(values, shapes::phone)?;
-    Some(valued(Kind::Phone, found, "are valid telephone numbers of one country", hint))
+fn phones_of_a_country(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let found = phones::percent_of_one_country(values, formats::phone)?;
+    Some(valued(DataCategory::Phone, found, "are valid telephone numbers of one country", hint))
 }
 
 /// Detects postal addresses: some values are unambiguous, and nearly all have the form of an
 /// address.
-fn addresses_of_people(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let clear = percent(values, shapes::street);
-    let form = percent(values, |v| shapes::street(v) || shapes::number_and_words(v));
+fn addresses_of_people(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let clear = percent(values, formats::street);
+    let form = percent(values, |v| formats::street(v) || formats::number_and_words(v));
     (values.len() >= WORDS_VALUES_MIN && clear >= 20 && form >= CHECKED_PERCENT)
-        .then(|| valued(Kind::Address, form, "have the form of postal addresses", hint))
+        .then(|| valued(DataCategory::Address, form, "have the form of postal addresses", hint))
 }
 
-fn cards(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let valid = percent(values, checks::card);
+fn cards(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let valid = percent(values, checksums::card);
     let distinct = values.iter().collect::<BTreeSet<_>>().len();
-    let checked = percent(values, checks::card_luhn);
+    let checked = percent(values, checksums::card_luhn);
     // Rare schemes have their own prefixes, but most numbers in a real column belong to common
     // schemes.
     let proven = checked >= CHECKED_PERCENT && valid >= 60 && distinct >= CHECKED_VALUES_MIN;
-    if proven || (hint == Some(Kind::Card) && valid >= NAMED_PERCENT) {
-        return Some(valued(Kind::Card, checked, "are card numbers with a valid checksum", hint));
+    if proven || (hint == Some(DataCategory::Card) && valid >= NAMED_PERCENT) {
+        return Some(valued(DataCategory::Card, checked, "are card numbers with a valid checksum", hint));
     }
     None
 }
 
-fn addresses_of_machines(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let found = percent(values, |v| shapes::ip(v).is_some());
+fn addresses_of_machines(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let found = percent(values, |v| formats::ip(v).is_some());
     // `10.2.14.0` could be a version number. The parts of a version are usually small.
-    let large = values.iter().filter_map(|v| shapes::ip(v)).any(|octet| octet > 99);
-    let networks = percent(values, shapes::network) >= MOST_PERCENT;
-    (found >= CHECKED_PERCENT && !networks && (large || hint == Some(Kind::Ip)))
-        .then(|| valued(Kind::Ip, found, "are IP addresses", hint))
+    let large = values.iter().filter_map(|v| formats::ip(v)).any(|octet| octet > 99);
+    let networks = percent(values, formats::network) >= MOST_PERCENT;
+    (found >= CHECKED_PERCENT && !networks && (large || hint == Some(DataCategory::Ip)))
+        .then(|| valued(DataCategory::Ip, found, "are IP addresses", hint))
 }
 
 /// Detects the category that the column name suggests, unless the values contradict it.
-fn by_name(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
+fn by_name(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let kind = hint?;
     let fits: fn(&str) -> bool = match kind {
-        Kind::Email => |v| v.contains('@'),
-        Kind::Phone => shapes::phone_ish,
-        Kind::NationalId => shapes::national_id_ish,
-        Kind::Card => |v| checks::card_shape(v) || (matches!(v.len(), 3 | 4) && shapes::code(v)),
-        Kind::Iban => |v| v.len() >= 15 && shapes::code(v),
-        Kind::BankAccount => |v| v.chars().filter(char::is_ascii_digit).count() >= 5,
-        Kind::BirthDate => dates::is_date,
-        Kind::Ip => |v| shapes::ip(v).is_some(),
-        Kind::Mac => shapes::mac,
-        Kind::Location => |v| shapes::position(v) || shapes::degrees(v),
+        DataCategory::Email => |v| v.contains('@'),
+        DataCategory::Phone => formats::phone_ish,
+        DataCategory::NationalId => formats::national_id_ish,
+        DataCategory::Card => |v| checksums::card_shape(v) || (matches!(v.len(), 3 | 4) && formats::code(v)),
+        DataCategory::Iban => |v| v.len() >= 15 && formats::code(v),
+        DataCategory::BankAccount => |v| v.chars().filter(char::is_ascii_digit).count() >= 5,
+        DataCategory::BirthDate => dates::is_date,
+        DataCategory::Ip => |v| formats::ip(v).is_some(),
+        DataCategory::Mac => formats::mac,
+        DataCategory::Location => |v| formats::position(v) || formats::degrees(v),
         // In scripts without spaces, a number among letters is taken to be a house number.
-        Kind::Address => |v| {
+        DataCategory::Address => |v| {
             let native = |v: &str| v.chars().any(|c| c.is_alphabetic() && !c.is_ascii());
             let house = |v: &str| native(v) && v.chars().any(char::is_numeric);
-            shapes::street(v) || shapes::post_code(v) || v.contains(' ') || house(v)
+            formats::street(v) || formats::post_code(v) || v.contains(' ') || house(v)
         },
         // The German `Kennzeichen` means both a license plate and a flag.
-        Kind::Vehicle => {
+        DataCategory::Vehicle => {
             |v| (4..=24).contains(&v.chars().count()) && v.chars().any(char::is_numeric)
         }
-        Kind::Salary => |v| v.chars().any(char::is_numeric),
-        Kind::Name => |v| !shapes::url(v) && v.chars().any(char::is_alphabetic),
-        Kind::Key => |v| v.chars().count() >= 8 && !v.contains(' '),
+        DataCategory::Salary => |v| v.chars().any(char::is_numeric),
+        DataCategory::Name => |v| !formats::url(v) && v.chars().any(char::is_alphabetic),
+        DataCategory::Key => |v| v.chars().count() >= 8 && !v.contains(' '),
         _ => |v| !v.is_empty(),
     };
     let found = percent(values, fits);
     (found >= NAMED_PERCENT).then(|| {
         let confidence = u8::try_from(60 + found / 3).unwrap_or(93);
         let reason = format!("suggested by the column name, and {found} % of the sampled values match");
-        Judged::Is(kind, confidence, reason)
+        ColumnAssessment::Is(kind, confidence, reason)
     })
 }
 
 /// Detects sensitive data embedded in text. A single match is enough.
-fn hidden(values: &[&str]) -> Option<Judged> {
+fn hidden(values: &[&str]) -> Option<ColumnAssessment> {
     let in_text = |v: &&&str| {
         v.contains(char::is_whitespace) || v.contains(['{', '=', '@']) || v.contains("://")
     };
-    let found: BTreeSet<Kind> =
+    let found: BTreeSet<DataCategory> =
         values.iter().filter(in_text).filter_map(|v| embedded::find(v)).collect();
-    if found.contains(&Kind::Key) || values.iter().any(|v| shapes::known_key(v)) {
-        return Some(is(Kind::Key, 85, "a sampled value contains a password, a key or a token"));
+    if found.contains(&DataCategory::Key) || values.iter().any(|v| formats::known_key(v)) {
+        return Some(is(DataCategory::Key, 85, "a sampled value contains a password, a key or a token"));
     }
     // A single match could be a part number.
-    let called = values.iter().filter(|v| shapes::phone_within(v)).count();
-    let is_personal = found.contains(&Kind::FreeText)
+    let called = values.iter().filter(|v| formats::phone_within(v)).count();
+    let is_personal = found.contains(&DataCategory::FreeText)
         || called >= WORDS_VALUES_MIN && called * 20 >= values.len();
     is_personal.then(|| {
         is(
-            Kind::FreeText,
+            DataCategory::FreeText,
             80,
             "a sampled value contains an e-mail address, a telephone number or an account number",
         )
     })
 }
 
-fn names_of_people(name: &str, hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    if hints::not_people(name) {
+fn names_of_people(name: &str, hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    if name_hints::not_people(name) {
         return None; // cities, firms and streets are named after people
     }
     let distinct: BTreeSet<&str> = values.iter().copied().collect();
     let distinct: Vec<&str> = distinct.into_iter().collect();
     if distinct.len() < WORDS_VALUES_MIN {
         // A few people answer many tickets.
-        let known = percent(&distinct, people::whole_name);
-        let all = distinct.len() > 1 && distinct.iter().all(|v| people::whole_name_form(v));
+        let known = percent(&distinct, person_names::whole_name);
+        let all = distinct.len() > 1 && distinct.iter().all(|v| person_names::whole_name_form(v));
         return (all && known >= 60)
-            .then(|| valued(Kind::Name, known, "are common personal names", hint));
+            .then(|| valued(DataCategory::Name, known, "are common personal names", hint));
     }
-    let form = percent(&distinct, people::whole_name_form);
-    let known = percent(&distinct, people::whole_name);
+    let form = percent(&distinct, person_names::whole_name_form);
+    let known = percent(&distinct, person_names::whole_name);
     let repeated = distinct.len() * 4 < values.len() && distinct.len() < 20;
     if form >= MOST_PERCENT && known >= 40 || form >= 90 && known >= 20 && !repeated {
-        return Some(valued(Kind::Name, form, "have the form of a person's name", hint));
+        return Some(valued(DataCategory::Name, form, "have the form of a person's name", hint));
     }
-    let east_asian = percent(&distinct, people::east_asian_name);
+    let east_asian = percent(&distinct, person_names::east_asian_name);
     if east_asian >= 60 {
-        return Some(valued(Kind::Name, east_asian, "have the form of a person's name", hint));
+        return Some(valued(DataCategory::Name, east_asian, "have the form of a person's name", hint));
     }
-    let single = percent(&distinct, people::name_word);
-    (single >= 50).then(|| valued(Kind::Name, single, "are common personal names", hint))
+    let single = percent(&distinct, person_names::name_word);
+    (single >= 50).then(|| valued(DataCategory::Name, single, "are common personal names", hint))
 }
 
 /// Returns true if the values come from a small set, such as states, types or plans.
@@ -419,32 +418,32 @@ pub(crate) fn from_a_short_list(values: &[&str]) -> bool {
     values.len() >= 8 && distinct <= 12 && distinct * 2 <= values.len()
 }
 
-fn nothing_found(name: &str, values: &[&str]) -> Judged {
+fn nothing_found(name: &str, values: &[&str]) -> ColumnAssessment {
     let machine =
-        |v: &str| shapes::code(v) || shapes::url(v) || shapes::machine_word(v) || dates::is_date(v);
+        |v: &str| formats::code(v) || formats::url(v) || formats::machine_word(v) || dates::is_date(v);
     if percent(values, machine) >= MOST_PERCENT {
-        return Judged::Harmless(70, "codes, ids, dates or links");
+        return ColumnAssessment::Harmless(70, "codes, ids, dates or links");
     }
     // User names can also contain one separator, so some values must be clearly machine-generated.
-    if percent(values, shapes::joined_words) >= MOST_PERCENT
-        && percent(values, shapes::machine_word) >= 20
+    if percent(values, formats::joined_words) >= MOST_PERCENT
+        && percent(values, formats::machine_word) >= 20
     {
-        return Judged::Harmless(60, "machine-readable identifiers");
+        return ColumnAssessment::Harmless(60, "machine-readable identifiers");
     }
     if from_a_short_list(values) {
-        return Judged::Harmless(75, "a small set of repeated values");
+        return ColumnAssessment::Harmless(75, "a small set of repeated values");
     }
-    if hints::harmless(name) {
-        return Judged::Harmless(60, "neither the column name nor the values suggest anything sensitive");
+    if name_hints::harmless(name) {
+        return ColumnAssessment::Harmless(60, "neither the column name nor the values suggest anything sensitive");
     }
-    let prose = hints::prose(name) || percent(values, |v| v.split_whitespace().count() >= 4) >= 50;
+    let prose = name_hints::prose(name) || percent(values, |v| v.split_whitespace().count() >= 4) >= 50;
     if prose && values.len() >= PROSE_SAMPLES_MIN {
-        return Judged::Harmless(55, "text with no personal data in the sampled values");
+        return ColumnAssessment::Harmless(55, "text with no personal data in the sampled values");
     }
-    Judged::Unsure("unrecognized text")
+    ColumnAssessment::Unsure("unrecognized text")
 }
 
-fn number(hint: Option<Kind>, values: &[&str]) -> Judged {
+fn number(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     let fits = |test: fn(&str) -> bool| values.is_empty() || percent(values, test) >= NAMED_PERCENT;
     let checked = cards(hint, values).or_else(|| numbers::identity_numbers(hint, values));
     if let Some(checked) = checked {
@@ -454,46 +453,46 @@ fn number(hint: Option<Kind>, values: &[&str]) -> Judged {
         |least: usize| move |v: &str| v.len() >= least && v.bytes().all(|b| b.is_ascii_digit());
     let long = percent(values, digits(6)) >= NAMED_PERCENT || values.is_empty();
     match hint {
-        Some(Kind::Card) if fits(checks::card_shape) => named(Kind::Card, 75),
-        Some(Kind::Card) if fits(|v| matches!(v.len(), 3 | 4)) => named(Kind::Card, 70),
-        Some(kind @ (Kind::NationalId | Kind::Phone | Kind::BankAccount)) if long => {
+        Some(DataCategory::Card) if fits(checksums::card_shape) => named(DataCategory::Card, 75),
+        Some(DataCategory::Card) if fits(|v| matches!(v.len(), 3 | 4)) => named(DataCategory::Card, 70),
+        Some(kind @ (DataCategory::NationalId | DataCategory::Phone | DataCategory::BankAccount)) if long => {
             named(kind, 85)
         }
-        Some(kind @ (Kind::Salary | Kind::Vehicle)) => named(kind, 80),
-        Some(kind @ (Kind::Password | Kind::Special | Kind::HealthRecord)) => named(kind, 70),
-        Some(Kind::Location) if fits(shapes::degrees) => named(Kind::Location, 85),
-        Some(Kind::Address) if fits(shapes::post_code) => named(Kind::Address, 70),
-        _ => Judged::Harmless(85, "numbers with no sign of personal data"),
+        Some(kind @ (DataCategory::Salary | DataCategory::Vehicle)) => named(kind, 80),
+        Some(kind @ (DataCategory::Password | DataCategory::Special | DataCategory::HealthRecord)) => named(kind, 70),
+        Some(DataCategory::Location) if fits(formats::degrees) => named(DataCategory::Location, 85),
+        Some(DataCategory::Address) if fits(formats::post_code) => named(DataCategory::Address, 70),
+        _ => ColumnAssessment::Harmless(85, "numbers with no sign of personal data"),
     }
 }
 
-fn geometry(hint: Option<Kind>, type_name: &str, values: &[&str]) -> Judged {
-    let found = percent(values, shapes::position);
+fn geometry(hint: Option<DataCategory>, type_name: &str, values: &[&str]) -> ColumnAssessment {
+    let found = percent(values, formats::position);
     match hint {
-        Some(Kind::Location) => named(Kind::Location, 85),
-        _ if type_name != "point" => is(Kind::Location, 80, "the type holds geographic locations"),
+        Some(DataCategory::Location) => named(DataCategory::Location, 85),
+        _ if type_name != "point" => is(DataCategory::Location, 80, "the type holds geographic locations"),
         _ if found >= MOST_PERCENT => {
-            valued(Kind::Location, found, "could be geographic coordinates", hint)
+            valued(DataCategory::Location, found, "could be geographic coordinates", hint)
         }
-        _ => Judged::Harmless(60, "points that are not geographic coordinates"),
+        _ => ColumnAssessment::Harmless(60, "points that are not geographic coordinates"),
     }
 }
 
-fn document(hint: Option<Kind>, values: &[&str]) -> Judged {
+fn document(hint: Option<DataCategory>, values: &[&str]) -> ColumnAssessment {
     if let Some(kind) = hint {
         return named(kind, 70);
     }
     if values.is_empty() {
-        return Judged::Unsure("no values were sampled");
+        return ColumnAssessment::Unsure("no values were sampled");
     }
     let keys = |v: &&&str| {
-        v.split('"').skip(1).step_by(2).any(|k| hints::tag(k).is_some_and(Kind::is_about_people))
+        v.split('"').skip(1).step_by(2).any(|k| name_hints::tag(k).is_some_and(DataCategory::is_about_people))
     };
     let found = hidden(values).or_else(|| encoded::embedded(values));
     if found.is_none() && values.iter().filter(keys).count() > 0 {
-        return is(Kind::FreeText, 70, "a key in a sampled document suggests personal data");
+        return is(DataCategory::FreeText, 70, "a key in a sampled document suggests personal data");
     }
-    found.unwrap_or(Judged::Harmless(
+    found.unwrap_or(ColumnAssessment::Harmless(
         50,
         "documents with no personal data in the sampled values",
     ))

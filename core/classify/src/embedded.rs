@@ -4,19 +4,19 @@
 use std::sync::LazyLock;
 
 use crate::scan::Scanner;
-use crate::tags::Kind;
+use crate::tags::DataCategory;
 
 static SCANNER: LazyLock<Scanner> = LazyLock::new(Scanner::new);
 
 /// Returns the most sensitive category found in `text`.
-pub(crate) fn find(text: &str) -> Option<Kind> {
+pub(crate) fn find(text: &str) -> Option<DataCategory> {
     let mut worst = None;
     for found in SCANNER.find(text.as_bytes()) {
         match found.kind {
-            Kind::Key | Kind::Password => return Some(Kind::Key),
+            DataCategory::Key | DataCategory::Password => return Some(DataCategory::Key),
             // An IP or MAC address alone does not make text personal. Logs are full of them.
-            Kind::Ip | Kind::Mac => {}
-            _ => worst = Some(Kind::FreeText),
+            DataCategory::Ip | DataCategory::Mac => {}
+            _ => worst = Some(DataCategory::FreeText),
         }
     }
     worst
@@ -29,20 +29,20 @@ mod tests {
     #[test]
     fn finds_what_is_hidden() {
         for (text, kind) in [
-            ("customer asked us to call +49 170 1234567 back", Kind::FreeText),
-            ("call (415) 555-2671 after lunch", Kind::FreeText),
-            ("reach me at dana.k@example.org.", Kind::FreeText),
-            ("SSN is 123-45-6789, please update", Kind::FreeText),
-            ("paid with 4111 1111 1111 1111 yesterday", Kind::FreeText),
-            ("my visa 4111111111111111 was declined", Kind::FreeText),
-            ("refund to DE89 3704 0044 0532 0130 00 please", Kind::FreeText),
-            ("key sk_live_4eC39HqLyjWDarjtT1zdp7dc leaked", Kind::Key),
-            ("his password: hunter2!", Kind::Key),
-            ("use postgres://app:s3cret@db/shop", Kind::Key),
-            ("API_KEY=abc123def456", Kind::Key),
-            ("AKIAIOSFODNN7EXAMPLE is in the repo", Kind::Key),
-            (r#"{"password": "corr3ct-horse"}"#, Kind::Key),
-            ("Authorization: Bearer abcdef0123456789abcdef", Kind::Key),
+            ("customer asked us to call +49 170 1234567 back", DataCategory::FreeText),
+            ("call (415) 555-2671 after lunch", DataCategory::FreeText),
+            ("reach me at dana.k@example.org.", DataCategory::FreeText),
+            ("SSN is 123-45-6789, please update", DataCategory::FreeText),
+            ("paid with 4111 1111 1111 1111 yesterday", DataCategory::FreeText),
+            ("my visa 4111111111111111 was declined", DataCategory::FreeText),
+            ("refund to DE89 3704 0044 0532 0130 00 please", DataCategory::FreeText),
+            ("key sk_live_4eC39HqLyjWDarjtT1zdp7dc leaked", DataCategory::Key),
+            ("his password: hunter2!", DataCategory::Key),
+            ("use postgres://app:s3cret@db/shop", DataCategory::Key),
+            ("API_KEY=abc123def456", DataCategory::Key),
+            ("AKIAIOSFODNN7EXAMPLE is in the repo", DataCategory::Key),
+            (r#"{"password": "corr3ct-horse"}"#, DataCategory::Key),
+            ("Authorization: Bearer abcdef0123456789abcdef", DataCategory::Key),
         ] {
             assert_eq!(find(text), Some(kind), "{text}");
         }

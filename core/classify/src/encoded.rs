@@ -5,9 +5,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 
-use crate::column::{Judged, percent};
+use crate::column::{ColumnAssessment, percent};
 use crate::embedded;
-use crate::tags::Kind;
+use crate::tags::DataCategory;
 
 /// The minimum length of an encoded value, in bytes. Shorter words can decode by chance.
 const ENCODED_BYTES_MIN: usize = 8;
@@ -15,7 +15,7 @@ const ENCODED_BYTES_MIN: usize = 8;
 const ENCODED_PERCENT: usize = 80;
 
 /// Returns a verdict if the values are encoded.
-pub(crate) fn judge(values: &[&str]) -> Option<Judged> {
+pub(crate) fn judge(values: &[&str]) -> Option<ColumnAssessment> {
     let is_sensitive = |bytes: Vec<u8>| embedded::find(&printable(&bytes)).is_some();
     let has_sensitive = |v: &&str| decoded(v).chain(percent_decoded(v)).any(is_sensitive);
     if values.iter().any(has_sensitive) {
@@ -23,12 +23,12 @@ pub(crate) fn judge(values: &[&str]) -> Option<Judged> {
     }
     let is_text = |value: &str| decoded(value).any(|bytes| is_text(&bytes));
     (percent(values, is_text) >= ENCODED_PERCENT)
-        .then(|| Judged::Is(Kind::Unclassified, 70, "the values are encoded text".to_owned()))
+        .then(|| ColumnAssessment::Is(DataCategory::Unclassified, 70, "the values are encoded text".to_owned()))
         .or_else(|| embedded(values))
 }
 
 /// Returns a verdict if a part of a value, such as a field of a document, is encoded text with something sensitive in it.
-pub(crate) fn embedded(values: &[&str]) -> Option<Judged> {
+pub(crate) fn embedded(values: &[&str]) -> Option<ColumnAssessment> {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/-_".contains(c);
     let parts = values.iter().flat_map(|value| value.split(is_separator));
     let mut texts = parts.filter(|part| part.len() >= ENCODED_BYTES_MIN).flat_map(decoded);
@@ -42,8 +42,8 @@ pub(crate) fn is_undecodable(value: &str) -> bool {
     value.contains("\\x") || value.starts_with('\'')
 }
 
-fn sensitive() -> Judged {
-    Judged::Is(Kind::FreeText, 80, "an encoded value contains personal data or a secret".to_owned())
+fn sensitive() -> ColumnAssessment {
+    ColumnAssessment::Is(DataCategory::FreeText, 80, "an encoded value contains personal data or a secret".to_owned())
 }
 
 fn decoded(value: &str) -> impl Iterator<Item = Vec<u8>> {

@@ -6,34 +6,24 @@
 //!
 //! [`Scanner`] finds individual sensitive values in text. It is fast enough for streaming results.
 
-mod checks;
+mod detectors;
 mod column;
-mod context;
-mod dates;
-mod digits;
+mod table_context;
 mod embedded;
 mod encoded;
-mod hints;
-mod identity;
-mod keys;
+mod name_hints;
+mod foreign_keys;
 mod numbers;
-mod pattern;
-mod people;
-mod phones;
-mod phrases;
 mod scan;
-mod shapes;
 mod table;
 mod tags;
-mod tokens;
-mod world;
 
 pub use column::classify;
-pub use keys::follow_keys;
-pub use people::names_of_people;
-pub use scan::{Finds, Found, Scanner};
+pub use foreign_keys::follow_keys;
+pub use detectors::person_names::names_of_people;
+pub use scan::{ScanMatches, ScanMatch, Scanner};
 pub use table::classify_table;
-pub use tags::Kind;
+pub use tags::DataCategory;
 
 use writ_model::{ColumnRef, Tag};
 
@@ -54,7 +44,7 @@ pub struct ColumnSample {
 
 /// The classification of one column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct ColumnFinding {
     /// The classified column.
     pub column: ColumnRef,
     /// The detected category, or `None` if the column was examined and found harmless.

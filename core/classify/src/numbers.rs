@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::column::{Judged, percent, valued};
-use crate::tags::Kind;
-use crate::{checks, identity, shapes};
+use crate::column::{ColumnAssessment, percent, valued};
+use crate::tags::DataCategory;
+use crate::detectors::{checksums, national_ids, formats};
 
 /// The percentage of values that must have a distinctive format.
 const FORM_PERCENT: usize = 80;
@@ -23,8 +23,8 @@ fn distinct(values: &[&str]) -> usize {
 }
 
 /// Detects identity numbers in a text column, using the scheme that matches the most values.
-pub(crate) fn identities(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let named = hint == Some(Kind::NationalId);
+pub(crate) fn identities(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let named = hint == Some(DataCategory::NationalId);
     let least = if named { FORM_PERCENT } else { CHECKED_PERCENT };
     if !named && distinct(values) < CHANCE_VALUES_MIN {
         return None;
@@ -34,8 +34,8 @@ pub(crate) fn identities(hint: Option<Kind>, values: &[&str]) -> Option<Judged> 
 }
 
 /// Detects identity numbers in a numeric column, which drops leading zeros.
-pub(crate) fn identity_numbers(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
-    let named = hint == Some(Kind::NationalId);
+pub(crate) fn identity_numbers(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
+    let named = hint == Some(DataCategory::NationalId);
     if !named && distinct(values) < CHANCE_VALUES_MIN {
         return None;
     }
@@ -43,16 +43,16 @@ pub(crate) fn identity_numbers(hint: Option<Kind>, values: &[&str]) -> Option<Ju
         .map(|(scheme, found)| told(scheme, found, hint))
 }
 
-fn told(scheme: &identity::Scheme, found: usize, hint: Option<Kind>) -> Judged {
-    valued(Kind::NationalId, found, &format!("pass the check of a {}", scheme.name), hint)
+fn told(scheme: &national_ids::IdentityScheme, found: usize, hint: Option<DataCategory>) -> ColumnAssessment {
+    valued(DataCategory::NationalId, found, &format!("pass the check of a {}", scheme.name), hint)
 }
 
 fn best(
     values: &[&str],
     least: usize,
-    fits: impl Fn(&identity::Scheme, &str) -> bool,
-) -> Option<(&'static identity::Scheme, usize)> {
-    identity::schemes()
+    fits: impl Fn(&national_ids::IdentityScheme, &str) -> bool,
+) -> Option<(&'static national_ids::IdentityScheme, usize)> {
+    national_ids::schemes()
         .filter(|scheme| possible(values, |v| fits(scheme, v)))
         .map(|scheme| (scheme, percent(values, |v| fits(scheme, v))))
         .filter(|(_, found)| *found >= least)
@@ -66,22 +66,22 @@ fn possible(values: &[&str], fits: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Detects categories that have a distinctive format.
-pub(crate) fn forms(hint: Option<Kind>, values: &[&str]) -> Option<Judged> {
+pub(crate) fn forms(hint: Option<DataCategory>, values: &[&str]) -> Option<ColumnAssessment> {
     let different = distinct(values);
     let proven = |kind| hint == Some(kind) || different >= CHANCE_VALUES_MIN;
-    let found = percent(values, shapes::mac);
+    let found = percent(values, formats::mac);
     if found >= FORM_PERCENT {
-        return Some(valued(Kind::Mac, found, "are MAC addresses", hint));
+        return Some(valued(DataCategory::Mac, found, "are MAC addresses", hint));
     }
-    let found = percent(values, shapes::position);
-    if found >= FORM_PERCENT && (hint == Some(Kind::Location) || different >= CHANCE_VALUES_MIN) {
-        return Some(valued(Kind::Location, found, "are geographic positions", hint));
+    let found = percent(values, formats::position);
+    if found >= FORM_PERCENT && (hint == Some(DataCategory::Location) || different >= CHANCE_VALUES_MIN) {
+        return Some(valued(DataCategory::Location, found, "are geographic positions", hint));
     }
-    let found = percent(values, checks::nhs_number);
-    if found >= HEALTH_PERCENT && proven(Kind::HealthRecord) {
-        return Some(valued(Kind::HealthRecord, found, "pass the check of NHS numbers", hint));
+    let found = percent(values, checksums::nhs_number);
+    if found >= HEALTH_PERCENT && proven(DataCategory::HealthRecord) {
+        return Some(valued(DataCategory::HealthRecord, found, "pass the check of NHS numbers", hint));
     }
-    let found = percent(values, shapes::bic);
-    (found >= CHECKED_PERCENT && proven(Kind::BankAccount))
-        .then(|| valued(Kind::BankAccount, found, "are bank identifier codes", hint))
+    let found = percent(values, formats::bic);
+    (found >= CHECKED_PERCENT && proven(DataCategory::BankAccount))
+        .then(|| valued(DataCategory::BankAccount, found, "are bank identifier codes", hint))
 }

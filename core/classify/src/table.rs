@@ -4,11 +4,13 @@
 use writ_model::ColumnRef;
 
 use crate::column::{
-    Judged, can_be_read, finding, judge, percent, suggests_a_person, type_name, values,
+    ColumnAssessment, can_be_read, finding, judge, percent, suggests_a_person, type_name, values,
 };
-use crate::context::{self, Table};
-use crate::tags::Kind;
-use crate::{ColumnSample, Finding, dates, hints, people};
+use crate::table_context;
+use crate::table_context::TableContext;
+use crate::tags::DataCategory;
+use crate::{ColumnSample, ColumnFinding, name_hints};
+use crate::detectors::{dates, person_names};
 
 /// The minimum number of values for a sample to be representative.
 const JUDGED_VALUES_MIN: usize = 100;
@@ -19,21 +21,21 @@ const FEW_VALUES_PERCENT: u8 = 60;
 /// Classifies each column of a table. An uncertain column is `unclassified` if the table has
 /// personal data, and harmless otherwise.
 #[must_use]
-pub fn classify_table(samples: &[ColumnSample]) -> Vec<Finding> {
-    let judged: Vec<(&ColumnSample, Judged)> = samples.iter().map(|s| (s, judge(s))).collect();
+pub fn classify_table(samples: &[ColumnSample]) -> Vec<ColumnFinding> {
+    let judged: Vec<(&ColumnSample, ColumnAssessment)> = samples.iter().map(|s| (s, judge(s))).collect();
     let personal = judged.iter().any(|(s, j)| {
-        matches!(j, Judged::Is(kind, ..) if kind.is_about_people()) || names_a_person(s)
+        matches!(j, ColumnAssessment::Is(kind, ..) if kind.is_about_people()) || names_a_person(s)
     });
-    let kind = |(_, judged): &(_, Judged)| match judged {
-        Judged::Is(kind, ..) => Some(*kind),
+    let kind = |(_, judged): &(_, ColumnAssessment)| match judged {
+        ColumnAssessment::Is(kind, ..) => Some(*kind),
         _ => None,
     };
-    let table = Table { is_personal: personal, kinds: judged.iter().filter_map(kind).collect() };
-    let in_table = |(sample, judged): (&ColumnSample, Judged)| {
+    let table = TableContext { is_personal: personal, kinds: judged.iter().filter_map(kind).collect() };
+    let in_table = |(sample, judged): (&ColumnSample, ColumnAssessment)| {
         let found = decide(sample, judged, personal);
         let is_open =
-            found.tag.as_ref().is_none_or(|tag| tag.as_str() == Kind::Unclassified.as_str());
-        match is_open.then(|| context::category(sample, &table)).flatten() {
+            found.tag.as_ref().is_none_or(|tag| tag.as_str() == DataCategory::Unclassified.as_str());
+        match is_open.then(|| table_context::category(sample, &table)).flatten() {
             Some((kind, reason)) => finding(&sample.column, Some(kind), 70, reason.to_owned()),
             None => found,
         }
@@ -41,53 +43,53 @@ pub fn classify_table(samples: &[ColumnSample]) -> Vec<Finding> {
     judged.into_iter().map(in_table).collect()
 }
 
-fn decide(sample: &ColumnSample, judged: Judged, personal: bool) -> Finding {
+fn decide(sample: &ColumnSample, judged: ColumnAssessment, personal: bool) -> ColumnFinding {
     let column = &sample.column;
     let few = can_be_read(sample) && values(sample).len() < JUDGED_VALUES_MIN;
     let name_says = if few { suggests_a_person(sample) } else { None };
     match judged {
-        Judged::Is(Kind::Location, ..) if !personal && is_shared(sample) => {
+        ColumnAssessment::Is(DataCategory::Location, ..) if !personal && is_shared(sample) => {
             let reason = "locations shared by many rows, in a table without personal data".to_owned();
             finding(column, None, 70, reason)
         }
-        Judged::Is(kind, confidence, reason) => finding(column, Some(kind), confidence, reason),
-        Judged::Harmless(..) | Judged::Unsure(_) if names_a_person(sample) => {
+        ColumnAssessment::Is(kind, confidence, reason) => finding(column, Some(kind), confidence, reason),
+        ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if names_a_person(sample) => {
             let reason = "a name in a table of people".to_owned();
-            finding(column, Some(Kind::Name), 75, reason)
+            finding(column, Some(DataCategory::Name), 75, reason)
         }
-        Judged::Harmless(..) | Judged::Unsure(_) if name_says.is_some() => {
+        ColumnAssessment::Harmless(..) | ColumnAssessment::Unsure(_) if name_says.is_some() => {
             let reason = "suggested by the column name, with too few values to rule it out".to_owned();
             finding(column, name_says, FEW_VALUES_PERCENT, reason)
         }
-        Judged::Harmless(..) if is_pay(sample) => {
+        ColumnAssessment::Harmless(..) if is_pay(sample) => {
             let reason = "an amount in a payroll table".to_owned();
-            finding(column, Some(Kind::Salary), 70, reason)
+            finding(column, Some(DataCategory::Salary), 70, reason)
         }
-        Judged::Harmless(..) if personal && birthdays(sample) => {
+        ColumnAssessment::Harmless(..) if personal && birthdays(sample) => {
             let reason = "dates distributed like birth dates, and the table has personal data".to_owned();
-            finding(column, Some(Kind::BirthDate), 65, reason)
+            finding(column, Some(DataCategory::BirthDate), 65, reason)
         }
-        Judged::Harmless(confidence, reason) if few => {
+        ColumnAssessment::Harmless(confidence, reason) if few => {
             let confidence = confidence.min(FEW_VALUES_PERCENT);
             finding(column, None, confidence, format!("{reason} (small sample)"))
         }
-        Judged::Harmless(confidence, reason) => {
+        ColumnAssessment::Harmless(confidence, reason) => {
             finding(column, None, confidence, reason.to_owned())
         }
-        Judged::Unsure(_)
-            if personal && hints::words(&column.column).iter().any(|w| w == "city") =>
+        ColumnAssessment::Unsure(_)
+            if personal && name_hints::words(&column.column).iter().any(|w| w == "city") =>
         {
-            finding(column, Some(Kind::Address), 60, "a city, and the table has personal data".to_owned())
+            finding(column, Some(DataCategory::Address), 60, "a city, and the table has personal data".to_owned())
         }
-        Judged::Unsure(_) if is_bookkeeping(sample) => {
+        ColumnAssessment::Unsure(_) if is_bookkeeping(sample) => {
             let reason = "metadata of a migration tool".to_owned();
             finding(column, None, FEW_VALUES_PERCENT, reason)
         }
-        Judged::Unsure(reason) if personal => {
+        ColumnAssessment::Unsure(reason) if personal => {
             let reason = format!("{reason}, and the table has personal data");
-            finding(column, Some(Kind::Unclassified), 50, reason)
+            finding(column, Some(DataCategory::Unclassified), 50, reason)
         }
-        Judged::Unsure(reason) => finding(column, None, 30, reason.to_owned()),
+        ColumnAssessment::Unsure(reason) => finding(column, None, 30, reason.to_owned()),
     }
 }
 
@@ -118,14 +120,14 @@ const NAME_ABROAD: [&str; 12] = [
 /// Returns true if this is the `name` column of a table of people, unless a large sample
 /// contradicts it.
 fn names_a_person(sample: &ColumnSample) -> bool {
-    let words = hints::words(&sample.column.column);
+    let words = name_hints::words(&sample.column.column);
     let plain = matches!(words.as_slice(), [only] if matches!(only.as_str(), "name" | "first" | "last") || NAME_ABROAD.contains(&only.as_str()));
     let values = values(sample);
     plain
         && matches!(sample.type_category, 'S' | 'U')
-        && hints::people(&sample.column.relation)
+        && name_hints::people(&sample.column.relation)
         && (values.len() < JUDGED_VALUES_MIN
-            || percent(&values, |v| people::whole_name_form(v) || people::single_name_form(v))
+            || percent(&values, |v| person_names::whole_name_form(v) || person_names::single_name_form(v))
                 >= 50)
 }
 
@@ -137,7 +139,7 @@ fn is_pay(sample: &ColumnSample) -> bool {
         let values = values(sample);
         let large = |value: &str| value.parse::<u64>().is_ok_and(|value| value > YEARS_END);
         !values.is_empty()
-            && !hints::harmless(&sample.column.column)
+            && !name_hints::harmless(&sample.column.column)
             && percent(&values, large) > 90
     };
     let is_amount = match type_name(sample).as_str() {
@@ -145,7 +147,7 @@ fn is_pay(sample: &ColumnSample) -> bool {
         "integer" | "bigint" | "int4" | "int8" => amounts(),
         _ => false,
     };
-    is_amount && hints::pay(&sample.column.relation)
+    is_amount && name_hints::pay(&sample.column.relation)
 }
 
 /// Returns true if the column is migration metadata. The migration tool looks up its rows by these

@@ -2,7 +2,7 @@
 
 /// A category of sensitive data that the classifier can detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum DataCategory {
     /// E-mail addresses.
     Email,
     /// Telephone numbers.
@@ -55,7 +55,7 @@ pub enum Kind {
     Unclassified,
 }
 
-impl Kind {
+impl DataCategory {
     /// Returns the tag, such as `pii.email`.
     #[must_use]
     pub fn as_str(self) -> &'static str {

@@ -1,7 +1,7 @@
 //! Finds e-mail addresses in text.
 
-use super::{Hit, before};
-use crate::tags::Kind;
+use super::{DetectorMatch, before};
+use crate::tags::DataCategory;
 
 /// The longest part before the `@`, in bytes.
 const LOCAL_BYTES_MAX: usize = 64;
@@ -17,7 +17,7 @@ fn is_local(byte: u8) -> bool {
 }
 
 /// Matches the address around the `@` at `at`. The match does not start before `floor`.
-pub(super) fn at(text: &[u8], at: usize, floor: usize) -> Hit {
+pub(super) fn at(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let first = floor.max(at.saturating_sub(LOCAL_BYTES_MAX));
     let local = text.get(first..at)?;
     let length = local.iter().rev().position(|b| !is_local(*b)).unwrap_or(local.len());
@@ -32,7 +32,7 @@ pub(super) fn at(text: &[u8], at: usize, floor: usize) -> Hit {
     let end = at + 1 + domain(text.get(at + 1..)?)?;
     // `git@host:path` names a repository.
     let repository = text.get(start..at) == Some(b"git") && text.get(end) == Some(&b':');
-    (!repository).then_some((Kind::Email, start..end))
+    (!repository).then_some((DataCategory::Email, start..end))
 }
 
 /// Returns the length of the domain at the start of `text`. An ASCII domain is preferred, so that

@@ -13,14 +13,15 @@ use std::ops::Range;
 
 use aho_corasick::{AhoCorasick, MatchKind, packed};
 
-use crate::tags::Kind;
-use crate::tokens::{self, PLAIN};
+use crate::tags::DataCategory;
+use crate::detectors::tokens;
+use crate::detectors::tokens::PLAIN;
 
 /// A sensitive value found in text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ScanMatch {
     /// The category of the value.
-    pub kind: Kind,
+    pub kind: DataCategory,
     /// The byte range of the value.
     pub range: Range<usize>,
 }
@@ -28,12 +29,12 @@ pub struct Found {
 /// A scanner for sensitive values in text. Build it once and share it between threads.
 #[derive(Debug)]
 pub struct Scanner {
-    literals: Literals,
+    literals: LiteralSearcher,
 }
 
 /// The searcher for token prefixes. It uses SIMD where available.
 #[derive(Debug)]
-enum Literals {
+enum LiteralSearcher {
     Vectors(packed::Searcher),
     Automaton(AhoCorasick),
     /// The fallback if neither searcher could be built: every position is tested.
@@ -64,31 +65,31 @@ impl Scanner {
             .extend(literals())
             .build();
         let literals = match vectors {
-            Some(vectors) => Literals::Vectors(vectors),
+            Some(vectors) => LiteralSearcher::Vectors(vectors),
             None => AhoCorasick::builder()
                 .match_kind(MatchKind::LeftmostFirst)
                 .build(literals())
-                .map_or(Literals::None, Literals::Automaton),
+                .map_or(LiteralSearcher::None, LiteralSearcher::Automaton),
         };
         Self { literals }
     }
 
     /// Returns the non-overlapping matches in `text`, in order.
     #[must_use]
-    pub fn find<'a>(&'a self, text: &'a [u8]) -> Finds<'a> {
-        Finds { scanner: self, text, at: 0, literal: Next::Unknown, floor: 0 }
+    pub fn find<'a>(&'a self, text: &'a [u8]) -> ScanMatches<'a> {
+        ScanMatches { scanner: self, text, at: 0, literal: NextLiteral::Unknown, floor: 0 }
     }
 
     /// Returns the offset and index of the first literal at or after `from`.
     fn literal(&self, text: &[u8], from: usize) -> Option<(usize, usize)> {
         match &self.literals {
-            Literals::Vectors(searcher) => searcher
+            LiteralSearcher::Vectors(searcher) => searcher
                 .find_in(text, (from..text.len()).into())
                 .map(|found| (found.start(), found.pattern().as_usize())),
-            Literals::Automaton(automaton) => automaton
+            LiteralSearcher::Automaton(automaton) => automaton
                 .find(aho_corasick::Input::new(text).range(from..text.len()))
                 .map(|found| (found.start(), found.pattern().as_usize())),
-            Literals::None => (from..text.len()).find_map(|start| {
+            LiteralSearcher::None => (from..text.len()).find_map(|start| {
                 let rest = text.get(start..)?;
                 let number = literals().position(|l| rest.starts_with(l.as_bytes()))?;
                 Some((start, number))
@@ -99,7 +100,7 @@ impl Scanner {
 
 /// The cached result of the search for the next literal.
 #[derive(Debug, Clone, Copy)]
-enum Next {
+enum NextLiteral {
     Unknown,
     At(usize, usize),
     None,
@@ -107,19 +108,19 @@ enum Next {
 
 /// An iterator over the matches in one text.
 #[derive(Debug)]
-pub struct Finds<'a> {
+pub struct ScanMatches<'a> {
     scanner: &'a Scanner,
     text: &'a [u8],
     /// The offset of the next byte to examine.
     at: usize,
-    literal: Next,
+    literal: NextLiteral,
     /// The end of the previous match. The next match cannot start before it.
     floor: usize,
 }
 
 /// The class of a byte, which selects the detectors to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Trigger {
+enum TriggerByte {
     Nothing,
     Digit,
     At,
@@ -132,28 +133,28 @@ enum Trigger {
     Underscore,
 }
 
-const fn triggers() -> [Trigger; 256] {
-    let mut table = [Trigger::Nothing; 256];
+const fn triggers() -> [TriggerByte; 256] {
+    let mut table = [TriggerByte::Nothing; 256];
     let mut digit = b'0' as usize;
     while digit <= b'9' as usize {
-        table[digit] = Trigger::Digit;
+        table[digit] = TriggerByte::Digit;
         digit += 1;
     }
-    table[b'@' as usize] = Trigger::At;
-    table[b'$' as usize] = Trigger::Dollar;
-    table[b':' as usize] = Trigger::Colon;
-    table[b'=' as usize] = Trigger::Equals;
-    table[b'-' as usize] = Trigger::Dash;
-    table[b'+' as usize] = Trigger::Plus;
-    table[b'.' as usize] = Trigger::Dot;
-    table[b'_' as usize] = Trigger::Underscore;
+    table[b'@' as usize] = TriggerByte::At;
+    table[b'$' as usize] = TriggerByte::Dollar;
+    table[b':' as usize] = TriggerByte::Colon;
+    table[b'=' as usize] = TriggerByte::Equals;
+    table[b'-' as usize] = TriggerByte::Dash;
+    table[b'+' as usize] = TriggerByte::Plus;
+    table[b'.' as usize] = TriggerByte::Dot;
+    table[b'_' as usize] = TriggerByte::Underscore;
     table
 }
 
-static TRIGGERS: [Trigger; 256] = triggers();
+static TRIGGERS: [TriggerByte; 256] = triggers();
 
-fn trigger(byte: u8) -> Trigger {
-    TRIGGERS.get(usize::from(byte)).copied().unwrap_or(Trigger::Nothing)
+fn trigger(byte: u8) -> TriggerByte {
+    TRIGGERS.get(usize::from(byte)).copied().unwrap_or(TriggerByte::Nothing)
 }
 
 /// The number of bytes tested at once.
@@ -181,7 +182,7 @@ fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
         let mut mask = possible(u64::from_le_bytes(*step));
         while mask != 0 {
             let place = mask.trailing_zeros() as usize / 8;
-            if step.get(place).is_some_and(|b| trigger(*b) != Trigger::Nothing) {
+            if step.get(place).is_some_and(|b| trigger(*b) != TriggerByte::Nothing) {
                 return Some(at + place);
             }
             mask &= mask - 1;
@@ -189,20 +190,20 @@ fn next_trigger(text: &[u8], from: usize) -> Option<usize> {
         at += STEP_BYTES;
     }
     let rest = text.get(at..)?;
-    rest.iter().position(|b| trigger(*b) != Trigger::Nothing).map(|place| at + place)
+    rest.iter().position(|b| trigger(*b) != TriggerByte::Nothing).map(|place| at + place)
 }
 
 /// The result of running the detectors at one position.
-enum Look {
+enum ScanStep {
     /// No match. Scanning resumes at this offset.
     On(usize),
-    Found(Kind, Range<usize>),
+    Found(DataCategory, Range<usize>),
 }
 
-impl Iterator for Finds<'_> {
-    type Item = Found;
+impl Iterator for ScanMatches<'_> {
+    type Item = ScanMatch;
 
-    fn next(&mut self) -> Option<Found> {
+    fn next(&mut self) -> Option<ScanMatch> {
         loop {
             let literal = self.next_literal();
             let limit = literal.map_or(self.text.len(), |(start, _)| start);
@@ -211,67 +212,67 @@ impl Iterator for Finds<'_> {
                 Some(at) => self.look(at),
                 None => {
                     let (start, number) = literal?;
-                    self.literal = Next::Unknown;
+                    self.literal = NextLiteral::Unknown;
                     self.look_at_literal(start, number)
                 }
             };
             match look {
-                Look::On(at) => self.at = at,
-                Look::Found(kind, range) => {
+                ScanStep::On(at) => self.at = at,
+                ScanStep::Found(kind, range) => {
                     self.at = range.end;
                     self.floor = range.end;
-                    return Some(Found { kind, range });
+                    return Some(ScanMatch { kind, range });
                 }
             }
         }
     }
 }
 
-impl Finds<'_> {
+impl ScanMatches<'_> {
     fn next_literal(&mut self) -> Option<(usize, usize)> {
-        let stale = matches!(self.literal, Next::At(start, _) if start < self.at);
-        if stale || matches!(self.literal, Next::Unknown) {
+        let stale = matches!(self.literal, NextLiteral::At(start, _) if start < self.at);
+        if stale || matches!(self.literal, NextLiteral::Unknown) {
             self.literal = match self.scanner.literal(self.text, self.at.min(self.text.len())) {
-                Some((start, number)) => Next::At(start, number),
-                None => Next::None,
+                Some((start, number)) => NextLiteral::At(start, number),
+                None => NextLiteral::None,
             };
         }
         match self.literal {
-            Next::At(start, number) => Some((start, number)),
+            NextLiteral::At(start, number) => Some((start, number)),
             _ => None,
         }
     }
 
-    fn look(&self, at: usize) -> Look {
+    fn look(&self, at: usize) -> ScanStep {
         let byte = self.text.get(at).copied().unwrap_or(0);
         let found = match trigger(byte) {
-            Trigger::Digit => {
+            TriggerByte::Digit => {
                 let run = number::run(self.text, at);
                 if number::can_start(self.text, at, run) {
                     return number::at_digits(self.text, at, run, self.floor);
                 }
-                return Look::On(at + run);
+                return ScanStep::On(at + run);
             }
-            Trigger::At => secret::in_url(self.text, at, self.floor)
+            TriggerByte::At => secret::in_url(self.text, at, self.floor)
                 .or_else(|| mail::at(self.text, at, self.floor)),
-            Trigger::Dollar => secret::hash(self.text, at),
-            Trigger::Colon => network::at_colon(self.text, at, self.floor)
+            TriggerByte::Dollar => secret::hash(self.text, at),
+            TriggerByte::Colon => network::at_colon(self.text, at, self.floor)
                 .or_else(|| secret::assigned(self.text, at)),
-            Trigger::Equals => secret::token(self.text, at, self.floor, &tokens::ASSIGNED)
+            TriggerByte::Equals => secret::token(self.text, at, self.floor, &tokens::ASSIGNED)
                 .or_else(|| secret::assigned(self.text, at)),
-            Trigger::Dash => network::at_dash(self.text, at, self.floor)
+            TriggerByte::Dash => network::at_dash(self.text, at, self.floor)
                 .or_else(|| secret::at_dash(self.text, at, self.floor)),
-            Trigger::Dot => secret::token(self.text, at, self.floor, &tokens::DOTTED),
-            Trigger::Underscore => secret::at_underscore(self.text, at, self.floor),
-            Trigger::Plus => number::at_plus(self.text, at),
-            Trigger::Nothing => None,
+            TriggerByte::Dot => secret::token(self.text, at, self.floor, &tokens::DOTTED),
+            TriggerByte::Underscore => secret::at_underscore(self.text, at, self.floor),
+            TriggerByte::Plus => number::at_plus(self.text, at),
+            TriggerByte::Nothing => None,
         };
-        found.map_or(Look::On(at + 1), |(kind, range)| Look::Found(kind, range))
+        found.map_or(ScanStep::On(at + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 
-    fn look_at_literal(&self, start: usize, number: usize) -> Look {
+    fn look_at_literal(&self, start: usize, number: usize) -> ScanStep {
         let found = secret::literal(self.text, start, number);
-        found.map_or(Look::On(start + 1), |(kind, range)| Look::Found(kind, range))
+        found.map_or(ScanStep::On(start + 1), |(kind, range)| ScanStep::Found(kind, range))
     }
 }
 
@@ -303,4 +304,4 @@ fn near(text: &[u8], at: usize, distance: usize, words: &[&str]) -> bool {
     })
 }
 
-type Hit = Option<(Kind, Range<usize>)>;
+type DetectorMatch = Option<(DataCategory, Range<usize>)>;

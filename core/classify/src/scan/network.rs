@@ -2,8 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-use super::{Hit, before, is_word};
-use crate::tags::Kind;
+use super::{DetectorMatch, before, is_word};
+use crate::tags::DataCategory;
 
 /// The maximum length of an IPv6 address, in bytes.
 const IPV6_BYTES_MAX: usize = 45;
@@ -14,7 +14,7 @@ const IPV6_BYTES_MIN: usize = 8;
 const MAC_BYTES: usize = 17;
 
 /// Matches a MAC or IPv6 address around the `:` at `at`.
-pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> Hit {
+pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let hex = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_hexdigit() || *b == b':');
     if !hex(text.get(at + 1)) || at == 0 || !hex(text.get(at - 1)) {
         return None;
@@ -37,11 +37,11 @@ pub(super) fn at_colon(text: &[u8], at: usize, floor: usize) -> Hit {
     let signs = whole.iter().filter(|b| **b == b':').count();
     let address = std::str::from_utf8(whole).ok()?.parse::<Ipv6Addr>().is_ok();
     let clear = length >= IPV6_BYTES_MIN && whole.iter().any(u8::is_ascii_digit);
-    (signs >= 2 && clear && address).then(|| (Kind::Ip, start..start + length))
+    (signs >= 2 && clear && address).then(|| (DataCategory::Ip, start..start + length))
 }
 
 /// Matches a MAC address whose first `-` is at `at`.
-pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
+pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     if text.get(at + 3) != Some(&b'-') {
         return None;
     }
@@ -50,7 +50,7 @@ pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
 }
 
 /// Matches a MAC address at `start` whose separator is `sign`.
-fn mac(text: &[u8], start: usize, sign: u8) -> Hit {
+fn mac(text: &[u8], start: usize, sign: u8) -> DetectorMatch {
     let whole = text.get(start..start + MAC_BYTES)?;
     let pairs = whole.chunks(3).all(|chunk| match chunk {
         [a, b, c] => a.is_ascii_hexdigit() && b.is_ascii_hexdigit() && *c == sign,
@@ -59,5 +59,5 @@ fn mac(text: &[u8], start: usize, sign: u8) -> Hit {
     });
     let around = |byte: Option<u8>| is_word(byte) || byte == Some(sign);
     let alone = !around(before(text, start)) && !around(text.get(start + MAC_BYTES).copied());
-    (pairs && alone).then(|| (Kind::Mac, start..start + MAC_BYTES))
+    (pairs && alone).then(|| (DataCategory::Mac, start..start + MAC_BYTES))
 }

@@ -1,8 +1,8 @@
 //! Finds phone, card, account and identity numbers in text, starting at their first digit.
 
-use super::{Hit, Look, before, is_word, near, secret};
-use crate::tags::Kind;
-use crate::{checks, identity};
+use super::{DetectorMatch, ScanStep, before, is_word, near, secret};
+use crate::tags::DataCategory;
+use crate::detectors::{checksums, national_ids};
 
 /// The maximum length of a run of digits that can match.
 const RUN_MAX: usize = 19;
@@ -73,7 +73,7 @@ pub(super) fn can_start(text: &[u8], at: usize, length: usize) -> bool {
 
 /// Matches a value that starts with the `length` digits at `at`. If there is none, scanning resumes
 /// after the digits.
-pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> Look {
+pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> ScanStep {
     let end = at + length;
     let hit = match (length, text.get(end)) {
         _ if before(text, at).is_some_and(|b| b.is_ascii_alphabetic()) => {
@@ -92,13 +92,13 @@ pub(super) fn at_digits(text: &[u8], at: usize, length: usize, floor: usize) -> 
         _ => None,
     };
     match hit {
-        Some((kind, range)) => Look::Found(kind, range),
-        None => Look::On(end),
+        Some((kind, range)) => ScanStep::Found(kind, range),
+        None => ScanStep::On(end),
     }
 }
 
 /// Matches a number that is written in groups of digits.
-fn grouped_number(text: &[u8], at: usize, length: usize) -> Hit {
+fn grouped_number(text: &[u8], at: usize, length: usize) -> DetectorMatch {
     match length {
         1..=3 if text.get(at + length) == Some(&b'.') => {
             ipv4(text, at).or_else(|| identity_at(text, at))
@@ -110,13 +110,13 @@ fn grouped_number(text: &[u8], at: usize, length: usize) -> Hit {
     }
 }
 
-fn ssn(text: &[u8], at: usize) -> Hit {
+fn ssn(text: &[u8], at: usize) -> DetectorMatch {
     let end = grouped(text, at, &[3, 2, 4], |_, sign| sign == b'-')?;
     let number = string(text, at, end)?;
-    (alone(text, at, end) && crate::shapes::ssn(number)).then_some((Kind::NationalId, at..end))
+    (alone(text, at, end) && crate::detectors::formats::ssn(number)).then_some((DataCategory::NationalId, at..end))
 }
 
-fn american_phone(text: &[u8], at: usize) -> Hit {
+fn american_phone(text: &[u8], at: usize) -> DetectorMatch {
     let first = text.get(at).copied()?;
     let bracket = before(text, at) == Some(b'(');
     let lengths: &[usize] = &[3, 3, 4];
@@ -136,7 +136,7 @@ fn american_phone(text: &[u8], at: usize) -> Hit {
     let possible = matches!(first, b'2'..=b'9');
     let ends = !is_word(text.get(end).copied()) && text.get(end) != Some(&b'-');
     let starts = bracket || alone(text, at, end) || before(text, at) == Some(b'-');
-    (possible && starts && ends).then_some((Kind::Phone, start..end))
+    (possible && starts && ends).then_some((DataCategory::Phone, start..end))
 }
 
 /// Returns the number of consecutive bytes at `at` that are in `of`.
@@ -152,7 +152,7 @@ const PHONE_WORD_DISTANCE: usize = 14;
 
 /// Matches a grouped phone number without a `+`, whose first group has `length` digits. It needs
 /// either a keyword or a distinctive format.
-fn national_phone(text: &[u8], at: usize, length: usize) -> Hit {
+fn national_phone(text: &[u8], at: usize, length: usize) -> DetectorMatch {
     let (end, digits) = spread(text, at);
     if !(9..=17).contains(&digits) || !alone(text, at, end) {
         return None;
@@ -177,12 +177,12 @@ fn national_phone(text: &[u8], at: usize, length: usize) -> Hit {
         };
     let is_named = || digits <= 13 && near(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
     let start = at - usize::from(before(text, at) == Some(b'('));
-    (has_form || is_named()).then_some((Kind::Phone, start..end))
+    (has_form || is_named()).then_some((DataCategory::Phone, start..end))
 }
 
-fn named_phone(text: &[u8], at: usize, end: usize) -> Hit {
+fn named_phone(text: &[u8], at: usize, end: usize) -> DetectorMatch {
     let named = near(text, at, PHONE_WORD_DISTANCE, &PHONE_WORDS);
-    (named && alone(text, at, end)).then_some((Kind::Phone, at..end))
+    (named && alone(text, at, end)).then_some((DataCategory::Phone, at..end))
 }
 
 /// Returns the end offset and digit count of a sequence of digits and separators.
@@ -202,7 +202,7 @@ fn spread(text: &[u8], start: usize) -> (usize, usize) {
 }
 
 /// Matches an international phone number that starts with the `+` at `at`.
-pub(super) fn at_plus(text: &[u8], at: usize) -> Hit {
+pub(super) fn at_plus(text: &[u8], at: usize) -> DetectorMatch {
     if !text.get(at + 1).is_some_and(|b| matches!(b, b'1'..=b'9')) || is_word(before(text, at)) {
         return None;
     }
@@ -210,20 +210,20 @@ pub(super) fn at_plus(text: &[u8], at: usize) -> Hit {
     // in the text.
     let (end, digits) = spread(text, at + 1);
     if (8..=15).contains(&digits) && !is_word(text.get(end).copied()) {
-        return Some((Kind::Phone, at..end));
+        return Some((DataCategory::Phone, at..end));
     }
     let single = at + 1 + run(text, at + 1);
     ((9..=16).contains(&(single - at)) && !is_word(text.get(single).copied()))
-        .then_some((Kind::Phone, at..single))
+        .then_some((DataCategory::Phone, at..single))
 }
 
-fn card(text: &[u8], start: usize, end: usize) -> Hit {
+fn card(text: &[u8], start: usize, end: usize) -> DetectorMatch {
     let number = string(text, start, end)?;
-    (alone(text, start, end) && checks::card(number)).then_some((Kind::Card, start..end))
+    (alone(text, start, end) && checksums::card(number)).then_some((DataCategory::Card, start..end))
 }
 
 /// Matches a card number written in groups. The format is distinctive, so no keyword is required.
-fn grouped_card(text: &[u8], at: usize) -> Hit {
+fn grouped_card(text: &[u8], at: usize) -> DetectorMatch {
     let sign = text.get(at + 4).copied().filter(|sign| matches!(sign, b' ' | b'-'))?;
     let same = |_: usize, s: u8| s == sign;
     let lengths: [&[usize]; 3] = [&[4, 4, 4, 4], &[4, 6, 5], &[4, 6, 4]];
@@ -234,7 +234,7 @@ fn grouped_card(text: &[u8], at: usize) -> Hit {
 }
 
 /// Matches an IPv4 address. One octet must exceed 99, which excludes most version numbers.
-fn ipv4(text: &[u8], at: usize) -> Hit {
+fn ipv4(text: &[u8], at: usize) -> DetectorMatch {
     let mut end = at;
     let mut largest = 0_u32;
     for place in 0..4 {
@@ -253,19 +253,19 @@ fn ipv4(text: &[u8], at: usize) -> Hit {
         largest = largest.max(octet);
         end += length;
     }
-    (largest > 99 && alone(text, at, end)).then_some((Kind::Ip, at..end))
+    (largest > 99 && alone(text, at, end)).then_some((DataCategory::Ip, at..end))
 }
 
 /// Matches a Spanish DNI: eight digits and a check letter.
-fn dni(text: &[u8], at: usize) -> Hit {
+fn dni(text: &[u8], at: usize) -> DetectorMatch {
     let end = at + 8 + usize::from(text.get(at + 8) == Some(&b'-')) + 1;
     let number = string(text, at, end)?;
     let letter = number.ends_with(|c: char| c.is_ascii_uppercase());
-    (letter && alone(text, at, end) && checks::dni(number)).then_some((Kind::NationalId, at..end))
+    (letter && alone(text, at, end) && checksums::dni(number)).then_some((DataCategory::NationalId, at..end))
 }
 
 /// Matches an identity number with distinctive separators or letters.
-fn identity_at(text: &[u8], at: usize) -> Hit {
+fn identity_at(text: &[u8], at: usize) -> DetectorMatch {
     let rest = text.get(at..)?;
     let rest = rest.get(..IDENTITY_BYTES_MAX).unwrap_or(rest);
     let part = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'+');
@@ -275,13 +275,13 @@ fn identity_at(text: &[u8], at: usize) -> Hit {
     let end = at + length;
     let number = string(text, at, end)?;
     let marked = number.contains(|c: char| !c.is_ascii_digit());
-    (marked && alone(text, at, end) && identity::in_text(number))
-        .then_some((Kind::NationalId, at..end))
+    (marked && alone(text, at, end) && national_ids::in_text(number))
+        .then_some((DataCategory::NationalId, at..end))
 }
 
 /// Matches a value with letters before its digits, such as an IBAN or a British or Italian identity
 /// number.
-fn after_letters(text: &[u8], at: usize, length: usize, floor: usize) -> Hit {
+fn after_letters(text: &[u8], at: usize, length: usize, floor: usize) -> DetectorMatch {
     let ahead = text.get(floor..at)?;
     let letters = ahead.iter().rev().take_while(|b| b.is_ascii_uppercase()).count();
     let start = at - letters;
@@ -298,21 +298,21 @@ fn after_letters(text: &[u8], at: usize, length: usize, floor: usize) -> Hit {
     }
 }
 
-fn nino(text: &[u8], start: usize) -> Hit {
+fn nino(text: &[u8], start: usize) -> DetectorMatch {
     [9, 13].into_iter().find_map(|length| word_identity(text, start, length))
 }
 
-fn word_identity(text: &[u8], start: usize, length: usize) -> Hit {
+fn word_identity(text: &[u8], start: usize, length: usize) -> DetectorMatch {
     let number = string(text, start, start + length)?;
     let ends = !is_word(text.get(start + length).copied());
-    (ends && identity::in_text(number)).then_some((Kind::NationalId, start..start + length))
+    (ends && national_ids::in_text(number)).then_some((DataCategory::NationalId, start..start + length))
 }
 
 /// Matches an IBAN, with or without spaces.
-fn iban(text: &[u8], start: usize) -> Hit {
-    let length = checks::iban_length(text.get(start..start + 2)?)?;
+fn iban(text: &[u8], start: usize) -> DetectorMatch {
+    let length = checksums::iban_length(text.get(start..start + 2)?)?;
     let (mut at, mut taken) = (start, 0);
-    let mut compact = [0_u8; checks::IBAN_MAX];
+    let mut compact = [0_u8; checksums::IBAN_MAX];
     while taken < length {
         match text.get(at) {
             Some(byte) if byte.is_ascii_alphanumeric() => {
@@ -324,6 +324,6 @@ fn iban(text: &[u8], start: usize) -> Hit {
         }
         at += 1;
     }
-    let right = checks::iban_check(compact.get(..length)?);
-    (right && !is_word(text.get(at).copied())).then_some((Kind::Iban, start..at))
+    let right = checksums::iban_check(compact.get(..length)?);
+    (right && !is_word(text.get(at).copied())).then_some((DataCategory::Iban, start..at))
 }

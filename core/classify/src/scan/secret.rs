@@ -1,8 +1,8 @@
 //! Finds passwords, keys and tokens in text.
 
-use super::{Hit, OTHERS, before, is_word, near};
-use crate::tags::Kind;
-use crate::tokens::{DASHED, PLAIN, Token, UNDERSCORED, around, jwt_end};
+use super::{DetectorMatch, OTHERS, before, is_word, near};
+use crate::tags::DataCategory;
+use crate::detectors::tokens::{DASHED, PLAIN, TokenFormat, UNDERSCORED, around, jwt_end};
 
 /// Lowercase word endings that introduce a password or a key.
 const NAMES: [&str; 16] = [
@@ -62,37 +62,37 @@ fn run(text: &[u8], start: usize, test: impl Fn(u8) -> bool) -> usize {
 }
 
 /// Matches the secret introduced by the literal with index `number`, which was found at `start`.
-pub(super) fn literal(text: &[u8], start: usize, number: usize) -> Hit {
+pub(super) fn literal(text: &[u8], start: usize, number: usize) -> DetectorMatch {
     let Some(literal) = OTHERS.get(number) else {
         let token = PLAIN.get(number - OTHERS.len())?;
         let end = token.end(text, start)?;
-        return (!is_word(before(text, start))).then_some((Kind::Key, start..end));
+        return (!is_word(before(text, start))).then_some((DataCategory::Key, start..end));
     };
     match *literal {
         "eyJ" => {
             let end = jwt_end(text, start)?;
-            (!is_word(before(text, start))).then_some((Kind::Key, start..end))
+            (!is_word(before(text, start))).then_some((DataCategory::Key, start..end))
         }
         "earer " => bearer(text, start + literal.len()),
         "assword is " | "assword was " => {
-            password(text, start + literal.len()).map(|range| (Kind::Key, range))
+            password(text, start + literal.len()).map(|range| (DataCategory::Key, range))
         }
         _ => {
             let length = run(text, start, |b| is_hash(b) || matches!(b, b'{' | b'}'));
             let end = start + length;
-            (length >= HASH_BYTES_MIN).then_some((Kind::Password, start..end))
+            (length >= HASH_BYTES_MIN).then_some((DataCategory::Password, start..end))
         }
     }
 }
 
 /// Matches a token whose prefix ends with the separator at `at`.
-pub(super) fn token(text: &[u8], at: usize, floor: usize, forms: &[Token]) -> Hit {
+pub(super) fn token(text: &[u8], at: usize, floor: usize, forms: &[TokenFormat]) -> DetectorMatch {
     let (start, end) = around(text, at, forms)?;
-    (start >= floor && !is_word(before(text, start))).then_some((Kind::Key, start..end))
+    (start >= floor && !is_word(before(text, start))).then_some((DataCategory::Key, start..end))
 }
 
 /// Matches a private key, password hash or token at a `-`.
-pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
+pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     match before(text, at) {
         Some(b) if b.is_ascii_alphabetic() => {
             token(text, at, floor, &DASHED).or_else(|| marked_hash(text, at, floor, b"SCRAM-"))
@@ -104,22 +104,22 @@ pub(super) fn at_dash(text: &[u8], at: usize, floor: usize) -> Hit {
 }
 
 /// Matches a token or password hash at a `_`.
-pub(super) fn at_underscore(text: &[u8], at: usize, floor: usize) -> Hit {
+pub(super) fn at_underscore(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     token(text, at, floor, &UNDERSCORED).or_else(|| marked_hash(text, at, floor, b"pbkdf2_"))
 }
 
 /// Matches a password hash whose prefix `mark` ends at `at`.
-fn marked_hash(text: &[u8], at: usize, floor: usize, mark: &[u8]) -> Hit {
+fn marked_hash(text: &[u8], at: usize, floor: usize, mark: &[u8]) -> DetectorMatch {
     let start = (at + 1).checked_sub(mark.len()).filter(|start| *start >= floor)?;
     if text.get(start..=at) != Some(mark) {
         return None;
     }
     let length = run(text, start, is_hash);
     let parts = text.get(start..start + length)?.contains(&b'$');
-    (length >= HASH_BYTES_MIN && parts).then_some((Kind::Password, start..start + length))
+    (length >= HASH_BYTES_MIN && parts).then_some((DataCategory::Password, start..start + length))
 }
 
-fn private_key(text: &[u8], start: usize) -> Hit {
+fn private_key(text: &[u8], start: usize) -> DetectorMatch {
     let rest = text.get(start..)?;
     let rest = rest.get(..PRIVATE_KEY_BYTES_MAX).unwrap_or(rest);
     let head = rest.get(..64).unwrap_or(rest);
@@ -137,30 +137,30 @@ fn private_key(text: &[u8], start: usize) -> Hit {
                 .position(|p| p == b"-----")
                 .map_or(5, |p| p + 10)
         });
-        (Kind::Key, start..start + end)
+        (DataCategory::Key, start..start + end)
     })
 }
 
-fn bearer(text: &[u8], start: usize) -> Hit {
+fn bearer(text: &[u8], start: usize) -> DetectorMatch {
     let length = run(text, start, |b| {
         b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'~' | b'+' | b'/' | b'-' | b'=')
     });
     let digits = text.get(start..start + length)?.iter().any(u8::is_ascii_digit);
-    (length >= 16 && digits).then_some((Kind::Key, start..start + length))
+    (length >= 16 && digits).then_some((DataCategory::Key, start..start + length))
 }
 
 /// Matches a password hash that starts with the `$` at `at`.
-pub(super) fn hash(text: &[u8], at: usize) -> Hit {
+pub(super) fn hash(text: &[u8], at: usize) -> DetectorMatch {
     let rest = text.get(at..)?;
     if !HASHES.iter().any(|start| rest.starts_with(start)) {
         return None;
     }
     let length = run(text, at, is_hash);
-    (length >= HASH_BYTES_MIN).then_some((Kind::Password, at..at + length))
+    (length >= HASH_BYTES_MIN).then_some((DataCategory::Password, at..at + length))
 }
 
 /// Matches the password in a URL whose `@` is at `at`.
-pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> Hit {
+pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> DetectorMatch {
     let first = floor.max(at.saturating_sub(URL_BYTES_MAX));
     let ahead = text.get(first..at)?;
     // Neither a space nor a slash stands between `://` and the `@`.
@@ -169,11 +169,11 @@ pub(super) fn in_url(text: &[u8], at: usize, floor: usize) -> Hit {
     let user = ahead.get(stop + 1..)?;
     let colon = user.iter().position(|b| *b == b':')?;
     let start = first + stop + 1 + colon + 1;
-    (scheme && at - start >= 3).then_some((Kind::Key, start..at))
+    (scheme && at - start >= 3).then_some((DataCategory::Key, start..at))
 }
 
 /// Matches a password or key that is assigned by the `:` or `=` at `at`.
-pub(super) fn assigned(text: &[u8], at: usize) -> Hit {
+pub(super) fn assigned(text: &[u8], at: usize) -> DetectorMatch {
     let mut name_end = at;
     while before(text, name_end).is_some_and(|b| matches!(b, b' ' | b'"' | b'\'' | b'-'))
         && at - name_end < 3
@@ -197,7 +197,7 @@ pub(super) fn assigned(text: &[u8], at: usize) -> Hit {
     if spaces > 4 {
         return None;
     }
-    password(text, after + spaces).map(|range| (Kind::Key, range))
+    password(text, after + spaces).map(|range| (DataCategory::Key, range))
 }
 
 /// Returns the range of the word at `start` if it resembles a password rather than an ordinary

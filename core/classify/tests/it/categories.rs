@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use crate::common::{BASE62, column, rows};
-use writ_classify::{ColumnSample, Kind, Scanner, classify_table};
+use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
 
 /// Returns the tag of the last column, or `-`.
 fn tag(columns: &[ColumnSample]) -> String {
@@ -86,7 +86,7 @@ fn values_that_cannot_be_screened_are_masked() {
 fn national_phone_numbers_are_found_in_text() {
     let scanner = Scanner::new();
     let found = |text: &'static str| {
-        let phone = scanner.find(text.as_bytes()).find(|found| found.kind == Kind::Phone);
+        let phone = scanner.find(text.as_bytes()).find(|found| found.kind == DataCategory::Phone);
         phone.map(|found| &text[found.range])
     };
     for (text, number) in [

@@ -1,6 +1,6 @@
 //! Columns of generated values.
 
-use writ_classify::{ColumnSample, Finding, classify};
+use writ_classify::{ColumnSample, ColumnFinding, classify};
 use writ_model::ColumnRef;
 
 /// How many values a generated column has.
@@ -76,7 +76,7 @@ pub(crate) fn strings(values: &[&str]) -> Vec<String> {
     values.iter().map(|v| (*v).to_owned()).collect()
 }
 
-pub(crate) fn tag(finding: &Finding) -> Option<&str> {
+pub(crate) fn tag(finding: &ColumnFinding) -> Option<&str> {
     finding.tag.as_ref().map(|t| t.as_str())
 }
 

@@ -2,19 +2,19 @@
 
 use aho_corasick::AhoCorasick;
 
-use crate::tags::Kind;
+use crate::tags::DataCategory;
 
 /// A searchable list of phrases, each with the category that it indicates.
-pub(crate) struct Phrases {
-    phrases: Vec<(&'static str, Kind)>,
+pub(crate) struct PhraseMatcher {
+    phrases: Vec<(&'static str, DataCategory)>,
     searcher: AhoCorasick,
 }
 
-impl Phrases {
+impl PhraseMatcher {
     /// Builds the searcher. A phrase for which `is_word` returns true matches only between
     /// underscores. Other phrases also match inside a word.
-    pub(crate) fn new(phrases: Vec<(&'static str, Kind)>, is_word: fn(&str) -> bool) -> Self {
-        let pattern = |(phrase, _): &(&str, Kind)| match is_word(phrase) {
+    pub(crate) fn new(phrases: Vec<(&'static str, DataCategory)>, is_word: fn(&str) -> bool) -> Self {
+        let pattern = |(phrase, _): &(&str, DataCategory)| match is_word(phrase) {
             true => format!("_{phrase}_"),
             false => (*phrase).to_owned(),
         };
@@ -23,7 +23,7 @@ impl Phrases {
     }
 
     /// Returns the longest phrase in `joined`. Ties go to the phrase listed first.
-    pub(crate) fn longest(&self, joined: &str) -> Option<(&'static str, Kind)> {
+    pub(crate) fn longest(&self, joined: &str) -> Option<(&'static str, DataCategory)> {
         let places = self.searcher.find_overlapping_iter(joined).map(|m| m.pattern().as_usize());
         let found = places.filter_map(|place| Some((place, *self.phrases.get(place)?)));
         let best = found.min_by_key(|(place, (phrase, _))| (usize::MAX - phrase.len(), *place));

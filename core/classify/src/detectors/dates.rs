@@ -1,6 +1,6 @@
 //! Recognizes dates in text, and columns whose dates are distributed like birth dates.
 
-use crate::pattern::pattern;
+use crate::detectors::pattern::pattern;
 
 pattern!(ISO, r"^(\d{4})-\d{2}-\d{2}([ T]00:00(:00(\.0+)?)?([+-]\d{2}(:?\d{2})?|Z)?)?$");
 pattern!(YEAR_LAST, r"^\d{1,2}[./-]\d{1,2}[./-](\d{4})$");

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 
 use crate::column::{from_a_short_list, percent, type_name, values};
-use crate::tags::Kind;
-use crate::{ColumnSample, dates, hints};
+use crate::tags::DataCategory;
+use crate::{ColumnSample, name_hints};
+use crate::detectors::dates;
 
 const GENDER: &str = "gender sex geschlecht sexe sexo sesso geslacht pronouns";
 const GENDERS: &str = "male female man woman non-binary nonbinary diverse männlich weiblich";
@@ -36,10 +37,10 @@ const CODE_VALUES_MIN: usize = 5;
 const TOKEN_BYTES_MIN: usize = 20;
 
 /// The categories detected in a table's columns.
-pub(crate) struct Table {
+pub(crate) struct TableContext {
     /// True if any column holds personal data.
     pub(crate) is_personal: bool,
-    pub(crate) kinds: BTreeSet<Kind>,
+    pub(crate) kinds: BTreeSet<DataCategory>,
 }
 
 fn has_any(words: &[String], list: &str) -> bool {
@@ -52,42 +53,42 @@ fn ends_with_any(words: &[String], list: &str) -> bool {
 
 /// Returns the category and reason for a column in which nothing was detected without the table's
 /// context.
-pub(crate) fn category(sample: &ColumnSample, table: &Table) -> Option<(Kind, &'static str)> {
+pub(crate) fn category(sample: &ColumnSample, table: &TableContext) -> Option<(DataCategory, &'static str)> {
     let (name, relation) =
-        (hints::words(&sample.column.column), hints::words(&sample.column.relation));
+        (name_hints::words(&sample.column.column), name_hints::words(&sample.column.relation));
     let values = values(sample);
-    let of_people = table.is_personal || hints::people(&sample.column.relation);
+    let of_people = table.is_personal || name_hints::people(&sample.column.relation);
     let is_word = |v: &str| has_any(&[v.to_lowercase()], GENDERS);
     let is_amount = sample.type_category == 'N' && !ends_with_any(&name, "id year");
-    let of_cards = table.kinds.contains(&Kind::Card) || has_any(&relation, CARD);
+    let of_cards = table.kinds.contains(&DataCategory::Card) || has_any(&relation, CARD);
     if has_any(&name, NATIONALITY) && (of_people || !ends_with_any(&name, "id")) {
-        Some((Kind::Nationality, "suggested by the column name"))
+        Some((DataCategory::Nationality, "suggested by the column name"))
     } else if of_people && (has_any(&name, GENDER) || percent(&values, is_word) >= 80) {
-        Some((Kind::Gender, "a gender in a table of people"))
+        Some((DataCategory::Gender, "a gender in a table of people"))
     } else if is_amount && has_any(&name, COMPENSATION) && is_about_pay(sample, table) {
-        Some((Kind::Salary, "compensation in a payroll or employee table"))
+        Some((DataCategory::Salary, "compensation in a payroll or employee table"))
     } else if has_any(&name, EXPIRY) && (has_any(&name, CARD) || of_cards) && !is_store_card(sample)
     {
-        Some((Kind::CardExpiry, "the expiry date of a payment card"))
+        Some((DataCategory::CardExpiry, "the expiry date of a payment card"))
     } else if ends_with_any(&relation, TOKEN_TABLES) && is_token(sample, &name, &values) {
-        Some((Kind::Key, "a token in a table of sessions or tokens"))
+        Some((DataCategory::Key, "a token in a table of sessions or tokens"))
     } else if is_condition(sample, &name, &values) {
-        Some((Kind::Diagnosis, "the name or the values are health conditions"))
+        Some((DataCategory::Diagnosis, "the name or the values are health conditions"))
     } else if table.is_personal && is_unknown_code(sample, &name, &values) {
-        Some((Kind::Unclassified, "unrecognized fixed-length codes, and the table has personal data"))
+        Some((DataCategory::Unclassified, "unrecognized fixed-length codes, and the table has personal data"))
     } else {
         None
     }
 }
 
-fn is_about_pay(sample: &ColumnSample, table: &Table) -> bool {
-    let words = hints::words(&format!("{} {}", sample.column.schema, sample.column.relation));
-    table.kinds.contains(&Kind::Salary)
+fn is_about_pay(sample: &ColumnSample, table: &TableContext) -> bool {
+    let words = name_hints::words(&format!("{} {}", sample.column.schema, sample.column.relation));
+    table.kinds.contains(&DataCategory::Salary)
         || has_any(&words, "hr employee employees staff compensation")
 }
 
 fn is_store_card(sample: &ColumnSample) -> bool {
-    let words = hints::words(&format!("{} {}", sample.column.relation, sample.column.column));
+    let words = name_hints::words(&format!("{} {}", sample.column.relation, sample.column.column));
     has_any(&words, "gift loyalty sim")
 }
 
@@ -106,11 +107,11 @@ fn is_condition(sample: &ColumnSample, name: &[String], values: &[&str]) -> bool
         return true;
     }
     // A pharmacy's products and a library's books name conditions too.
-    let relation = hints::words(&sample.column.relation);
+    let relation = name_hints::words(&sample.column.relation);
     if has_any(&relation, "products product items books articles categories tags departments") {
         return false;
     }
-    let names_one = |v: &str| has_any(&hints::words(v), CONDITIONS);
+    let names_one = |v: &str| has_any(&name_hints::words(v), CONDITIONS);
     matches!(sample.type_category, 'S' | 'E' | 'A')
         && match from_a_short_list(values) {
             true => values.iter().any(|v| names_one(v)),

@@ -1,17 +1,17 @@
 //! Non-European identity numbers that consist of digits only.
 
-use super::Scheme;
-use crate::digits::{Digits, dated, luhn, weighted};
+use super::IdentityScheme;
+use crate::detectors::digits::{DigitSequence, dated, luhn, weighted};
 
-pub(super) const SCHEMES: [Scheme; 8] = [
-    Scheme::digits("Brazilian CPF", 11, brazilian),
-    Scheme::digits("Indian Aadhaar", 12, aadhaar),
-    Scheme::digits("Turkish identity number", 11, turkish),
-    Scheme::digits("South African identity number", 13, south_african),
-    Scheme::digits("Thai identity number", 13, thai),
-    Scheme::grouped("Canadian SIN", 9, canadian),
-    Scheme::grouped("Australian tax file number", 9, australian),
-    Scheme::grouped("Ukrainian tax number", 10, ukrainian),
+pub(super) const SCHEMES: [IdentityScheme; 8] = [
+    IdentityScheme::digits("Brazilian CPF", 11, brazilian),
+    IdentityScheme::digits("Indian Aadhaar", 12, aadhaar),
+    IdentityScheme::digits("Turkish identity number", 11, turkish),
+    IdentityScheme::digits("South African identity number", 13, south_african),
+    IdentityScheme::digits("Thai identity number", 13, thai),
+    IdentityScheme::grouped("Canadian SIN", 9, canadian),
+    IdentityScheme::grouped("Australian tax file number", 9, australian),
+    IdentityScheme::grouped("Ukrainian tax number", 10, ukrainian),
 ];
 
 /// Returns true if `text` is a valid number with its separators in the standard positions.
@@ -19,10 +19,10 @@ pub(super) fn in_text(text: &str) -> bool {
     let sign_at = |place: usize| text.as_bytes().get(place).copied();
     text.len() == 14
         && (sign_at(3), sign_at(7), sign_at(11)) == (Some(b'.'), Some(b'.'), Some(b'-'))
-        && Digits::of(text).is_some_and(|digits| brazilian(&digits))
+        && DigitSequence::of(text).is_some_and(|digits| brazilian(&digits))
 }
 
-fn brazilian(digits: &Digits) -> bool {
+fn brazilian(digits: &DigitSequence) -> bool {
     let Some([first, rest @ ..]) = digits.exactly::<11>() else { return false };
     let all = digits.as_slice();
     let check = |weights: &[u32]| weighted(all, weights) * 10 % 11 % 10;
@@ -34,7 +34,7 @@ fn brazilian(digits: &Digits) -> bool {
 }
 
 /// Twelve digits with a Verhoeff check digit.
-fn aadhaar(digits: &Digits) -> bool {
+fn aadhaar(digits: &DigitSequence) -> bool {
     // The dihedral group of the pentagon: 0 to 4 are its turns, 5 to 9 its reflections.
     let product = |a: u32, b: u32| match (a < 5, b < 5) {
         (true, true) => (a + b) % 5,
@@ -53,7 +53,7 @@ fn aadhaar(digits: &Digits) -> bool {
     check == 0 && digits.number(0, 1) > 1
 }
 
-fn turkish(digits: &Digits) -> bool {
+fn turkish(digits: &DigitSequence) -> bool {
     let Some([first, .., tenth, eleventh]) = digits.exactly::<11>() else { return false };
     let all = digits.as_slice();
     let odd = weighted(all, &[1, 0, 1, 0, 1, 0, 1, 0, 1]);
@@ -65,27 +65,27 @@ fn turkish(digits: &Digits) -> bool {
         && total % 10 == u32::from(*eleventh)
 }
 
-fn south_african(digits: &Digits) -> bool {
+fn south_african(digits: &DigitSequence) -> bool {
     dated(digits.number(2, 2), digits.number(4, 2))
         && digits.number(10, 1) <= 2
         && luhn(digits.as_slice())
 }
 
-fn thai(digits: &Digits) -> bool {
+fn thai(digits: &DigitSequence) -> bool {
     let Some([1..=8, .., check]) = digits.exactly::<13>() else { return false };
     let sum = weighted(digits.as_slice(), &[13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2]);
     (11 - sum % 11) % 10 == u32::from(*check)
 }
 
-fn canadian(digits: &Digits) -> bool {
+fn canadian(digits: &DigitSequence) -> bool {
     luhn(digits.as_slice())
 }
 
-fn australian(digits: &Digits) -> bool {
+fn australian(digits: &DigitSequence) -> bool {
     weighted(digits.as_slice(), &[1, 4, 3, 7, 5, 8, 6, 9, 10]).is_multiple_of(11)
 }
 
-fn ukrainian(digits: &Digits) -> bool {
+fn ukrainian(digits: &DigitSequence) -> bool {
     let Some([.., check]) = digits.exactly::<10>() else { return false };
     // The first weight is -1; 10 is the same modulo 11.
     let sum = weighted(digits.as_slice(), &[10, 5, 7, 9, 4, 6, 10, 5, 7]);

@@ -1,9 +1,9 @@
 //! Identity numbers that are recognized by their letters or separators.
 
-use super::Scheme;
-use crate::checks;
-use crate::digits::{Digits, dated, weighted};
-use crate::pattern::pattern;
+use super::IdentityScheme;
+use crate::detectors::checksums;
+use crate::detectors::digits::{DigitSequence, dated, weighted};
+use crate::detectors::pattern::pattern;
 
 pattern!(NINO, r"^[A-CEGHJ-PR-TW-Z][A-CEGHJ-NPR-TW-Z] ?\d{2} ?\d{2} ?\d{2} ?[A-D]$");
 // Where two people would have the same number, digits are replaced by L to V.
@@ -22,22 +22,22 @@ pattern!(RUT, r"^\d{1,2}\.\d{3}\.\d{3}-[0-9Kk]$");
 pattern!(AHV, r"^756\.\d{4}\.\d{4}\.\d{2}$");
 pattern!(STEUER_RVNR, r"^\d{2}(0[1-9]|[12]\d|3[01]|[4-9]\d)(0[1-9]|1[0-2])\d{2}[A-Z]\d{3}$");
 
-pub(super) const SCHEMES: [Scheme; 15] = [
-    Scheme::text("British NINO", |v| NINO.matches(v)),
-    Scheme::text("Italian codice fiscale", codice_fiscale),
-    Scheme::text("Finnish henkilötunnus", hetu),
-    Scheme::text("Danish CPR", danish_dashed),
-    Scheme::text("Korean registration number", korean),
-    Scheme::text("Irish PPS number", pps),
-    Scheme::text("Singaporean NRIC", nric),
-    Scheme::text("Taiwanese identity number", taiwanese),
-    Scheme::text("Mexican CURP", |v| CURP.matches(v)),
-    Scheme::text("Chilean RUT", rut),
-    Scheme::text("Swiss AHV number", ahv),
-    Scheme::text("German pension number", |v| STEUER_RVNR.matches(v)),
-    Scheme::text("French NIR", checks::nir),
-    Scheme::text("Spanish DNI or NIE", checks::dni),
-    Scheme::text("Chinese identity number", checks::resident_identity),
+pub(super) const SCHEMES: [IdentityScheme; 15] = [
+    IdentityScheme::text("British NINO", |v| NINO.matches(v)),
+    IdentityScheme::text("Italian codice fiscale", codice_fiscale),
+    IdentityScheme::text("Finnish henkilötunnus", hetu),
+    IdentityScheme::text("Danish CPR", danish_dashed),
+    IdentityScheme::text("Korean registration number", korean),
+    IdentityScheme::text("Irish PPS number", pps),
+    IdentityScheme::text("Singaporean NRIC", nric),
+    IdentityScheme::text("Taiwanese identity number", taiwanese),
+    IdentityScheme::text("Mexican CURP", |v| CURP.matches(v)),
+    IdentityScheme::text("Chilean RUT", rut),
+    IdentityScheme::text("Swiss AHV number", ahv),
+    IdentityScheme::text("German pension number", |v| STEUER_RVNR.matches(v)),
+    IdentityScheme::text("French NIR", checksums::nir),
+    IdentityScheme::text("Spanish DNI or NIE", checksums::dni),
+    IdentityScheme::text("Chinese identity number", checksums::resident_identity),
 ];
 
 /// Returns the base-36 value of a digit or letter.
@@ -46,9 +46,9 @@ fn value(character: char) -> u32 {
 }
 
 /// Returns the digits in `text`, ignoring other characters.
-fn digits(text: &str) -> Option<Digits> {
+fn digits(text: &str) -> Option<DigitSequence> {
     let only: String = text.chars().filter(char::is_ascii_digit).collect();
-    Digits::of(&only)
+    DigitSequence::of(&only)
 }
 
 fn codice_fiscale(text: &str) -> bool {
@@ -98,7 +98,7 @@ fn korean(text: &str) -> bool {
 }
 
 fn pps(text: &str) -> bool {
-    let Some(number) = text.get(..7).and_then(Digits::of) else { return false };
+    let Some(number) = text.get(..7).and_then(DigitSequence::of) else { return false };
     let mut tail = text.chars().skip(7);
     let (check, second) = (tail.next().map(value), tail.next());
     let second = match second {
@@ -112,7 +112,7 @@ fn pps(text: &str) -> bool {
 }
 
 fn nric(text: &str) -> bool {
-    let Some(number) = text.get(1..8).and_then(Digits::of) else { return false };
+    let Some(number) = text.get(1..8).and_then(DigitSequence::of) else { return false };
     if !NRIC.matches(text) {
         return false;
     }
@@ -125,7 +125,7 @@ fn nric(text: &str) -> bool {
 fn taiwanese(text: &str) -> bool {
     /// The letters, ordered by their numeric values, which start at 10.
     const LETTERS: &str = "ABCDEFGHJKLMNPQRSTUVXYWZIO";
-    let Some(number) = text.get(1..).and_then(Digits::of) else { return false };
+    let Some(number) = text.get(1..).and_then(DigitSequence::of) else { return false };
     let Some(letter) = text.chars().next().and_then(|c| LETTERS.find(c)) else { return false };
     let Ok(letter) = u32::try_from(letter + 10) else { return false };
     let sum =

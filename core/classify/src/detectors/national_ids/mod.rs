@@ -7,52 +7,52 @@ mod europe;
 mod letters;
 mod world;
 
-use crate::digits::Digits;
+use crate::detectors::digits::DigitSequence;
 
 /// The test that distinguishes an identity number from other numbers.
-pub(crate) enum Test {
+pub(crate) enum IdentityNumberCheck {
     /// Checks the given number of digits and ignores separators. Values of numeric columns are
     /// padded with zeros.
-    Digits(usize, fn(&Digits) -> bool),
+    Digits(usize, fn(&DigitSequence) -> bool),
     /// Checks the text, whose letters or separators are distinctive.
     Text(fn(&str) -> bool),
     /// Checks the digits only if they are grouped or the column name suggests an identity number,
     /// because other numbers use the same checksum.
-    Grouped(usize, fn(&Digits) -> bool),
+    Grouped(usize, fn(&DigitSequence) -> bool),
 }
 
 /// One country's scheme of personal identity numbers.
-pub(crate) struct Scheme {
+pub(crate) struct IdentityScheme {
     /// The country and the local name of the number.
     pub(crate) name: &'static str,
-    test: Test,
+    test: IdentityNumberCheck,
 }
 
-impl Scheme {
-    const fn digits(name: &'static str, count: usize, test: fn(&Digits) -> bool) -> Self {
-        Self { name, test: Test::Digits(count, test) }
+impl IdentityScheme {
+    const fn digits(name: &'static str, count: usize, test: fn(&DigitSequence) -> bool) -> Self {
+        Self { name, test: IdentityNumberCheck::Digits(count, test) }
     }
 
-    const fn grouped(name: &'static str, count: usize, test: fn(&Digits) -> bool) -> Self {
-        Self { name, test: Test::Grouped(count, test) }
+    const fn grouped(name: &'static str, count: usize, test: fn(&DigitSequence) -> bool) -> Self {
+        Self { name, test: IdentityNumberCheck::Grouped(count, test) }
     }
 
     const fn text(name: &'static str, test: fn(&str) -> bool) -> Self {
-        Self { name, test: Test::Text(test) }
+        Self { name, test: IdentityNumberCheck::Text(test) }
     }
 
     /// Returns true if `text` is valid in this scheme. `named` is true if the column name suggests
     /// identity numbers.
     pub(crate) fn fits(&self, text: &str, named: bool) -> bool {
         match self.test {
-            Test::Digits(count, test) => Digits::of(text)
+            IdentityNumberCheck::Digits(count, test) => DigitSequence::of(text)
                 .is_some_and(|digits| digits.as_slice().len() == count && test(&digits)),
-            Test::Grouped(count, test) => {
+            IdentityNumberCheck::Grouped(count, test) => {
                 (named || !text.bytes().all(|b| b.is_ascii_digit()))
-                    && Digits::of(text)
+                    && DigitSequence::of(text)
                         .is_some_and(|digits| digits.as_slice().len() == count && test(&digits))
             }
-            Test::Text(test) => test(text),
+            IdentityNumberCheck::Text(test) => test(text),
         }
     }
 
@@ -60,20 +60,20 @@ impl Scheme {
     /// restored.
     pub(crate) fn fits_number(&self, text: &str, named: bool) -> bool {
         let (count, test) = match self.test {
-            Test::Digits(count, test) => (count, test),
-            Test::Grouped(count, test) if named => (count, test),
+            IdentityNumberCheck::Digits(count, test) => (count, test),
+            IdentityNumberCheck::Grouped(count, test) if named => (count, test),
             _ => return false,
         };
         let plain = text.bytes().all(|b| b.is_ascii_digit());
         // At most two leading zeros are plausible.
         plain
             && (count.saturating_sub(2)..=count).contains(&text.len())
-            && Digits::of(text).is_some_and(|digits| test(&digits.padded(count)))
+            && DigitSequence::of(text).is_some_and(|digits| test(&digits.padded(count)))
     }
 }
 
 /// Returns all schemes.
-pub(crate) fn schemes() -> impl Iterator<Item = &'static Scheme> {
+pub(crate) fn schemes() -> impl Iterator<Item = &'static IdentityScheme> {
     letters::SCHEMES.iter().chain(&europe::SCHEMES).chain(&world::SCHEMES)
 }
 

@@ -6,7 +6,7 @@ use writ_model::implicit_code::{RelationConstraint, RelationConstraintKind};
 use writ_model::config::ColumnClassification;
 use writ_model::{Catalog, ColumnRef, Relation, Tag};
 
-use crate::tags::Kind;
+use crate::tags::DataCategory;
 
 /// The confidence, in percent, at or above which a harmless column is not screened.
 const SURE_PERCENT: u8 = 70;
@@ -56,7 +56,7 @@ fn ends(key: &RelationConstraint, catalog: &Catalog) -> Vec<(ColumnRef, ColumnRe
 /// Copies the tag at `from` to the column at `to` if that column is harmless with high confidence.
 /// Returns true if it did.
 fn carry(findings: &mut [ColumnClassification], from: usize, to: usize, how: &str) -> bool {
-    let certain = |tag: &Tag| tag.as_str() != Kind::Unclassified.as_str();
+    let certain = |tag: &Tag| tag.as_str() != DataCategory::Unclassified.as_str();
     let Some(source) = findings.get(from).filter(|f| f.tag.as_ref().is_some_and(certain)).cloned()
     else {
         return false;

@@ -6,7 +6,7 @@ use regex::{Captures, Regex};
 
 /// A regular expression that is compiled on first use. An invalid pattern matches nothing, so a
 /// test checks that all patterns compile.
-pub(crate) struct Pattern {
+pub(crate) struct LazyPattern {
     #[cfg_attr(not(test), expect(dead_code, reason = "named by the test that compiles them all"))]
     source: &'static str,
     compiled: LazyLock<Option<Regex>>,
@@ -14,7 +14,7 @@ pub(crate) struct Pattern {
 
 macro_rules! pattern {
     ($name:ident, $source:expr) => {
-        pub(crate) static $name: $crate::pattern::Pattern = $crate::pattern::Pattern::new(
+        pub(crate) static $name: $self::LazyPattern = $self::LazyPattern::new(
             $source,
             std::sync::LazyLock::new(|| regex::Regex::new($source).ok()),
         );
@@ -22,7 +22,7 @@ macro_rules! pattern {
 }
 pub(crate) use pattern;
 
-impl Pattern {
+impl LazyPattern {
     pub(crate) const fn new(source: &'static str, compiled: LazyLock<Option<Regex>>) -> Self {
         Self { source, compiled }
     }

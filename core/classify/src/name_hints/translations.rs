@@ -3,14 +3,14 @@
 
 use std::sync::LazyLock;
 
-use crate::phrases::Phrases;
-use crate::tags::Kind;
+use crate::name_hints::phrases::PhraseMatcher;
+use crate::tags::DataCategory;
 
 /// Phrases by category, with words joined by `_`. Phrases in scripts without spaces also match
 /// inside longer words.
-const WORDS: [(Kind, &str); 15] = [
+const WORDS: [(DataCategory, &str); 15] = [
     (
-        Kind::Name,
+        DataCategory::Name,
         "prenom prenoms nom_famille nom_de_famille nom_complet nom_prenom nom_usage nom_naissance apellido apellidos \
          primer_apellido segundo_apellido nombres nombre_completo nome_completo sobrenome apelido cognome nome_cognome voornaam \
          achternaam tussenvoegsel voorletters familienname ruf_name fornamn efternamn fornavn etternavn efternavn etunimi \
@@ -25,7 +25,7 @@ const WORDS: [(Kind, &str); 15] = [
          имя_пользователя 用户名 ユーザー名 아이디",
     ),
     (
-        Kind::Phone,
+        DataCategory::Phone,
         "portable tel_portable telephone_portable gsm movil celular cellulare cellulari telemovel mobil mobilnummer mobiltelefon \
          rufnummer telefonnummer telefonnr tel_nr telnr handynummer matkapuhelin puhelinnumero telefonszam komorka nr_telefonu \
          cep_telefonu cep_tel telpon telepon no_hp no_telp nomor_telepon dien_thoai so_dien_thoai sdt phone_no phoneno phone_nbr \
@@ -33,13 +33,13 @@ const WORDS: [(Kind, &str); 15] = [
          手機 电话 電話 携帯 전화 휴대폰 연락처 โทรศัพท์ เบอร์โทร मोबाइल फोन هاتف الهاتف جوال الجوال موبايل טלפון נייד",
     ),
     (
-        Kind::Email,
+        DataCategory::Email,
         "correo correo_electronico courriel adresse_mail adresse_courriel posta_elettronica eposta e_posta epost e_post \
          sahkoposti emailaddr email_addr mail_addr почта эл_почта электронная_почта имейл пошта 邮箱 电子邮件 電子郵件 郵箱 メール 이메일 \
          전자우편 อีเมล ईमेल البريد البريد_الإلكتروني ایمیل דואר_אלקטרוני אימייל",
     ),
     (
-        Kind::Address,
+        DataCategory::Address,
         "direccion domicilio calle adresse rue domicile code_postal indirizzo endereco morada logradouro cep adres straat \
          huisnummer straatnaam ulica kod_pocztowy adresa psc lakcim iranyitoszam osoite katuosoite postinumero postnummer gatuadress \
          gateadresse anschrift wohnort hausnummer adresi posta_kodu alamat dia_chi addr1 addr2 адрес улица почтовый_индекс адреса \
@@ -48,7 +48,7 @@ const WORDS: [(Kind, &str); 15] = [
          jusho dizhi вулиця οδος οδός الشارع شارع رحاب نشانی آدرس רחוב सड़क ถนน",
     ),
     (
-        Kind::BirthDate,
+        DataCategory::BirthDate,
         "naissance date_naissance date_de_naissance fecha_nacimiento fecha_de_nacimiento nacimiento nascita data_nascita \
          data_di_nascita nascimento data_nascimento geboortedatum geburtstag gebdat geb_dat geb fodselsdato fodelsedatum syntymaaika \
          data_urodzenia datum_narozeni datum_narodenia szuletesi_datum data_nasterii dogum_tarihi tanggal_lahir tgl_lahir ngay_sinh \
@@ -56,7 +56,7 @@ const WORDS: [(Kind, &str); 15] = [
          जन्मतिथि تاريخ_الميلاد תאריך_לידה",
     ),
     (
-        Kind::NationalId,
+        DataCategory::NationalId,
         "steuernr steuer_nr steuerid idnr sozialversicherungsnr sv_nummer cedula documento_identidad num_documento nro_documento \
          rfc rut cuit cuil ruc numero_secu num_secu nir_number carte_identite codice_fisc nik ktp no_ktp cmnd cccd tc_kimlik_no \
          tc_no pasaporte passeport passaporto passnummer reisepass паспорт снилс инн номер_паспорта 身份证 身份證 身分證 マイナンバー \
@@ -65,7 +65,7 @@ const WORDS: [(Kind, &str); 15] = [
          matricola_inps nss numero_seguridad_social dowod_osobisty nr_dowodu szemelyi_szam taj_szam ado_azonosito",
     ),
     (
-        Kind::BankAccount,
+        DataCategory::BankAccount,
         "kontonr konto_nr kontonummer bankverbindung numero_cuenta num_cuenta cuenta_bancaria numero_compte num_compte rib \
          conto_corrente numero_conto numero_da_conta conta_bancaria rekeningnummer nr_konta numer_konta cislo_uctu hesap_no \
          no_rekening so_tai_khoan acct_no acct_nbr account_no bank_acct счёт расчетный_счет номер_счета 银行账号 银行卡 口座番号 계좌번호 \
@@ -74,7 +74,7 @@ const WORDS: [(Kind, &str); 15] = [
          رقم_الحساب شماره_حساب חשבון_בנק",
     ),
     (
-        Kind::Salary,
+        DataCategory::Salary,
         "salary salaries wage wages payroll base_pay gross_pay net_pay monthly_pay annual_pay hourly_pay pay_rate ctc remuneration \
          gehaelter gehaltswunsch gehaltsvorstellung loehne salaires sueldos salarios nominas stipendi salarissen \
          gehalt bruttogehalt nettogehalt grundgehalt monatsgehalt jahresgehalt lohn stundenlohn bruttolohn besoldung salaire \
@@ -87,7 +87,7 @@ const WORDS: [(Kind, &str); 15] = [
          เงินเดือน ค่าจ้าง 给与 給与 給料 基本給 月給 年収 賃金 工资 工資 薪资 薪資 薪水 月薪 年薪 薪酬 급여 월급 연봉 임금",
     ),
     (
-        Kind::Vehicle,
+        DataCategory::Vehicle,
         "license_plate licence_plate number_plate registration_plate reg_plate plate_no plate_number plate_nr vehicle_registration \
          vehicle_reg vehicle_no vehicle_number car_no car_number car_reg kennzeichen kfz_kennzeichen kfz_kennz autokennzeichen \
          nummernschild immatriculation immat plaque_immatriculation no_immat matricula matricula_vehiculo placas placa_vehiculo \
@@ -100,33 +100,33 @@ const WORDS: [(Kind, &str); 15] = [
          차번호 车牌 車牌",
     ),
     (
-        Kind::Card,
+        DataCategory::Card,
         "kartennummer kreditkarte kreditkartennummer numero_tarjeta tarjeta_credito numero_carte carte_bancaire numero_cartao \
          cartao_credito numero_carta carta_di_credito kaartnummer kortnummer korttinumero nr_karty karta_kredytowa cislo_karty \
          kartyaszam kart_no kredi_karti nomor_kartu so_the номер_карты номер_картки 信用卡 信用卡号 カード番号 카드번호",
     ),
     (
-        Kind::Special,
+        DataCategory::Special,
         "konfession religionszugehoerigkeit confession religione religiao wyznanie nabozenstvi vallas godsdienst trossamfund \
          kirchensteuer ethnie etnia herkunft_ethnisch gewerkschaft union_membership orientation_sexuelle orientacion_sexual \
          вероисповедание религия національність 宗教 民族 종교 ศาสนา الديانة דת धर्म",
     ),
     (
-        Kind::Key,
+        DataCategory::Key,
         "totp totp_secret totp_geheimnis otp_secret mfa_secret two_factor_secret geheimnis geheimer_schluessel clave_secreta \
          cle_secrete chiave_segreta chave_secreta секретный_ключ 密钥 秘密鍵",
     ),
     (
-        Kind::Diagnosis,
+        DataCategory::Diagnosis,
         "diagnose diagnosen diagnostico diagnostic_medical diagnosi diagnoza диагноз діагноз 诊断 診断 진단 التشخيص אבחנה",
     ),
     (
-        Kind::Medication,
+        DataCategory::Medication,
         "medikament medikamente medicamento medicamentos medicament medicaments ordonnance farmaco farmaci geneesmiddel лекарство \
          药物 処方 처방",
     ),
     (
-        Kind::HealthRecord,
+        DataCategory::HealthRecord,
         "blutgruppe groupe_sanguin grupo_sanguineo gruppo_sanguigno bloedgroep blodtype blodgrupp veriryhma grupa_krwi krevni_skupina \
          vercsoport grupa_sanguina kan_grubu golongan_darah nhom_mau группа_крови група_крові ομαδα_αιματος 血型 血液型 혈액형 \
          allergien allergie alergias allergieen alergie allergier allergiat аллергии аллергия алергії 过敏史 アレルギー 알레르기 \
@@ -138,35 +138,35 @@ const WORDS: [(Kind, &str); 15] = [
 ];
 
 /// Endings of compound words, which are common in Germanic languages and Finnish.
-const ENDINGS: [(&str, Kind); 14] = [
-    ("adresse", Kind::Address),
-    ("adress", Kind::Address),
-    ("anschrift", Kind::Address),
-    ("osoite", Kind::Address),
-    ("telefonnummer", Kind::Phone),
-    ("telefon", Kind::Phone),
-    ("vorname", Kind::Name),
-    ("nachname", Kind::Name),
-    ("gehalt", Kind::Salary),
-    ("lohn", Kind::Salary),
-    ("palkka", Kind::Salary),
-    ("kontonummer", Kind::BankAccount),
-    ("kennzeichen", Kind::Vehicle),
-    ("geburtsdatum", Kind::BirthDate),
+const ENDINGS: [(&str, DataCategory); 14] = [
+    ("adresse", DataCategory::Address),
+    ("adress", DataCategory::Address),
+    ("anschrift", DataCategory::Address),
+    ("osoite", DataCategory::Address),
+    ("telefonnummer", DataCategory::Phone),
+    ("telefon", DataCategory::Phone),
+    ("vorname", DataCategory::Name),
+    ("nachname", DataCategory::Name),
+    ("gehalt", DataCategory::Salary),
+    ("lohn", DataCategory::Salary),
+    ("palkka", DataCategory::Salary),
+    ("kontonummer", DataCategory::BankAccount),
+    ("kennzeichen", DataCategory::Vehicle),
+    ("geburtsdatum", DataCategory::BirthDate),
 ];
 
 /// Short words that match only as the whole column name.
-const ALONE: [(&str, Kind); 9] = [
-    ("_ho_", Kind::Name),
-    ("_luong_", Kind::Salary),
-    ("_ber_", Kind::Salary),
-    ("_pay_", Kind::Salary),
-    ("_placa_", Kind::Vehicle),
-    ("_plate_", Kind::Vehicle),
-    ("_login_", Kind::Name),
-    ("_konto_", Kind::BankAccount),
+const ALONE: [(&str, DataCategory); 9] = [
+    ("_ho_", DataCategory::Name),
+    ("_luong_", DataCategory::Salary),
+    ("_ber_", DataCategory::Salary),
+    ("_pay_", DataCategory::Salary),
+    ("_placa_", DataCategory::Vehicle),
+    ("_plate_", DataCategory::Vehicle),
+    ("_login_", DataCategory::Name),
+    ("_konto_", DataCategory::BankAccount),
     // French for "diagnosis". Longer names usually refer to machine diagnostics.
-    ("_diagnostic_", Kind::Diagnosis),
+    ("_diagnostic_", DataCategory::Diagnosis),
 ];
 
 /// Words for payslips.
@@ -226,13 +226,13 @@ fn is_word(phrase: &str) -> bool {
 
 /// Returns the phrase that matches a column name, and its category. `joined` has the form
 /// `_first_second_`, without accents.
-pub(crate) fn tag(joined: &str) -> Option<(&'static str, Kind)> {
-    static KNOWN: LazyLock<Phrases> = LazyLock::new(|| {
-        let of_kind = |(kind, phrases): &(Kind, &'static str)| {
+pub(crate) fn tag(joined: &str) -> Option<(&'static str, DataCategory)> {
+    static KNOWN: LazyLock<PhraseMatcher> = LazyLock::new(|| {
+        let of_kind = |(kind, phrases): &(DataCategory, &'static str)| {
             phrases.split_whitespace().map(|phrase| (phrase, *kind)).collect::<Vec<_>>()
         };
         // Of two phrases of the same length, the later one counts.
-        Phrases::new(WORDS.iter().flat_map(of_kind).rev().collect(), is_word)
+        PhraseMatcher::new(WORDS.iter().flat_map(of_kind).rev().collect(), is_word)
     });
     let says = |phrase: &str| match is_word(phrase) {
         true => joined.contains(&format!("_{phrase}_")),
@@ -240,56 +240,56 @@ pub(crate) fn tag(joined: &str) -> Option<(&'static str, Kind)> {
     };
     let found = KNOWN.longest(joined).into_iter();
     let alone = ALONE.iter().copied().filter(|(whole, _)| *whole == joined);
-    let ends = |ending: &&(&str, Kind)| joined.trim_end_matches('_').ends_with(ending.0);
+    let ends = |ending: &&(&str, DataCategory)| joined.trim_end_matches('_').ends_with(ending.0);
     let found = found.chain(alone).chain(ENDINGS.iter().filter(ends).copied());
     let is_thing = || THINGS.split_whitespace().any(says);
     found
         .max_by_key(|(phrase, _)| phrase.len())
-        .filter(|(_, kind)| *kind != Kind::Name || !is_thing())
+        .filter(|(_, kind)| *kind != DataCategory::Name || !is_thing())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hints;
+    use crate::name_hints;
 
     #[test]
     fn columns_of_people_are_known_in_many_languages() {
         for (name, kind) in [
-            ("prénom", Kind::Name),
-            ("Apellidos", Kind::Name),
-            ("фамилия", Kind::Name),
-            ("客户姓名", Kind::Name),
-            ("氏名", Kind::Name),
-            ("displayName", Kind::Name),
-            ("fl_nm", Kind::Name),
-            ("手机号", Kind::Phone),
-            ("téléphone_portable", Kind::Phone),
-            ("phoneNo", Kind::Phone),
-            ("emailAddr", Kind::Email),
-            ("Straße", Kind::Address),
-            ("date_de_naissance", Kind::BirthDate),
-            ("doğum_tarihi", Kind::BirthDate),
-            ("steuernr", Kind::NationalId),
-            ("주민등록번호", Kind::NationalId),
-            ("kontonr", Kind::BankAccount),
-            ("Lieferadresse", Kind::Address),
-            ("leveringsadresse", Kind::Address),
-            ("ที่อยู่จัดส่ง", Kind::Address),
-            ("खाता_संख्या", Kind::BankAccount),
-            ("monthlyPay", Kind::Salary),
-            ("løn", Kind::Salary),
-            ("เงินเดือน", Kind::Salary),
-            ("kfz_kennz", Kind::Vehicle),
-            ("車牌", Kind::Vehicle),
-            ("konfession", Kind::Special),
-            ("totp_geheimnis", Kind::Key),
-            ("diagnostic", Kind::Diagnosis),
-            ("groupe_sanguin", Kind::HealthRecord),
-            ("Antécédents_médicaux", Kind::HealthRecord),
-            ("血液型", Kind::HealthRecord),
+            ("prénom", DataCategory::Name),
+            ("Apellidos", DataCategory::Name),
+            ("фамилия", DataCategory::Name),
+            ("客户姓名", DataCategory::Name),
+            ("氏名", DataCategory::Name),
+            ("displayName", DataCategory::Name),
+            ("fl_nm", DataCategory::Name),
+            ("手机号", DataCategory::Phone),
+            ("téléphone_portable", DataCategory::Phone),
+            ("phoneNo", DataCategory::Phone),
+            ("emailAddr", DataCategory::Email),
+            ("Straße", DataCategory::Address),
+            ("date_de_naissance", DataCategory::BirthDate),
+            ("doğum_tarihi", DataCategory::BirthDate),
+            ("steuernr", DataCategory::NationalId),
+            ("주민등록번호", DataCategory::NationalId),
+            ("kontonr", DataCategory::BankAccount),
+            ("Lieferadresse", DataCategory::Address),
+            ("leveringsadresse", DataCategory::Address),
+            ("ที่อยู่จัดส่ง", DataCategory::Address),
+            ("खाता_संख्या", DataCategory::BankAccount),
+            ("monthlyPay", DataCategory::Salary),
+            ("løn", DataCategory::Salary),
+            ("เงินเดือน", DataCategory::Salary),
+            ("kfz_kennz", DataCategory::Vehicle),
+            ("車牌", DataCategory::Vehicle),
+            ("konfession", DataCategory::Special),
+            ("totp_geheimnis", DataCategory::Key),
+            ("diagnostic", DataCategory::Diagnosis),
+            ("groupe_sanguin", DataCategory::HealthRecord),
+            ("Antécédents_médicaux", DataCategory::HealthRecord),
+            ("血液型", DataCategory::HealthRecord),
         ] {
-            assert_eq!(hints::tag(name), Some(kind), "{name}");
+            assert_eq!(name_hints::tag(name), Some(kind), "{name}");
         }
         for name in [
             "ville",
@@ -307,7 +307,7 @@ mod tests {
             "diagnostic_port",
             "template",
         ] {
-            assert_eq!(hints::tag(name), None, "{name}");
+            assert_eq!(name_hints::tag(name), None, "{name}");
         }
     }
 }

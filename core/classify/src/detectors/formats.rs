@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::identity;
-use crate::pattern::pattern;
-use crate::tokens;
+use crate::detectors::national_ids;
+use crate::detectors::pattern::pattern;
+use crate::detectors::tokens;
 
 pattern!(
     EMAIL,
@@ -121,7 +121,7 @@ pub(crate) fn phone(v: &str) -> bool {
     let digits = digit_count(v);
     (8..=21).contains(&digits)
         && !SSN.matches(v)
-        && !crate::dates::is_date(v)
+        && !crate::detectors::dates::is_date(v)
         && (PHONE_INTERNATIONAL.matches(v)
             || PHONE_AMERICAN.matches(v)
             || (PHONE_NATIONAL.matches(v) && (8..=13).contains(&digits)))
@@ -146,7 +146,7 @@ pub(crate) fn ssn(v: &str) -> bool {
 pub(crate) fn national_id_ish(v: &str) -> bool {
     ssn(v)
         || ((5..=20).contains(&v.chars().count()) && digit_count(v) >= 4 && !v.contains('.'))
-        || identity::schemes().any(|scheme| scheme.fits(v, true))
+        || national_ids::schemes().any(|scheme| scheme.fits(v, true))
 }
 
 /// Returns the largest octet of an IP address (255 for IPv6), or `None` if `v` is not an address.

@@ -1,34 +1,34 @@
 //! European identity numbers that consist of digits only.
 
-use super::Scheme;
-use crate::digits::{Digits, dated, iso_7064, luhn, number, weighted};
+use super::IdentityScheme;
+use crate::detectors::digits::{DigitSequence, dated, iso_7064, luhn, number, weighted};
 
-pub(super) const SCHEMES: [Scheme; 19] = [
-    Scheme::digits("German tax id", 11, german_tax_id),
-    Scheme::digits("Dutch BSN", 9, dutch),
-    Scheme::digits("Belgian national number", 11, belgian),
-    Scheme::digits("Polish PESEL", 11, polish),
-    Scheme::digits("Swedish personnummer", 10, swedish),
-    Scheme::digits("Swedish personnummer, long", 12, swedish),
-    Scheme::digits("Danish CPR", 10, danish_checked),
-    Scheme::digits("Portuguese NIF", 9, portuguese),
-    Scheme::digits("Romanian CNP", 13, romanian),
-    Scheme::digits("Austrian insurance number", 10, austrian),
-    Scheme::digits("Bulgarian EGN", 10, bulgarian),
-    Scheme::digits("Czech or Slovak birth number", 10, czech),
-    Scheme::digits("Croatian OIB", 11, |digits| iso_7064(digits.as_slice())),
-    Scheme::digits("Estonian or Lithuanian personal code", 11, baltic),
-    Scheme::digits("Latvian personal code", 11, latvian),
-    Scheme::digits("Greek AMKA", 11, greek),
-    Scheme::digits("Yugoslav and Slovene EMŠO", 13, yugoslav),
-    Scheme::digits("Norwegian birth number", 11, norwegian),
-    Scheme::digits("Hungarian personal number", 11, hungarian),
+pub(super) const SCHEMES: [IdentityScheme; 19] = [
+    IdentityScheme::digits("German tax id", 11, german_tax_id),
+    IdentityScheme::digits("Dutch BSN", 9, dutch),
+    IdentityScheme::digits("Belgian national number", 11, belgian),
+    IdentityScheme::digits("Polish PESEL", 11, polish),
+    IdentityScheme::digits("Swedish personnummer", 10, swedish),
+    IdentityScheme::digits("Swedish personnummer, long", 12, swedish),
+    IdentityScheme::digits("Danish CPR", 10, danish_checked),
+    IdentityScheme::digits("Portuguese NIF", 9, portuguese),
+    IdentityScheme::digits("Romanian CNP", 13, romanian),
+    IdentityScheme::digits("Austrian insurance number", 10, austrian),
+    IdentityScheme::digits("Bulgarian EGN", 10, bulgarian),
+    IdentityScheme::digits("Czech or Slovak birth number", 10, czech),
+    IdentityScheme::digits("Croatian OIB", 11, |digits| iso_7064(digits.as_slice())),
+    IdentityScheme::digits("Estonian or Lithuanian personal code", 11, baltic),
+    IdentityScheme::digits("Latvian personal code", 11, latvian),
+    IdentityScheme::digits("Greek AMKA", 11, greek),
+    IdentityScheme::digits("Yugoslav and Slovene EMŠO", 13, yugoslav),
+    IdentityScheme::digits("Norwegian birth number", 11, norwegian),
+    IdentityScheme::digits("Hungarian personal number", 11, hungarian),
 ];
 
 /// Returns true if `text` is a valid number with its separators in the standard positions.
 pub(super) fn in_text(text: &str) -> bool {
     let sign_at = |place: usize| text.as_bytes().get(place).copied();
-    let Some(digits) = Digits::of(text) else { return false };
+    let Some(digits) = DigitSequence::of(text) else { return false };
     match (text.len(), sign_at(6)) {
         (11, Some(b'-' | b'+')) => swedish(&digits) && digits.as_slice().len() == 10,
         (11, Some(b'/')) => czech(&digits) && digits.as_slice().len() == 10,
@@ -41,7 +41,7 @@ pub(super) fn in_text(text: &str) -> bool {
     }
 }
 
-fn german_tax_id(digits: &Digits) -> bool {
+fn german_tax_id(digits: &DigitSequence) -> bool {
     let Some([body @ .., _]) = digits.exactly::<11>() else { return false };
     // Among the first ten digits, exactly one is repeated, and it occurs two or three times.
     let mut counts = [0_u8; 10];
@@ -55,13 +55,13 @@ fn german_tax_id(digits: &Digits) -> bool {
     body.first() != Some(&0) && repeated == 1 && most <= 3 && iso_7064(digits.as_slice())
 }
 
-fn dutch(digits: &Digits) -> bool {
+fn dutch(digits: &DigitSequence) -> bool {
     // The last weight is -1; 10 is the same modulo 11.
     let sum = weighted(digits.as_slice(), &[9, 8, 7, 6, 5, 4, 3, 2, 10]);
     sum > 0 && sum.is_multiple_of(11)
 }
 
-fn belgian(digits: &Digits) -> bool {
+fn belgian(digits: &DigitSequence) -> bool {
     let (body, check) = (digits.number(0, 9), digits.number(9, 2));
     let month = digits.number(2, 2) % 20;
     // People born from 2000 on have a 2 before the number that is divided.
@@ -69,12 +69,12 @@ fn belgian(digits: &Digits) -> bool {
     month <= 12 && digits.number(4, 2) <= 31 && (right(body) || right(2_000_000_000 + body))
 }
 
-fn polish(digits: &Digits) -> bool {
+fn polish(digits: &DigitSequence) -> bool {
     let sum = weighted(digits.as_slice(), &[1, 3, 7, 9, 1, 3, 7, 9, 1, 3, 1]);
     dated(digits.number(2, 2) % 20, digits.number(4, 2)) && sum.is_multiple_of(10)
 }
 
-fn swedish(digits: &Digits) -> bool {
+fn swedish(digits: &DigitSequence) -> bool {
     let all = digits.as_slice();
     let century = all.len() == 10 || matches!(digits.number(0, 2), 18..=20);
     let ten = all.get(all.len().saturating_sub(10)..).unwrap_or_default();
@@ -83,12 +83,12 @@ fn swedish(digits: &Digits) -> bool {
     century && dated(part(2..4), part(4..6) % 60) && luhn(ten)
 }
 
-fn danish_checked(digits: &Digits) -> bool {
+fn danish_checked(digits: &DigitSequence) -> bool {
     dated(digits.number(2, 2), digits.number(0, 2))
         && weighted(digits.as_slice(), &[4, 3, 2, 7, 6, 5, 4, 3, 2, 1]).is_multiple_of(11)
 }
 
-fn portuguese(digits: &Digits) -> bool {
+fn portuguese(digits: &DigitSequence) -> bool {
     let Some([first @ 1..=3, .., check]) = digits.exactly::<9>() else { return false };
     let sum = weighted(digits.as_slice(), &[9, 8, 7, 6, 5, 4, 3, 2]);
     let expected = match 11 - sum % 11 {
@@ -98,14 +98,14 @@ fn portuguese(digits: &Digits) -> bool {
     *first > 0 && expected == u32::from(*check)
 }
 
-fn romanian(digits: &Digits) -> bool {
+fn romanian(digits: &DigitSequence) -> bool {
     let Some([1..=9, .., check]) = digits.exactly::<13>() else { return false };
     let sum = weighted(digits.as_slice(), &[2, 7, 9, 1, 4, 6, 3, 5, 8, 2, 7, 9]) % 11;
     let expected = if sum == 10 { 1 } else { sum };
     dated(digits.number(3, 2), digits.number(5, 2)) && expected == u32::from(*check)
 }
 
-fn austrian(digits: &Digits) -> bool {
+fn austrian(digits: &DigitSequence) -> bool {
     let Some([_, _, _, check, ..]) = digits.exactly::<10>() else { return false };
     let sum = weighted(digits.as_slice(), &[3, 7, 9, 0, 5, 8, 4, 2, 1, 6]);
     // Months beyond twelve are given where a day's numbers are used up.
@@ -113,13 +113,13 @@ fn austrian(digits: &Digits) -> bool {
     (1..=31).contains(&day) && (1..=15).contains(&month) && sum % 11 == u32::from(*check)
 }
 
-fn bulgarian(digits: &Digits) -> bool {
+fn bulgarian(digits: &DigitSequence) -> bool {
     let Some([.., check]) = digits.exactly::<10>() else { return false };
     let sum = weighted(digits.as_slice(), &[2, 4, 8, 5, 10, 9, 7, 3, 6]);
     dated(digits.number(2, 2) % 20, digits.number(4, 2)) && sum % 11 % 10 == u32::from(*check)
 }
 
-fn czech(digits: &Digits) -> bool {
+fn czech(digits: &DigitSequence) -> bool {
     let whole = digits.number(0, 10);
     // Women have 50 added to the month, and 20 is added where a day's numbers are used up.
     let month = digits.number(2, 2) % 50;
@@ -128,7 +128,7 @@ fn czech(digits: &Digits) -> bool {
     dated(month, digits.number(4, 2)) && (whole.is_multiple_of(11) || early)
 }
 
-fn baltic(digits: &Digits) -> bool {
+fn baltic(digits: &DigitSequence) -> bool {
     let Some([1..=8, .., check]) = digits.exactly::<11>() else { return false };
     let first = weighted(digits.as_slice(), &[1, 2, 3, 4, 5, 6, 7, 8, 9, 1]) % 11;
     let second = weighted(digits.as_slice(), &[3, 4, 5, 6, 7, 8, 9, 1, 2, 3]) % 11;
@@ -136,7 +136,7 @@ fn baltic(digits: &Digits) -> bool {
     dated(digits.number(3, 2), digits.number(5, 2)) && expected == u32::from(*check)
 }
 
-fn latvian(digits: &Digits) -> bool {
+fn latvian(digits: &DigitSequence) -> bool {
     let Some([.., check]) = digits.exactly::<11>() else { return false };
     let sum = weighted(digits.as_slice(), &[10, 5, 8, 4, 2, 1, 6, 3, 7, 9]);
     let (day, month) = (digits.number(0, 2), digits.number(2, 2));
@@ -144,11 +144,11 @@ fn latvian(digits: &Digits) -> bool {
     (dated(month, day) || (32..=39).contains(&day)) && (1 + sum) % 11 % 10 == u32::from(*check)
 }
 
-fn greek(digits: &Digits) -> bool {
+fn greek(digits: &DigitSequence) -> bool {
     dated(digits.number(2, 2), digits.number(0, 2)) && luhn(digits.as_slice())
 }
 
-fn yugoslav(digits: &Digits) -> bool {
+fn yugoslav(digits: &DigitSequence) -> bool {
     let Some([.., check]) = digits.exactly::<13>() else { return false };
     let sum = weighted(digits.as_slice(), &[7, 6, 5, 4, 3, 2, 7, 6, 5, 4, 3, 2]);
     let expected = (11 - sum % 11) % 11;
@@ -158,7 +158,7 @@ fn yugoslav(digits: &Digits) -> bool {
         && expected == u32::from(*check)
 }
 
-fn norwegian(digits: &Digits) -> bool {
+fn norwegian(digits: &DigitSequence) -> bool {
     let all = digits.as_slice();
     let first = weighted(all, &[3, 7, 6, 1, 8, 9, 4, 5, 2, 1]);
     let second = weighted(all, &[5, 4, 3, 2, 7, 6, 5, 4, 3, 2, 1]);
@@ -168,7 +168,7 @@ fn norwegian(digits: &Digits) -> bool {
         && second.is_multiple_of(11)
 }
 
-fn hungarian(digits: &Digits) -> bool {
+fn hungarian(digits: &DigitSequence) -> bool {
     let Some([1..=8, .., check]) = digits.exactly::<11>() else { return false };
     let older = weighted(digits.as_slice(), &[1, 2, 3, 4, 5, 6, 7, 8, 9, 10]) % 11;
     let newer = weighted(digits.as_slice(), &[10, 9, 8, 7, 6, 5, 4, 3, 2, 1]) % 11;

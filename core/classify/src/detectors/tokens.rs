@@ -2,7 +2,7 @@
 
 /// The characters allowed after a token's prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tail {
+pub(crate) enum TokenAlphabet {
     /// Letters and digits.
     Plain,
     /// Letters, digits, `-` and `_`.
@@ -17,7 +17,7 @@ pub(crate) enum Tail {
     Base64,
 }
 
-impl Tail {
+impl TokenAlphabet {
     fn has(self, byte: u8) -> bool {
         match self {
             Self::Plain => byte.is_ascii_alphanumeric(),
@@ -34,96 +34,96 @@ impl Tail {
 
 /// A token format: its prefix, and the minimum length in bytes and alphabet of the remainder.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Token {
+pub(crate) struct TokenFormat {
     pub(crate) prefix: &'static str,
     tail_min: usize,
-    tail: Tail,
+    tail: TokenAlphabet,
 }
 
-const fn token(prefix: &'static str, tail_min: usize, tail: Tail) -> Token {
-    Token { prefix, tail_min, tail }
+const fn token(prefix: &'static str, tail_min: usize, tail: TokenAlphabet) -> TokenFormat {
+    TokenFormat { prefix, tail_min, tail }
 }
 
 // If one prefix starts with another, the shorter one must be listed later.
 
 /// Formats whose prefix ends in a dash.
-pub(crate) const DASHED: [Token; 17] = [
-    token("GOCSPX-", 20, Tail::Url),
-    token("glpat-", 20, Tail::Url),
-    token("gldt-", 20, Tail::Url),
-    token("glrt-", 20, Tail::Url),
-    token("xoxb-", 16, Tail::Url),
-    token("xoxp-", 16, Tail::Url),
-    token("xoxa-", 16, Tail::Url),
-    token("xoxr-", 16, Tail::Url),
-    token("xoxs-", 16, Tail::Url),
-    token("xapp-", 16, Tail::Url),
-    token("sk-ant-", 24, Tail::Url),
-    token("sk-proj-", 24, Tail::Url),
-    token("sk-", 32, Tail::Url),
-    token("pypi-", 40, Tail::Url),
-    token("PMAK-", 40, Tail::Url),
-    token("NRAK-", 20, Tail::Capitals),
-    token("AGE-SECRET-KEY-", 40, Tail::Capitals),
+pub(crate) const DASHED: [TokenFormat; 17] = [
+    token("GOCSPX-", 20, TokenAlphabet::Url),
+    token("glpat-", 20, TokenAlphabet::Url),
+    token("gldt-", 20, TokenAlphabet::Url),
+    token("glrt-", 20, TokenAlphabet::Url),
+    token("xoxb-", 16, TokenAlphabet::Url),
+    token("xoxp-", 16, TokenAlphabet::Url),
+    token("xoxa-", 16, TokenAlphabet::Url),
+    token("xoxr-", 16, TokenAlphabet::Url),
+    token("xoxs-", 16, TokenAlphabet::Url),
+    token("xapp-", 16, TokenAlphabet::Url),
+    token("sk-ant-", 24, TokenAlphabet::Url),
+    token("sk-proj-", 24, TokenAlphabet::Url),
+    token("sk-", 32, TokenAlphabet::Url),
+    token("pypi-", 40, TokenAlphabet::Url),
+    token("PMAK-", 40, TokenAlphabet::Url),
+    token("NRAK-", 20, TokenAlphabet::Capitals),
+    token("AGE-SECRET-KEY-", 40, TokenAlphabet::Capitals),
 ];
 /// Formats whose prefix ends in an underscore.
-pub(crate) const UNDERSCORED: [Token; 24] = [
-    token("ghp_", 30, Tail::Plain),
-    token("gho_", 30, Tail::Plain),
-    token("ghs_", 30, Tail::Plain),
-    token("ghu_", 30, Tail::Plain),
-    token("ghr_", 30, Tail::Plain),
-    token("github_pat_", 30, Tail::Url),
-    token("sk_live_", 16, Tail::Plain),
-    token("sk_test_", 16, Tail::Plain),
-    token("rk_live_", 16, Tail::Plain),
-    token("rk_test_", 16, Tail::Plain),
-    token("pk_live_", 16, Tail::Plain),
-    token("whsec_", 24, Tail::Base64),
-    token("gsk_", 32, Tail::Plain),
-    token("hf_", 30, Tail::Plain),
-    token("npm_", 30, Tail::Plain),
-    token("rubygems_", 40, Tail::Hex),
-    token("dop_v1_", 40, Tail::Hex),
-    token("doo_v1_", 40, Tail::Hex),
-    token("shpat_", 28, Tail::Hex),
-    token("shpss_", 28, Tail::Hex),
-    token("dckr_pat_", 20, Tail::Url),
-    token("glsa_", 28, Tail::Url),
-    token("lin_api_", 28, Tail::Plain),
-    token("sntrys_", 30, Tail::Base64),
+pub(crate) const UNDERSCORED: [TokenFormat; 24] = [
+    token("ghp_", 30, TokenAlphabet::Plain),
+    token("gho_", 30, TokenAlphabet::Plain),
+    token("ghs_", 30, TokenAlphabet::Plain),
+    token("ghu_", 30, TokenAlphabet::Plain),
+    token("ghr_", 30, TokenAlphabet::Plain),
+    token("github_pat_", 30, TokenAlphabet::Url),
+    token("sk_live_", 16, TokenAlphabet::Plain),
+    token("sk_test_", 16, TokenAlphabet::Plain),
+    token("rk_live_", 16, TokenAlphabet::Plain),
+    token("rk_test_", 16, TokenAlphabet::Plain),
+    token("pk_live_", 16, TokenAlphabet::Plain),
+    token("whsec_", 24, TokenAlphabet::Base64),
+    token("gsk_", 32, TokenAlphabet::Plain),
+    token("hf_", 30, TokenAlphabet::Plain),
+    token("npm_", 30, TokenAlphabet::Plain),
+    token("rubygems_", 40, TokenAlphabet::Hex),
+    token("dop_v1_", 40, TokenAlphabet::Hex),
+    token("doo_v1_", 40, TokenAlphabet::Hex),
+    token("shpat_", 28, TokenAlphabet::Hex),
+    token("shpss_", 28, TokenAlphabet::Hex),
+    token("dckr_pat_", 20, TokenAlphabet::Url),
+    token("glsa_", 28, TokenAlphabet::Url),
+    token("lin_api_", 28, TokenAlphabet::Plain),
+    token("sntrys_", 30, TokenAlphabet::Base64),
 ];
 /// Formats whose prefix ends in `=`.
-pub(crate) const ASSIGNED: [Token; 3] = [
-    token("AccountKey=", 40, Tail::Base64),
-    token("SharedAccessKey=", 40, Tail::Base64),
-    token("SharedAccessSignature=", 20, Tail::Dotted),
+pub(crate) const ASSIGNED: [TokenFormat; 3] = [
+    token("AccountKey=", 40, TokenAlphabet::Base64),
+    token("SharedAccessKey=", 40, TokenAlphabet::Base64),
+    token("SharedAccessSignature=", 20, TokenAlphabet::Dotted),
 ];
 /// Formats whose prefix ends in a dot.
-pub(crate) const DOTTED: [Token; 4] = [
-    token("ya29.", 20, Tail::Dotted),
-    token("SG.", 40, Tail::Dotted),
-    token("hvs.", 20, Tail::Dotted),
-    token("hvb.", 20, Tail::Dotted),
+pub(crate) const DOTTED: [TokenFormat; 4] = [
+    token("ya29.", 20, TokenAlphabet::Dotted),
+    token("SG.", 40, TokenAlphabet::Dotted),
+    token("hvs.", 20, TokenAlphabet::Dotted),
+    token("hvb.", 20, TokenAlphabet::Dotted),
 ];
 /// Formats whose prefix does not end in a trigger byte.
-pub(crate) const PLAIN: [Token; 5] = [
-    token("AKIA", 16, Tail::Capitals),
-    token("ASIA", 16, Tail::Capitals),
-    token("AIza", 30, Tail::Url),
-    token("hooks.slack.com/services/", 24, Tail::Base64),
-    token("dapi", 32, Tail::Hex),
+pub(crate) const PLAIN: [TokenFormat; 5] = [
+    token("AKIA", 16, TokenAlphabet::Capitals),
+    token("ASIA", 16, TokenAlphabet::Capitals),
+    token("AIza", 30, TokenAlphabet::Url),
+    token("hooks.slack.com/services/", 24, TokenAlphabet::Base64),
+    token("dapi", 32, TokenAlphabet::Hex),
 ];
 
 /// Returns all formats.
-fn forms() -> impl Iterator<Item = &'static Token> {
+fn forms() -> impl Iterator<Item = &'static TokenFormat> {
     DASHED.iter().chain(&UNDERSCORED).chain(&ASSIGNED).chain(&DOTTED).chain(&PLAIN)
 }
 
 /// Twilio keys. The prefix is too short to search for in free text.
-const TWILIO: Token = token("SK", 32, Tail::Hex);
+const TWILIO: TokenFormat = token("SK", 32, TokenAlphabet::Hex);
 
-impl Token {
+impl TokenFormat {
     /// Returns the end offset of the token at `start`, or `None` if there is no token of this
     /// format.
     pub(crate) fn end(&self, text: &[u8], start: usize) -> Option<usize> {
@@ -131,14 +131,14 @@ impl Token {
         let length = body.iter().position(|b| !self.tail.has(*b)).unwrap_or(body.len());
         let tail = body.get(..length)?;
         // Words joined by dashes are not a key. A run of this many uppercase letters is not a word.
-        let drawn = self.tail == Tail::Capitals || varied(tail);
+        let drawn = self.tail == TokenAlphabet::Capitals || varied(tail);
         (length >= self.tail_min && drawn).then_some(start + self.prefix.len() + length)
     }
 }
 
 /// Returns the start and end of a token in one of `forms` whose prefix ends with the separator at
 /// `at`.
-pub(crate) fn around(text: &[u8], at: usize, forms: &[Token]) -> Option<(usize, usize)> {
+pub(crate) fn around(text: &[u8], at: usize, forms: &[TokenFormat]) -> Option<(usize, usize)> {
     let sign_before = text.get(at.checked_sub(1)?)?;
     forms.iter().find_map(|form| {
         let prefix = form.prefix.as_bytes();
@@ -169,7 +169,7 @@ fn azure_secret(text: &str) -> bool {
     (37..=44).contains(&text.len())
         && text.get(4..6) == Some("Q~")
         && text.get(..3).is_some_and(|head| head.bytes().all(|b| b.is_ascii_alphanumeric()))
-        && text.bytes().all(|b| Tail::Dotted.has(b))
+        && text.bytes().all(|b| TokenAlphabet::Dotted.has(b))
 }
 
 /// Returns the end offset of the JSON Web Token at `start`. It must have three parts and start with
@@ -178,7 +178,7 @@ pub(crate) fn jwt_end(text: &[u8], start: usize) -> Option<usize> {
     /// The minimum length of a JWT, in bytes.
     const BYTES_MIN: usize = 30;
     let body = text.get(start..)?;
-    let length = body.iter().position(|b| !Tail::Dotted.has(*b)).unwrap_or(body.len());
+    let length = body.iter().position(|b| !TokenAlphabet::Dotted.has(*b)).unwrap_or(body.len());
     let token = body.get(..length)?;
     let mut parts = token.split(|b| *b == b'.');
     let (first, second, third) = (parts.next()?, parts.next()?, parts.next()?);

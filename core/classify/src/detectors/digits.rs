@@ -5,12 +5,12 @@ const DIGITS_MAX: usize = 19;
 
 /// Up to nineteen digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Digits {
+pub(crate) struct DigitSequence {
     values: [u8; DIGITS_MAX],
     count: usize,
 }
 
-impl Digits {
+impl DigitSequence {
     /// Parses `text` if it consists of digits with single separators between them.
     pub(crate) fn of(text: &str) -> Option<Self> {
         let mut digits = Self { values: [0; DIGITS_MAX], count: 0 };
