@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use arrow::array::RecordBatch;
 use arrow::util::pretty::pretty_format_batches;
-use writ_audit::questions::{Parameter, QUESTIONS};
+use writ_audit::questions::{QuestionParameter, QUESTIONS};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::views::{EVENTS, VIEWS};
 use writ_model::Timestamp;
@@ -98,7 +98,7 @@ async fn main() -> Result<(), Error> {
     println!("{:>2}  {:<18} {:>10} {:>8} {:>12}", "", "question", "time", "rows", "memory");
     let (mut logarithms, mut asked) = (0.0, Vec::new());
     for (place, question) in QUESTIONS.iter().enumerate() {
-        let said = |parameter: &Parameter| {
+        let said = |parameter: &QuestionParameter| {
             let known = SAID.iter().find(|(name, _)| *name == parameter.name);
             known.copied().filter(|_| parameter.is_needed)
         };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use writ_audit::{
-    BindValues, Body, ChainState, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, Effect,
-    Framed, Intent, Outcome, ProtocolKind, Record, RelationUse, SessionClosed, SessionOpened,
+    BindValues, RecordBody, ChainState, ColumnUse, ConnectionRefused, ControlEvent, DecisionKind, StatementEffect,
+    ChainedRecord, Intent, Outcome, ProtocolKind, Record, RelationUse, SessionClosed, SessionOpened,
     SessionProfile, StatementProfile, TextValue,
 };
 use writ_audit_lake::storage::{Lake, StorageConfig};
@@ -97,16 +97,16 @@ struct Source {
 }
 
 impl Source {
-    fn frame(&mut self, at: u64, body: Body) -> Result<Framed, Error> {
+    fn frame(&mut self, at: u64, body: RecordBody) -> Result<ChainedRecord, Error> {
         let at = Timestamp(i64::try_from(at)?);
         let (source, seq) = (self.name.clone(), self.chain.seq + 1);
         let bytes = Record { source, seq, at, body }.to_bytes_apart(rand::random());
         let (seq, chain) = self.chain.append(&bytes);
-        Ok(Framed { seq, bytes, chain })
+        Ok(ChainedRecord { seq, bytes, chain })
     }
 
     /// Statement `n` of all, its outcome, and what else there is at that time.
-    fn statement(&mut self, n: u64, text: usize) -> Result<Vec<Framed>, Error> {
+    fn statement(&mut self, n: u64, text: usize) -> Result<Vec<ChainedRecord>, Error> {
         let at = BEGIN_US + n * STEP_US;
         let id = format!("st-{n:016}");
         let mut framed = Vec::new();
@@ -117,7 +117,7 @@ impl Source {
                 tls: true,
                 epoch: Epoch(1),
             };
-            framed.push(self.frame(at, Body::SessionOpened(opened))?);
+            framed.push(self.frame(at, RecordBody::SessionOpened(opened))?);
         }
         framed.push(self.frame(at, intent(&id, n, text)?)?);
         framed.push(self.frame(at + 900, outcome(&id, n)?)?);
@@ -129,7 +129,7 @@ impl Source {
                 statements: SESSION,
                 duration_us: 60_000_000,
             };
-            framed.push(self.frame(at + 1_000, Body::SessionClosed(closed))?);
+            framed.push(self.frame(at + 1_000, RecordBody::SessionClosed(closed))?);
         }
         if n.is_multiple_of(FAILED_LOGIN) {
             let refused = ConnectionRefused {
@@ -139,14 +139,14 @@ impl Source {
                 sqlstate: "28P01".into(),
                 reason: "wrong password".into(),
             };
-            framed.push(self.frame(at + 1_100, Body::ConnectionRefused(refused))?);
+            framed.push(self.frame(at + 1_100, RecordBody::ConnectionRefused(refused))?);
         }
         Ok(framed)
     }
 }
 
 /// The control plane's events up to statement `end`: people at the begin, and approvals now and then.
-fn events(control: &mut Source, end: u64) -> Result<Vec<Framed>, Error> {
+fn events(control: &mut Source, end: u64) -> Result<Vec<ChainedRecord>, Error> {
     let mut events = Vec::new();
     for n in 0..PEOPLE + IDLE {
         let payload = format!(r#"{{"principal":{{"id":"user:u{n}","groups":["dev"]}}}}"#);
@@ -169,7 +169,7 @@ fn events(control: &mut Source, end: u64) -> Result<Vec<Framed>, Error> {
     let framed = (1..).zip(events).map(|(event_seq, (at, kind, payload))| {
         let (kind, actor, hash) = (kind.to_owned(), "user:u0".to_owned(), [7; 32]);
         control
-            .frame(at, Body::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash }))
+            .frame(at, RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash }))
     });
     framed.collect()
 }
@@ -200,7 +200,7 @@ fn mixed(n: u64) -> u64 {
     n ^ (n >> 31)
 }
 
-fn intent(id: &str, n: u64, text: usize) -> Result<Body, Error> {
+fn intent(id: &str, n: u64, text: usize) -> Result<RecordBody, Error> {
     let any = mixed(n);
     let table = any % 40;
     let is_refused = any.is_multiple_of(REFUSED);
@@ -242,22 +242,22 @@ fn intent(id: &str, n: u64, text: usize) -> Result<Body, Error> {
         masked_columns: vec![],
         rewritten: false,
     };
-    Ok(Body::Intent(Intent {
+    Ok(RecordBody::Intent(Intent {
         statement: id.parse()?,
         session: session(n)?,
         profile,
         protocol: ProtocolKind::Simple,
-        effect: if is_refused { Effect::Withheld } else { Effect::Forwarded },
+        effect: if is_refused { StatementEffect::Withheld } else { StatementEffect::Forwarded },
         approval: None,
         binds: BindValues::None,
         inputs: None,
     }))
 }
 
-fn outcome(id: &str, n: u64) -> Result<Body, Error> {
+fn outcome(id: &str, n: u64) -> Result<RecordBody, Error> {
     let any = mixed(n);
     let sqlstate = any.is_multiple_of(FAILS).then(|| "42P01".to_owned());
-    Ok(Body::Outcome(Outcome {
+    Ok(RecordBody::Outcome(Outcome {
         statement: id.parse()?,
         sqlstate,
         rows: if any.is_multiple_of(MANY_ROWS) { 5_000 } else { any % 100 },

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use writ_audit::{
-    Body, ChainState, DecodeError, Framed, Record, apart, is_lone_stream, is_stream_of,
-};
+use writ_audit::{RecordBody, ChainState, DecodeError, ChainedRecord, Record, detachable, is_lone_stream, is_stream_of};
 
 use crate::error::IngestError;
 use crate::peer::{CONTROL_PLANE_PREFIX, LAKE_PREFIX};
@@ -31,13 +29,13 @@ pub(crate) fn check_streams(
 
 /// Decodes a shipped record, and checks that it is complete, matches its frame, and is of a kind
 /// that `source` may send.
-pub(crate) fn decode(source: &str, frame: &Framed) -> Result<Record, IngestError> {
+pub(crate) fn decode(source: &str, frame: &ChainedRecord) -> Result<Record, IngestError> {
     let record = Record::decode(&frame.bytes).map_err(|error| IngestError::Malformed {
         source_name: source.to_owned(),
         seq: frame.seq,
         error,
     })?;
-    if apart::is_bare(&frame.bytes) {
+    if detachable::is_bare(&frame.bytes) {
         let error = DecodeError::Apart("came without its texts and values");
         return Err(IngestError::Malformed {
             source_name: source.to_owned(),
@@ -48,8 +46,8 @@ pub(crate) fn decode(source: &str, frame: &Framed) -> Result<Record, IngestError
     // C6: only control-plane nodes may send control events, and only the lake may send query and
     // retention records.
     let is_theirs = match record.body {
-        Body::ControlEvent(_) => source.starts_with(CONTROL_PLANE_PREFIX),
-        Body::Question(_) | Body::Retention(_) => source.starts_with(LAKE_PREFIX),
+        RecordBody::ControlEvent(_) => source.starts_with(CONTROL_PLANE_PREFIX),
+        RecordBody::Question(_) | RecordBody::Retention(_) => source.starts_with(LAKE_PREFIX),
         _ => true,
     };
     if !is_theirs {

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use writ_audit::{Checkpoint, CheckpointHash, Hash, KeyId, SignedCheckpoint, SourceHead};
+use writ_audit::{Checkpoint, CheckpointHash, MerkleHash, KeyId, SignedCheckpoint, SourceHead};
 use writ_model::Timestamp;
 
 use crate::checkpoints::{self, DIRECTORY, Head};
@@ -96,7 +96,7 @@ impl Line {
             lake: before.map(|before| before.lake.clone()).or(self.lake)?,
             number: self.number,
             tree_size: self.tree_size,
-            root: Hash(digest(&self.root)?),
+            root: MerkleHash(digest(&self.root)?),
             heads,
             at: Timestamp(self.at_us),
             previous,
@@ -387,12 +387,12 @@ impl Packing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use writ_audit::{ChainHash, Frontier, SigningKey, merkle};
+    use writ_audit::{ChainHash, MerkleFrontier, SigningKey, merkle};
 
     /// Checkpoints of two sources, of which one has something new each time.
     fn signed(count: u64) -> Vec<SignedCheckpoint> {
         let key = SigningKey::from_seed(&[5; 32]).expect("a seed");
-        let (mut frontier, mut previous) = (Frontier::default(), None);
+        let (mut frontier, mut previous) = (MerkleFrontier::default(), None);
         let head = |source: &str, seq| SourceHead {
             source: source.to_owned(),
             seq,

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, TimestampMicrosecondType};
-use writ_audit::{Body, Record, apart};
+use writ_audit::{RecordBody, Record, detachable};
 use writ_model::Timestamp;
 
 use crate::erasure::{Order, Selection};
@@ -126,15 +126,15 @@ impl Eraser {
             for part in data_files::read(opened.table.directory(), file) {
                 for row in rows(&part?) {
                     let Stored { index, bytes, record, .. } = row?;
-                    if let Body::Retention(rule) = &record.body {
+                    if let RecordBody::Retention(rule) = &record.body {
                         hold.clone_from(&rule.legal_hold);
                     }
                     if !self.of.has(&record) || record.without_quotes() == record {
                         continue;
                     }
-                    let waited = matches!(&record.body, Body::Intent(it) if it.approval.is_some());
+                    let waited = matches!(&record.body, RecordBody::Intent(it) if it.approval.is_some());
                     self.tally.approvals += u64::from(waited);
-                    if apart::bare(bytes).is_some() && listed.file.schema == columns::VERSION {
+                    if detachable::bare(bytes).is_some() && listed.file.schema == columns::VERSION {
                         self.tally.erasable += 1;
                         self.first.get_or_insert(index);
                     } else {
@@ -153,7 +153,7 @@ impl Eraser {
         for part in derived::open_at_begin(directory, key.public())? {
             for row in rows(&part) {
                 let Stored { bytes, record, .. } = row?;
-                if self.of.has(&record) && apart::bare(bytes).is_some() {
+                if self.of.has(&record) && detachable::bare(bytes).is_some() {
                     self.tally.erasable += 1;
                     self.first = Some(0);
                 }
@@ -200,7 +200,7 @@ impl Eraser {
 fn without(part: &RecordBatch, order: &Order) -> Result<RecordBatch, StoreError> {
     let again = |row: Result<Stored<'_>, StoreError>| {
         let Stored { index, bytes, chain, received_at, record } = row?;
-        let row = match apart::bare(bytes).filter(|_| order.covers(index, &record)) {
+        let row = match detachable::bare(bytes).filter(|_| order.covers(index, &record)) {
             Some(bare) => Row::new(index, &record.without_quotes(), bare.to_vec(), chain),
             None => Row::new(index, &record, bytes.to_vec(), chain),
         };

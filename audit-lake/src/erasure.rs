@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use writ_audit::{Body, PublicKey, Record, SigningKey};
+use writ_audit::{RecordBody, PublicKey, Record, SigningKey};
 use writ_model::{EnvironmentName, PrincipalId, StatementId, Timestamp};
 
 /// The domain-separation prefix of a signed order.
@@ -31,11 +31,11 @@ impl Selection {
     /// Returns true if the record is selected.
     pub(crate) fn has(&self, record: &Record) -> bool {
         let (principal, on_behalf_of, environment, statement) = match &record.body {
-            Body::Intent(intent) => {
+            RecordBody::Intent(intent) => {
                 let (session, id) = (&intent.session, Some(&intent.statement));
                 (&session.principal, &session.on_behalf_of, Some(&session.environment), id)
             }
-            Body::Question(question) => (&question.principal, &question.on_behalf_of, None, None),
+            RecordBody::Question(question) => (&question.principal, &question.on_behalf_of, None, None),
             _ => return false,
         };
         self.principal.as_ref().is_none_or(|it| it == principal || on_behalf_of.contains(it))

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 use writ_audit::record::RECORD_VERSION;
-use writ_audit::{ChainHash, Framed};
+use writ_audit::{ChainHash, ChainedRecord};
 use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
@@ -123,13 +123,13 @@ pub(crate) fn check_source(certified: &str, said: &str) -> Result<(), Status> {
     Err(Status::permission_denied(text))
 }
 
-fn framed(record: v1::FramedRecord) -> Result<Framed, Status> {
+fn framed(record: v1::FramedRecord) -> Result<ChainedRecord, Status> {
     let v1::FramedRecord { seq, record, chain } = record;
     let chain = ChainHash::from_slice(&chain).ok_or_else(|| {
         let text = format!("record {seq}: its chain hash has {} bytes, not 32", chain.len());
         Status::invalid_argument(text)
     })?;
-    Ok(Framed { seq, bytes: record, chain })
+    Ok(ChainedRecord { seq, bytes: record, chain })
 }
 
 /// Hands one batch to the writer.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use arrow::array::AsArray;
 use arrow::datatypes::DataType;
-use writ_audit::{Body, Record};
+use writ_audit::{RecordBody, Record};
 
 use crate::error::StoreError;
 use crate::lake_error::LakeError;
@@ -56,7 +56,7 @@ async fn recorded(records: &SqlEngine) -> Result<Option<String>, LakeError> {
     let bytes =
         arrow::compute::cast(found.column(0), &DataType::Binary).map_err(StoreError::from)?;
     match Record::decode(bytes.as_binary::<i32>().value(0)) {
-        Ok(Record { body: Body::Retention(rule), .. }) => Ok(rule.legal_hold),
+        Ok(Record { body: RecordBody::Retention(rule), .. }) => Ok(rule.legal_hold),
         _ => Err(StoreError::State("the record of legal holds cannot be read".to_owned()).into()),
     }
 }

@@ -12,7 +12,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use writ_audit::{ChainError, ChainState, Framed, Record, merkle};
+use writ_audit::{ChainError, ChainState, ChainedRecord, Record, merkle};
 use writ_model::{EnvironmentName, Timestamp};
 use writ_proto::node::Clock;
 
@@ -58,7 +58,7 @@ pub type AckedSeq = u64;
 pub trait IngestPort: Send + Sync {
     /// Appends records of `source`, and returns once they are committed and durable. Duplicates are
     /// acknowledged and dropped. A gap is rejected with the expected sequence number.
-    async fn append(&self, source: &str, framed: Vec<Framed>) -> Result<AckedSeq, IngestError>;
+    async fn append(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<AckedSeq, IngestError>;
 
     /// Returns the committed head of `source`. Sequence number 0 means that it has no records yet.
     async fn resume(&self, source: &str) -> Result<ChainState, IngestError>;
@@ -68,7 +68,7 @@ pub(crate) struct Append {
     source: String,
     /// The environment that the source serves, if known.
     serves: Option<EnvironmentName>,
-    framed: Vec<Framed>,
+    framed: Vec<ChainedRecord>,
     /// The longest that its commit may wait for other records.
     patience: Duration,
     reply: oneshot::Sender<Result<AckedSeq, IngestError>>,
@@ -113,7 +113,7 @@ impl Ingest {
         &self,
         source: &str,
         serves: Option<EnvironmentName>,
-        framed: Vec<Framed>,
+        framed: Vec<ChainedRecord>,
     ) -> Result<Pending, IngestError> {
         self.queue(source, serves, framed, Duration::MAX).await
     }
@@ -122,7 +122,7 @@ impl Ingest {
     pub(crate) async fn submit_soon(
         &self,
         source: &str,
-        framed: Vec<Framed>,
+        framed: Vec<ChainedRecord>,
     ) -> Result<Pending, IngestError> {
         self.queue(source, None, framed, SOON).await
     }
@@ -131,7 +131,7 @@ impl Ingest {
         &self,
         source: &str,
         serves: Option<EnvironmentName>,
-        framed: Vec<Framed>,
+        framed: Vec<ChainedRecord>,
         patience: Duration,
     ) -> Result<Pending, IngestError> {
         let (reply, answer) = oneshot::channel();
@@ -148,7 +148,7 @@ impl Ingest {
 
 #[async_trait]
 impl IngestPort for Ingest {
-    async fn append(&self, source: &str, framed: Vec<Framed>) -> Result<AckedSeq, IngestError> {
+    async fn append(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<AckedSeq, IngestError> {
         self.submit(source, None, framed).await?.committed().await
     }
 
@@ -183,7 +183,7 @@ pub struct Cadence {
 struct Checked {
     /// The source's chain head after these records.
     head: ChainState,
-    fresh: Vec<Framed>,
+    fresh: Vec<ChainedRecord>,
     records: Vec<Record>,
 }
 
@@ -346,7 +346,7 @@ impl Writer {
         &mut self,
         source: &str,
         serves: Option<EnvironmentName>,
-        framed: Vec<Framed>,
+        framed: Vec<ChainedRecord>,
     ) -> Result<AckedSeq, IngestError> {
         if self.table.is_in_doubt() {
             let settled = blocking(|| self.settle());
@@ -387,7 +387,7 @@ impl Writer {
 
     /// Checks that re-shipped records equal the stored ones. Acknowledging a different record would
     /// lose it (L1).
-    fn check_known(&self, source: &str, framed: &[Framed]) -> Result<(), IngestError> {
+    fn check_known(&self, source: &str, framed: &[ChainedRecord]) -> Result<(), IngestError> {
         let head = self.staged.heads.get(source).copied().unwrap_or_default();
         // The last duplicate's chain hash covers all earlier records.
         let Some(last) = framed.iter().rev().find(|frame| frame.seq <= head.seq) else {
@@ -411,11 +411,11 @@ impl Writer {
     }
 
     /// Drops the records that the lake already has, and validates the rest.
-    fn read(&self, source: &str, framed: Vec<Framed>) -> Result<Checked, IngestError> {
+    fn read(&self, source: &str, framed: Vec<ChainedRecord>) -> Result<Checked, IngestError> {
         let mut head = self.staged.heads.get(source).copied().unwrap_or_default();
         let known = head.seq;
         let before = framed.len();
-        let fresh: Vec<Framed> = framed.into_iter().filter(|f| f.seq > known).collect();
+        let fresh: Vec<ChainedRecord> = framed.into_iter().filter(|f| f.seq > known).collect();
         self.shared.dropped_duplicates((before - fresh.len()) as u64);
         let mut records = Vec::with_capacity(fresh.len());
         for frame in &fresh {

@@ -16,7 +16,7 @@ use datafusion::execution::TaskContext;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
-use writ_audit::{Frontier, SignedRetirement};
+use writ_audit::{MerkleFrontier, SignedRetirement};
 use writ_model::Timestamp;
 
 use crate::erasure::Erasure;
@@ -39,7 +39,7 @@ type Read = fn(&dyn Visible) -> std::result::Result<Vec<Proof>, StoreError>;
 fn retirement(lake: &dyn Visible) -> std::result::Result<Vec<Proof>, StoreError> {
     let proof = |signed: SignedRetirement| Proof {
         at: signed.content.at,
-        records: Frontier::from_bytes(&signed.content.frontier).ok().map(|tree| tree.size()),
+        records: MerkleFrontier::from_bytes(&signed.content.frontier).ok().map(|tree| tree.size()),
         signed: hex::encode(signed.to_bytes()),
         rule: signed.content.rule,
     };

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 use writ_audit::{
-    BindValue, BindValues, Body, ConnectionRefused, ControlEvent, Facts, Intent, Outcome, Question,
+    BindValue, BindValues, RecordBody, ConnectionRefused, ControlEvent, RecordedFacts, Intent, Outcome, LakeQuery,
     Record, RelationUse, ServerDatabase, SessionClosed, SessionOpened, SessionProfile,
     SourceStarted, StatementProfile, TextValue,
 };
@@ -138,22 +138,22 @@ impl Row {
             ..Self::default()
         };
         match &record.body {
-            Body::SourceStarted(body) => {
+            RecordBody::SourceStarted(body) => {
                 row.environment = Some(body.environment.clone());
                 row.reason = Some(started(body, record.seq == 1));
             }
-            Body::Gap(body) => row.reason = Some(body.to_string()),
-            Body::SessionOpened(body) => row.session_opened(body),
-            Body::SessionClosed(body) => row.session_closed(body),
-            Body::ConnectionRefused(body) => row.connection_refused(body),
-            Body::Intent(body) => row.intent(body),
-            Body::Outcome(body) => row.outcome(body),
-            Body::ControlEvent(body) => row.control_event(body),
-            Body::Question(body) => row.question(body),
-            Body::Retention(body) => row.reason = Some(body.to_string()),
-            Body::Facts(body) => row.facts(body),
-            Body::ServerSessions(body) => row.server(&body.place, body),
-            Body::ServerRoles(body) => row.server(&body.place, body),
+            RecordBody::Gap(body) => row.reason = Some(body.to_string()),
+            RecordBody::SessionOpened(body) => row.session_opened(body),
+            RecordBody::SessionClosed(body) => row.session_closed(body),
+            RecordBody::ConnectionRefused(body) => row.connection_refused(body),
+            RecordBody::Intent(body) => row.intent(body),
+            RecordBody::Outcome(body) => row.outcome(body),
+            RecordBody::ControlEvent(body) => row.control_event(body),
+            RecordBody::Question(body) => row.question(body),
+            RecordBody::Retention(body) => row.reason = Some(body.to_string()),
+            RecordBody::Facts(body) => row.facts(body),
+            RecordBody::ServerSessions(body) => row.server(&body.place, body),
+            RecordBody::ServerRoles(body) => row.server(&body.place, body),
         }
         row
     }
@@ -165,12 +165,12 @@ impl Row {
         let Ok(record) = Record::decode(&self.record) else { return row };
         row.at = record.at.0;
         match record.body {
-            Body::SourceStarted(body) => row.reason = Some(started(&body, false)),
-            Body::SessionClosed(body) => {
+            RecordBody::SourceStarted(body) => row.reason = Some(started(&body, false)),
+            RecordBody::SessionClosed(body) => {
                 row.statements = Some(bigint(body.statements));
                 row.duration_us = Some(bigint(body.duration_us));
             }
-            Body::Outcome(body) => {
+            RecordBody::Outcome(body) => {
                 row.rows = Some(bigint(body.rows));
                 row.bytes = Some(bigint(body.bytes_out));
                 row.duration_us = Some(bigint(body.duration_us));
@@ -254,7 +254,7 @@ impl Row {
         }
     }
 
-    fn facts(&mut self, body: &Facts) {
+    fn facts(&mut self, body: &RecordedFacts) {
         self.facts = Some(hex::encode(body.digest().0));
         // Serializing strings and numbers cannot fail.
         self.payload = serde_json::to_string(body).ok();
@@ -320,8 +320,8 @@ impl Row {
         }
     }
 
-    fn question(&mut self, body: &Question) {
-        let Question { principal, on_behalf_of, client_address, application_name, text, binds } =
+    fn question(&mut self, body: &LakeQuery) {
+        let LakeQuery { principal, on_behalf_of, client_address, application_name, text, binds } =
             body;
         self.principal(principal);
         self.on_behalf_of = list(on_behalf_of);

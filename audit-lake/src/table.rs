@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use writ_audit::{ChainHash, ChainState, Frontier, Retirement, SignedRetirement, SourceHead};
+use writ_audit::{ChainHash, ChainState, MerkleFrontier, Retirement, SignedRetirement, SourceHead};
 use writ_model::{DurationMs, Timestamp};
 
 use crate::bucket::Mirror;
@@ -65,7 +65,7 @@ impl DataFile {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Position {
     /// The Merkle tree over all records.
-    pub frontier: Frontier,
+    pub frontier: MerkleFrontier,
     /// Every source's chain, by source.
     pub heads: BTreeMap<String, ChainState>,
 }
@@ -84,7 +84,7 @@ impl Position {
 
     /// Returns the position after the deleted records, or `None` if the proof is malformed.
     pub(crate) fn after(retirement: &Retirement) -> Option<Self> {
-        let frontier = Frontier::from_bytes(&retirement.frontier).ok()?;
+        let frontier = MerkleFrontier::from_bytes(&retirement.frontier).ok()?;
         let head = |head: &SourceHead| {
             (head.source.clone(), ChainState { seq: head.seq, chain: head.chain })
         };
@@ -117,7 +117,7 @@ impl Position {
             let state = ChainState { seq: head.get(1)?.as_u64()?, chain };
             heads.insert(head.get(0)?.as_str()?.to_owned(), state);
         }
-        Some(Self { frontier: Frontier::from_bytes(&frontier).ok()?, heads })
+        Some(Self { frontier: MerkleFrontier::from_bytes(&frontier).ok()?, heads })
     }
 }
 

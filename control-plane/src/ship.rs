@@ -15,7 +15,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 use writ_audit::codec::RECORD_BYTES_MAX;
 use writ_audit::{
-    Body, ChainHash, ChainState, ControlEvent, LEFT_OUT_FIELD, Record, STREAMS_MAX, stream_name,
+    RecordBody, ChainHash, ChainState, ControlEvent, LEFT_OUT_FIELD, Record, STREAMS_MAX, stream_name,
 };
 use writ_control_core::{ActorName, Command, EventEnvelope, EventHash, fleet};
 use writ_model::EventSeq;
@@ -102,7 +102,7 @@ fn record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
         payload,
         hash: envelope.hash().0,
     };
-    let body = Body::ControlEvent(event);
+    let body = RecordBody::ControlEvent(event);
     Record { source: source.to_owned(), seq: envelope.seq.0, at: envelope.at, body }
 }
 
@@ -333,7 +333,7 @@ mod tests {
         let mut chain = ChainState::default();
         let framed = frame(&mut chain, "control-plane:1", envelope);
         let record = Record::decode(&framed.record).expect("the lake takes it");
-        let Body::ControlEvent(event) = record.body else { panic!("{:?}", record.body) };
+        let RecordBody::ControlEvent(event) = record.body else { panic!("{:?}", record.body) };
         event
     }
 

@@ -59,7 +59,7 @@ mod tests {
 
     use writ_audit::record::RECORD_VERSION;
     use writ_audit::{
-        BindValuesRef, Body, DecisionInputs, Effect, EncodedSession, EncodedStatement, Facts,
+        BindValuesRef, RecordBody, DecisionInputs, StatementEffect, EncodedSession, EncodedStatement, RecordedFacts,
         IntentRef, ProtocolKind, Record, SessionProfile, StatementProfile, TextValue,
     };
     use writ_edge_core::Journal;
@@ -104,7 +104,7 @@ mod tests {
     fn asked(functions: &[&str]) -> EncodedInputs {
         let functions = functions.iter().map(|name| (*name).to_owned()).collect();
         let facts = StatementFacts { functions, ..StatementFacts::default() };
-        EncodedInputs::new(&Facts::new(&facts, |_, _| vec![]), |facts| DecisionInputs {
+        EncodedInputs::new(&RecordedFacts::new(&facts, |_, _| vec![]), |facts| DecisionInputs {
             facts,
             at: None,
             rows_expected: None,
@@ -120,7 +120,7 @@ mod tests {
             session: &EncodedSession::from(&session()),
             profile: &EncodedStatement::from(&statement()),
             protocol: ProtocolKind::Simple,
-            effect: Effect::Forwarded,
+            effect: StatementEffect::Forwarded,
             decided: "allow",
             epoch: Epoch(1),
             text: b"",
@@ -135,8 +135,8 @@ mod tests {
     fn written(spool: &Spool) -> Vec<String> {
         let records = spool.read_after(0, usize::MAX).expect("read");
         let told = |bytes: &[u8]| match Record::decode(bytes).expect("a record").body {
-            Body::Facts(facts) => format!("facts {}", facts.functions.join(",")),
-            Body::Intent(intent) => match intent.inputs {
+            RecordBody::Facts(facts) => format!("facts {}", facts.functions.join(",")),
+            RecordBody::Intent(intent) => match intent.inputs {
                 Some(inputs) if inputs.facts == asked(&["one"]).digest() => "intent one".to_owned(),
                 Some(_) => "intent other".to_owned(),
                 None => "intent".to_owned(),

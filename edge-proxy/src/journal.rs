@@ -1,11 +1,11 @@
 //! The implementation of the session core's `Journal`, which writes audit records to the spool.
 
 use writ_audit::record::{
-    ConnectionRefused, FACTS_VERSION, Gap, SERVER_VERSION, SessionClosed, SessionOpened,
+    ConnectionRefused, FACTS_VERSION, RecordGap, SERVER_VERSION, SessionClosed, SessionOpened,
     SourceStarted,
 };
 use writ_audit::{
-    APART_VERSION, Body, EncodedInputs, Header, IntentRef, OutcomeRef, Record, Seal,
+    APART_VERSION, RecordBody, EncodedInputs, RecordHeader, IntentRef, OutcomeRef, Record, SaltedDigest,
     SessionProfile, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
     is_lone_stream,
 };
@@ -110,7 +110,7 @@ impl SpoolJournal {
     }
 
     /// Writes a record that is not on the hot path.
-    pub fn write(&self, at: Timestamp, body: Body) {
+    pub fn write(&self, at: Timestamp, body: RecordBody) {
         self.common.name_lost(at);
         let counts = Shares::count(&self.common.spool);
         let mut bytes = 0;
@@ -133,14 +133,14 @@ impl SpoolJournal {
         let begins_at = self.common.spool.last_seq();
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let environment = environment.to_owned();
-        self.write(at, Body::SourceStarted(SourceStarted { version, environment, clean }));
+        self.write(at, RecordBody::SourceStarted(SourceStarted { version, environment, clean }));
         if torn_bytes > 0 {
             let text = format!("the last {torn_bytes} bytes of the spool were damaged");
-            self.write(at, Body::Gap(Gap::unnumbered(0, text)));
+            self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
         }
         if fresh && (begins_at > 0 || is_lone_stream(self.common.spool.source())) {
             let text = "the edge began with an empty disk: what it had not shipped before, if there was any".to_owned();
-            self.write(at, Body::Gap(Gap::unnumbered(0, text)));
+            self.write(at, RecordBody::Gap(RecordGap::unnumbered(0, text)));
         }
         self.common.has_started.store(true, Ordering::Relaxed);
     }
@@ -188,17 +188,17 @@ impl SpoolJournal {
                 refused.reason.push_str(&more);
             }
         }
-        self.write(at, Body::ConnectionRefused(refused));
+        self.write(at, RecordBody::ConnectionRefused(refused));
     }
 
     /// Records that a session opened.
     pub fn opened(&self, at: Timestamp, opened: SessionOpened) {
-        self.write(at, Body::SessionOpened(opened));
+        self.write(at, RecordBody::SessionOpened(opened));
     }
 
     /// Records that a session closed.
     pub fn closed(&self, at: Timestamp, closed: SessionClosed) {
-        self.write(at, Body::SessionClosed(closed));
+        self.write(at, RecordBody::SessionClosed(closed));
     }
 
     /// Writes the facts that an intent refers to, unless the spool already has them.
@@ -212,7 +212,7 @@ impl SpoolJournal {
     ) -> Result<(), SpoolFull> {
         self.common.facts.write_once(inputs, period(at), || {
             let mut bytes = 0;
-            let encode = |header: Header<'_>, out: &mut Vec<u8>| {
+            let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
                 let before = out.len();
                 encode_facts(header, inputs, out);
                 bytes = out.len() - before;
@@ -252,8 +252,8 @@ impl SpoolJournal {
         let mut bytes = 0;
         let lies_apart = spool.lake_takes() >= APART_VERSION;
         // Compute the seal before the spool is locked.
-        let seal = lies_apart.then(|| Seal::of(intent, rand::random())).flatten();
-        let encode = |header: Header<'_>, out: &mut Vec<u8>| {
+        let seal = lies_apart.then(|| SaltedDigest::of(intent, rand::random())).flatten();
+        let encode = |header: RecordHeader<'_>, out: &mut Vec<u8>| {
             let before = out.len();
             match lies_apart {
                 true => encode_intent_apart(header, intent, seal.as_ref(), out),
@@ -297,7 +297,7 @@ impl Common {
         }
         let count = self.lost_unnamed.swap(0, Ordering::Relaxed);
         let text = "the spool had no room; statements among them were refused".to_owned();
-        let body = Body::Gap(Gap::unnumbered(count, text));
+        let body = RecordBody::Gap(RecordGap::unnumbered(count, text));
         let written = self.spool.append_leaving(self.reserve_bytes(), at, |header, out| {
             Record { source: header.source.to_owned(), seq: header.seq, at, body }.encode(out);
         });
@@ -379,7 +379,7 @@ mod tests {
         let framed = spool.read_after(spool.acknowledged().seq, usize::MAX).expect("read");
         let records = framed.iter().map(|frame| Record::decode(&frame.bytes).expect("a record"));
         let gap = |record: Record| match record.body {
-            Body::Gap(gap) => Some(gap.to_string()),
+            RecordBody::Gap(gap) => Some(gap.to_string()),
             _ => None,
         };
         records.filter_map(gap).collect()
@@ -437,7 +437,7 @@ mod tests {
                 server: "db:5432/shop".into(),
             };
             let (own, roles, left_out) = Default::default();
-            Body::ServerRoles(ServerRoles { place, own, roles, left_out })
+            RecordBody::ServerRoles(ServerRoles { place, own, roles, left_out })
         };
         spool.note_lake_takes(SERVER_VERSION);
         assert!(!records(said()), "the start comes first");

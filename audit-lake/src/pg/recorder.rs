@@ -14,7 +14,7 @@ use parking_lot::Mutex as Lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use writ_audit::{
-    Body, ChainState, ConnectionRefused, Framed, Gap, Question, Record, RetentionRule,
+    RecordBody, ChainState, ConnectionRefused, ChainedRecord, RecordGap, LakeQuery, Record, RetentionRule,
     SourceStarted,
 };
 use writ_model::{PrincipalId, Timestamp};
@@ -51,12 +51,12 @@ impl End {
     }
 
     /// Returns the range of records that are missing if the lake's chain is at `state`.
-    fn lost_in(&self, state: ChainState) -> Option<Gap> {
+    fn lost_in(&self, state: ChainState) -> Option<RecordGap> {
         let other = state.seq == self.seq && hex::encode(state.chain.0) != self.chain;
         let first = if other { state.seq } else { state.seq + 1 };
         let reason =
             "they are not in the tables any more: these were put back to how they were before";
-        (self.seq > 0 && first <= self.seq).then(|| Gap {
+        (self.seq > 0 && first <= self.seq).then(|| RecordGap {
             first,
             last: self.seq,
             reason: reason.to_owned(),
@@ -166,8 +166,8 @@ impl Recorder {
     }
 
     /// Records a query. On success the record is committed, and its loss would be detected.
-    pub(super) async fn write(&self, question: Question) -> Result<(), IngestError> {
-        let written = self.put(Some(Body::Question(question))).await;
+    pub(super) async fn write(&self, question: LakeQuery) -> Result<(), IngestError> {
+        let written = self.put(Some(RecordBody::Question(question))).await;
         self.settle(written).await
     }
 
@@ -187,7 +187,7 @@ impl Recorder {
         let Some(refused) = refused else { return };
         tracing::info!(peer = %refused.client_address, reason = ?refused.reason, "login refused");
         if let Err(error) =
-            self.settle(self.put(Some(Body::ConnectionRefused(refused))).await).await
+            self.settle(self.put(Some(RecordBody::ConnectionRefused(refused))).await).await
         {
             tracing::warn!(%error, "a refused login could not be recorded");
         }
@@ -215,7 +215,7 @@ impl Recorder {
         }
     }
 
-    async fn put(&self, body: Option<Body>) -> Written {
+    async fn put(&self, body: Option<RecordBody>) -> Written {
         let mut head = self.head.lock().await;
         let mut bodies = Vec::new();
         let mut state = match *head {
@@ -238,29 +238,29 @@ impl Recorder {
 
     /// Returns the startup records to write if the chain is at `state`. Empty once this process's
     /// start has been recorded.
-    fn opening(&self, state: ChainState) -> Vec<Body> {
+    fn opening(&self, state: ChainState) -> Vec<RecordBody> {
         if state.seq > *self.began.get_or_init(|| state.seq) {
             return Vec::new();
         }
         let (version, environment) = (env!("CARGO_PKG_VERSION").to_owned(), String::new());
         // A chain that was written on another machine is not known to have ended cleanly.
         let clean = self.left.clean && (self.left.seq > 0 || state.seq == 0);
-        let mut bodies = vec![Body::SourceStarted(SourceStarted { version, environment, clean })];
+        let mut bodies = vec![RecordBody::SourceStarted(SourceStarted { version, environment, clean })];
         let mut end = self.ends.last.lock();
         if let Some(gap) = end.lost_in(state) {
             tracing::error!(%gap, "some of the lake's own records are missing from its tables");
-            bodies.push(Body::Gap(gap));
+            bodies.push(RecordBody::Gap(gap));
             // Continue the chain from the lake's state.
             *end = End::of(state);
         }
-        bodies.push(Body::Retention(self.rule.clone()));
+        bodies.push(RecordBody::Retention(self.rule.clone()));
         bodies
     }
 
-    fn frame(&self, state: &mut ChainState, at: Timestamp, body: Body) -> Framed {
+    fn frame(&self, state: &mut ChainState, at: Timestamp, body: RecordBody) -> ChainedRecord {
         let record = Record { source: self.source.clone(), seq: state.seq + 1, at, body };
         let bytes = record.to_bytes_apart(rand::random());
         let (seq, chain) = state.append(&bytes);
-        Framed { seq, bytes, chain }
+        ChainedRecord { seq, bytes, chain }
     }
 }

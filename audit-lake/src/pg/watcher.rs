@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, broadcast};
-use writ_audit::{Question, TextValue};
+use writ_audit::{LakeQuery, TextValue};
 use writ_model::PrincipalId;
 use writ_model::sqlstate::{ADMIN_SHUTDOWN, AUTHENTICATION, LIMIT_REACHED, UNAVAILABLE};
 
@@ -48,9 +48,9 @@ impl Watcher<'_> {
         }
     }
 
-    fn question(&self, asked: Asked) -> Question {
+    fn question(&self, asked: Asked) -> LakeQuery {
         let actor = self.identity.token.actor();
-        Question {
+        LakeQuery {
             principal: actor.principal.id.clone(),
             on_behalf_of: actor.chain_ids().cloned().collect(),
             client_address: self.peer.to_string(),

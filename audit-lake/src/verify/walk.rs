@@ -14,10 +14,7 @@ use bytes::Bytes;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::metadata::PageIndexPolicy;
 use sha2::{Digest, Sha256};
-use writ_audit::{
-    Body, ChainError, ChainHash, ChainState, ControlEvent, FramedRef, LEFT_OUT_FIELD, Record,
-    apart, merkle,
-};
+use writ_audit::{RecordBody, ChainError, ChainHash, ChainState, ControlEvent, ChainedRecordRef, LEFT_OUT_FIELD, Record, detachable, merkle};
 
 use super::heads::Heads;
 use super::seals::Seals;
@@ -258,7 +255,7 @@ impl Walk<'_> {
             match Record::decode(bytes) {
                 Ok(record) => {
                     let mut orders = self.log.erased.iter().map(|erasure| &erasure.order);
-                    if apart::is_bare(bytes) && !orders.any(|order| order.covers(index, &record)) {
+                    if detachable::is_bare(bytes) && !orders.any(|order| order.covers(index, &record)) {
                         let what = "its text and values were removed without an erasure order".to_owned();
                         self.record(&place, &record.source, record.seq, what);
                     }
@@ -297,15 +294,15 @@ impl Walk<'_> {
     fn follow(&mut self, place: &Place<'_>, record: &Record, bytes: &[u8], chain: ChainHash) {
         let (source, seq) = (&record.source, record.seq);
         let mut head = self.position.heads.get(source).copied().unwrap_or_default();
-        if let Err(error) = head.accept(FramedRef { seq, bytes, chain }) {
+        if let Err(error) = head.accept(ChainedRecordRef { seq, bytes, chain }) {
             self.record(place, source, seq, broken(&error));
             head = ChainState { seq, chain };
         }
         self.position.heads.insert(source.clone(), head);
-        if let Body::Gap(gap) = &record.body {
+        if let RecordBody::Gap(gap) = &record.body {
             self.report.gaps.push(format!("{source}: {gap}"));
         }
-        if let Body::ControlEvent(event) = &record.body
+        if let RecordBody::ControlEvent(event) = &record.body
             && source.starts_with(CONTROL_PLANE_PREFIX)
         {
             self.diverged.extend(diverged(event));

@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 use tokio_postgres::SimpleQueryMessage;
 use tokio_rustls::client::TlsStream;
 use writ_audit::questions::QUESTIONS;
-use writ_audit::{Body, DecisionKind};
+use writ_audit::{RecordBody, DecisionKind};
 
 use crate::retention::until;
 use crate::service::{Service, batch, ship};
@@ -195,11 +195,11 @@ async fn a_message_that_is_cut_short_is_explained() {
 }
 
 /// A statement in another environment than the others.
-fn in_environment(body: Body, name: &str) -> Body {
+fn in_environment(body: RecordBody, name: &str) -> RecordBody {
     match body {
-        Body::Intent(mut intent) => {
+        RecordBody::Intent(mut intent) => {
             intent.session.environment = name.parse().expect("a name");
-            Body::Intent(intent)
+            RecordBody::Intent(intent)
         }
         other => other,
     }

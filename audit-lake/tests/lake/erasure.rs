@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
-use writ_audit::{Body, DecisionKind, Framed, RetentionRule};
+use writ_audit::{RecordBody, DecisionKind, ChainedRecord, RetentionRule};
 use writ_audit_lake::eraser::{Eraser, Tally};
 use writ_audit_lake::erasure::Selection;
 use writ_audit_lake::storage::StorageConfig;
@@ -21,9 +21,9 @@ pub fn of_lee() -> Selection {
 }
 
 /// A statement of Lee's with a secret in it, which has not ended, between two of others.
-pub fn statements(edge: &mut Source, id: &str) -> Vec<Framed> {
+pub fn statements(edge: &mut Source, id: &str) -> Vec<ChainedRecord> {
     let mut lees = intent(id, &format!("SELECT '{SECRET}'"), DecisionKind::Allow);
-    let Body::Intent(intent) = &mut lees else { unreachable!() };
+    let RecordBody::Intent(intent) = &mut lees else { unreachable!() };
     intent.session.on_behalf_of = vec!["user:lee".parse().expect("an id")];
     [edge.statements(1), edge.all([lees]), edge.statements(1)].concat()
 }
@@ -145,7 +145,7 @@ async fn a_hold_ends_in_the_record_before_anything_is_erased() {
     let mut after_a_start = async |hold: Option<&str>| {
         let (lake, rule) =
             (files.open().await, RetentionRule { days: None, legal_hold: hold.map(Into::into) });
-        append(&lake, "lake:one", own.all([Body::Retention(rule)])).await.expect("appended");
+        append(&lake, "lake:one", own.all([RecordBody::Retention(rule)])).await.expect("appended");
         lake.close().await.expect("closed");
         erase(&files.config(QUICK), of_lee()).await
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::util::display::array_value_to_string;
 use tempfile::TempDir;
-use writ_audit::{Framed, PublicKey};
+use writ_audit::{ChainedRecord, PublicKey};
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::{Cadence, IngestError, IngestPort};
 use writ_model::Timestamp;
@@ -59,12 +59,12 @@ impl Files {
     }
 }
 
-pub async fn append(lake: &Lake, source: &str, framed: Vec<Framed>) -> Result<u64, IngestError> {
+pub async fn append(lake: &Lake, source: &str, framed: Vec<ChainedRecord>) -> Result<u64, IngestError> {
     lake.ingest().append(source, framed).await
 }
 
 /// A lake with these records, each batch a commit and a checkpoint of its own, closed.
-pub async fn filled(batches: Vec<(&str, Vec<Framed>)>) -> Files {
+pub async fn filled(batches: Vec<(&str, Vec<ChainedRecord>)>) -> Files {
     let files = Files::new();
     for (source, framed) in batches {
         let lake = files.open().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use writ_audit::{ChainHash, DecisionKind, Framed};
+use writ_audit::{ChainHash, DecisionKind, ChainedRecord};
 use writ_audit_lake::ingest::SOURCE_BYTES_MAX;
 use writ_audit_lake::table::Table;
 use writ_audit_lake::{Cadence, IngestError, IngestPort, verify};
@@ -48,7 +48,7 @@ async fn a_hole_is_refused_with_the_number_that_must_come_next() {
     let text = "source edge-1: received record 4 but expected record 3; resume shipping from 3";
     assert_eq!(refused.to_string(), text);
     // A batch with a hole inside is refused as a whole.
-    let inside: Vec<Framed> = [2, 4].map(|at: usize| framed[at].clone()).to_vec();
+    let inside: Vec<ChainedRecord> = [2, 4].map(|at: usize| framed[at].clone()).to_vec();
     append(&lake, "edge-1", inside).await.expect_err("a hole");
     assert_eq!(count(&lake).await, "2");
     assert_eq!(append(&lake, "edge-1", framed[2..].to_vec()).await, Ok(6));
@@ -68,7 +68,7 @@ async fn altered_and_mislabelled_records_are_refused() {
     assert!(matches!(refused, IngestError::Mislabelled { .. }), "{refused}");
     let bytes = b"no record".to_vec();
     let chain = ChainHash::START.next(&bytes);
-    let garbage = vec![Framed { seq: 1, bytes, chain }];
+    let garbage = vec![ChainedRecord { seq: 1, bytes, chain }];
     let refused = append(&lake, "edge-1", garbage).await.expect_err("garbage");
     assert!(matches!(refused, IngestError::Malformed { seq: 1, .. }), "{refused}");
     let mut zero = framed.clone();

@@ -113,7 +113,7 @@ fn session(ran: &Ran) -> SessionProfile {
 }
 
 /// A statement and its outcome. Writ refused those that the database would have let through without the right.
-fn statement(n: usize, ran: &Ran) -> [(i64, Body); 2] {
+fn statement(n: usize, ran: &Ran) -> [(i64, RecordBody); 2] {
     let id = format!("st-{n}");
     let (relation, column, masked) = ran.uses;
     let tag = (column == "ssn").then(|| "pii.ssn".parse().expect("tag"));
@@ -146,7 +146,7 @@ fn statement(n: usize, ran: &Ran) -> [(i64, Body); 2] {
         session: session(ran),
         profile,
         protocol: ProtocolKind::Simple,
-        effect: if is_refused { Effect::Withheld } else { Effect::Forwarded },
+        effect: if is_refused { StatementEffect::Withheld } else { StatementEffect::Forwarded },
         approval: ran.approval.parse().ok(),
         binds: BindValues::None,
         inputs: None,
@@ -160,7 +160,7 @@ fn statement(n: usize, ran: &Ran) -> [(i64, Body); 2] {
         cancelled: false,
         command_tag: ran.tag.into(),
     };
-    [(ran.at, Body::Intent(intent)), (ran.at + 1_000, Body::Outcome(outcome))]
+    [(ran.at, RecordBody::Intent(intent)), (ran.at + 1_000, RecordBody::Outcome(outcome))]
 }
 
 /// What the control plane's log says, and when.
@@ -217,11 +217,11 @@ pub async fn fill(lake: &Lake) {
         reason: "no such password".into(),
     };
     let mut bodies = vec![
-        (TUESDAY, Body::SourceStarted(started.clone())),
-        (TUESDAY + 8 * HOUR, Body::SourceStarted(started)),
-        (TUESDAY + 8 * HOUR, Body::Gap(Gap::unnumbered(3, "the spool had no room".into()))),
-        (TUESDAY, Body::ConnectionRefused(refused.clone())),
-        (TUESDAY, Body::ConnectionRefused(refused)),
+        (TUESDAY, RecordBody::SourceStarted(started.clone())),
+        (TUESDAY + 8 * HOUR, RecordBody::SourceStarted(started)),
+        (TUESDAY + 8 * HOUR, RecordBody::Gap(RecordGap::unnumbered(3, "the spool had no room".into()))),
+        (TUESDAY, RecordBody::ConnectionRefused(refused.clone())),
+        (TUESDAY, RecordBody::ConnectionRefused(refused)),
     ];
     let all = statements();
     for who in ["user:dana", "user:lee", "agent:bot"] {
@@ -232,7 +232,7 @@ pub async fn fill(lake: &Lake) {
             tls: true,
             epoch: Epoch(7),
         };
-        bodies.push((ran.at - 1_000, Body::SessionOpened(opened)));
+        bodies.push((ran.at - 1_000, RecordBody::SessionOpened(opened)));
     }
     bodies.extend(all.iter().enumerate().flat_map(|(n, ran)| statement(n, ran)));
     let framed = bodies.into_iter().map(|(at, body)| edge.next_at(at, body)).collect();
@@ -537,8 +537,8 @@ async fn what_happened_beside_the_databases_counts() {
     let (_files, lake) = lake().await;
     let mut control = Source::new("control-plane:2");
     let mut idle_after = async |seq, kind, payload| {
-        let Body::ControlEvent(event) = event(seq, kind, payload) else { unreachable!() };
-        let body = Body::ControlEvent(ControlEvent { actor: "user:idle".into(), ..event });
+        let RecordBody::ControlEvent(event) = event(seq, kind, payload) else { unreachable!() };
+        let body = RecordBody::ControlEvent(ControlEvent { actor: "user:idle".into(), ..event });
         append(&lake, "control-plane:2", vec![control.next_at(TUESDAY, body)])
             .await
             .expect("appended");

@@ -3,7 +3,7 @@
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use writ_audit::Framed;
+use writ_audit::ChainedRecord;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
@@ -37,7 +37,7 @@ async fn a_control_plane_gets_its_own_events_back() {
     let own = service.authority.certify(&["writ://control-plane/1"]);
     let mut control_plane = IngestServiceClient::new(service.channel(Some(own.clone())));
     let (mut log, mut other) = (Source::new(OWN), Source::new("edge-1"));
-    let mut shipped: Vec<Framed> = Vec::new();
+    let mut shipped: Vec<ChainedRecord> = Vec::new();
     for round in 0..4_u64 {
         let numbers = 3 * round + 1..=3 * round + 3;
         let events = log.all(numbers.map(|n| event(n, "policies_applied", "{}")));

@@ -1,15 +1,15 @@
 //! People read their own records, and owners those of their databases; nothing tells them of any other.
 
-use writ_audit::{Body, DecisionInputs, DecisionKind, FactsDigest};
+use writ_audit::{RecordBody, DecisionInputs, DecisionKind, FactsDigest};
 
 use crate::service::{Service, batch, ship};
 use crate::source::{Source, event, intent};
 use crate::sql_port::{process_of, with_process};
 
 /// A statement of the first of `who`, for the others.
-fn ran(id: &str, who: &[&str], database: &str) -> Body {
+fn ran(id: &str, who: &[&str], database: &str) -> RecordBody {
     let mut body = intent(id, "SELECT 1", DecisionKind::Allow);
-    let Body::Intent(intent) = &mut body else { unreachable!() };
+    let RecordBody::Intent(intent) = &mut body else { unreachable!() };
     let mut who = who.iter().map(|id| id.parse().expect("an id"));
     intent.session.principal = who.next().expect("somebody");
     intent.session.on_behalf_of = who.collect();

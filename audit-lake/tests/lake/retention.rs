@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use writ_audit::{Body, RetentionRule, SignedRetirement};
+use writ_audit::{RecordBody, RetentionRule, SignedRetirement};
 use writ_audit_lake::retention::Retention;
 use writ_audit_lake::storage::{Lake, StorageConfig};
 use writ_audit_lake::verify::{Finding, Report, verify};
@@ -146,7 +146,7 @@ async fn a_hold_stays_until_it_is_lifted_by_its_text() {
     let (mut lake, mut edge) = aged(&files, &clock).await;
     append(&lake, "edge-1", edge.statements(1)).await.expect("appended");
     let rule = RetentionRule { days: None, legal_hold: Some("case 17; case 18".into()) };
-    append(&lake, "lake:one", Source::new("lake:one").all([Body::Retention(rule)]))
+    append(&lake, "lake:one", Source::new("lake:one").all([RecordBody::Retention(rule)]))
         .await
         .expect("appended");
     let mut config = files.config(QUICK);

@@ -16,7 +16,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_stream::StreamExt;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Code, Status};
-use writ_audit::{DecisionKind, Framed};
+use writ_audit::{DecisionKind, ChainedRecord};
 use writ_audit_lake::SqlHost;
 use writ_audit_lake::app::{self, Config, Ports, Running};
 use writ_audit_lake::retention::Retention;
@@ -180,7 +180,7 @@ impl Service {
     }
 }
 
-pub fn batch(source: &str, framed: &[Framed]) -> v1::ShipBatch {
+pub fn batch(source: &str, framed: &[ChainedRecord]) -> v1::ShipBatch {
     let records = framed.iter().map(|frame| v1::FramedRecord {
         seq: frame.seq,
         record: frame.bytes.clone(),

@@ -1,6 +1,6 @@
 //! What auditors see is less than what is stored, or nearer: the proofs hold all the same.
 
-use writ_audit::{Body, Hash, Outcome, merkle};
+use writ_audit::{RecordBody, MerkleHash, Outcome, merkle};
 use writ_audit_lake::verify::verify;
 
 use crate::files::{Files, append, query};
@@ -46,7 +46,7 @@ async fn whoever_reads_the_leaves_can_tell_that_no_record_is_missing() {
     let leaf = |text: &String| {
         let mut leaf = [0; 32];
         hex::decode_to_slice(text, &mut leaf).expect("a leaf, of what is not shown too");
-        Hash(leaf)
+        MerkleHash(leaf)
     };
     let leaves = query(&lake, "SELECT leaf FROM records ORDER BY lake_index").await;
     let root = merkle::root(&leaves.iter().map(leaf).collect::<Vec<_>>());
@@ -59,9 +59,9 @@ async fn no_record_breaks_everybodys_queries() {
     let files = Files::new();
     let lake = files.open().await;
     let mut edge = Source::new("edge-1");
-    let Body::Outcome(plain) = outcome("st-1", None) else { panic!("an outcome") };
+    let RecordBody::Outcome(plain) = outcome("st-1", None) else { panic!("an outcome") };
     let huge = Outcome { rows: u64::MAX, bytes_out: u64::MAX, duration_us: u64::MAX, ..plain };
-    let framed = [i64::MAX, i64::MIN, 0].map(|at| edge.next_at(at, Body::Outcome(huge.clone())));
+    let framed = [i64::MAX, i64::MIN, 0].map(|at| edge.next_at(at, RecordBody::Outcome(huge.clone())));
     append(&lake, "edge-1", framed.into()).await.expect("appended");
     let hours =
         "SELECT date_trunc('hour', \"at\") AS hour, count(*) FROM records GROUP BY 1 ORDER BY 1";

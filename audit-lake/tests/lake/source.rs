@@ -20,34 +20,34 @@ impl Source {
     }
 
     /// The next record.
-    pub fn next(&mut self, body: Body) -> Framed {
+    pub fn next(&mut self, body: RecordBody) -> ChainedRecord {
         let at = 1_700_000_000_000_000 + i64::try_from(self.state.seq + 1).expect("small") * 1_000;
         self.next_at(at + self.later_us, body)
     }
 
     /// The next record, with a time of its own.
-    pub fn next_at(&mut self, at: i64, body: Body) -> Framed {
+    pub fn next_at(&mut self, at: i64, body: RecordBody) -> ChainedRecord {
         let (seq, at) = (self.state.seq + 1, Timestamp(at));
         let record = Record { source: self.name.clone(), seq, at, body };
         let bytes =
             if self.is_apart { record.to_bytes_apart(rand::random()) } else { record.to_bytes() };
         let (seq, chain) = self.state.append(&bytes);
-        Framed { seq, bytes, chain }
+        ChainedRecord { seq, bytes, chain }
     }
 
     /// The next records.
-    pub fn all(&mut self, bodies: impl IntoIterator<Item = Body>) -> Vec<Framed> {
+    pub fn all(&mut self, bodies: impl IntoIterator<Item = RecordBody>) -> Vec<ChainedRecord> {
         bodies.into_iter().map(|body| self.next(body)).collect()
     }
 
     /// `count` statements, each with its outcome.
-    pub fn statements(&mut self, count: usize) -> Vec<Framed> {
+    pub fn statements(&mut self, count: usize) -> Vec<ChainedRecord> {
         let first = self.state.seq;
         let bodies = (0..count).flat_map(|n| {
             let id = format!("{}-{first}-{n}", self.name.replace('#', "-"));
             [intent(&id, &format!("SELECT {n}"), DecisionKind::Allow), outcome(&id, None)]
         });
-        let bodies: Vec<Body> = bodies.collect();
+        let bodies: Vec<RecordBody> = bodies.collect();
         self.all(bodies)
     }
 }
@@ -71,7 +71,7 @@ fn column(name: &str, tag: Option<&str>, masked: bool) -> ColumnUse {
 }
 
 /// A statement that reads `public.customers`, id in clear and ssn masked.
-pub fn intent(id: &str, text: &str, decision: DecisionKind) -> Body {
+pub fn intent(id: &str, text: &str, decision: DecisionKind) -> RecordBody {
     let withheld = matches!(decision, DecisionKind::Deny | DecisionKind::Hold);
     let profile = StatementProfile {
         text: TextValue::Clear(text.into()),
@@ -91,20 +91,20 @@ pub fn intent(id: &str, text: &str, decision: DecisionKind) -> Body {
         masked_columns: vec!["public.customers.ssn".into()],
         rewritten: true,
     };
-    Body::Intent(Intent {
+    RecordBody::Intent(Intent {
         statement: id.parse().expect("id"),
         session: session(),
         profile,
         protocol: ProtocolKind::Simple,
-        effect: if withheld { Effect::Withheld } else { Effect::Forwarded },
+        effect: if withheld { StatementEffect::Withheld } else { StatementEffect::Forwarded },
         approval: None,
         binds: BindValues::Clear(vec![BindValue::Text("42".into()), BindValue::Null]),
         inputs: None,
     })
 }
 
-pub fn outcome(id: &str, sqlstate: Option<&str>) -> Body {
-    Body::Outcome(Outcome {
+pub fn outcome(id: &str, sqlstate: Option<&str>) -> RecordBody {
+    RecordBody::Outcome(Outcome {
         statement: id.parse().expect("id"),
         sqlstate: sqlstate.map(str::to_owned),
         rows: 3,
@@ -115,13 +115,13 @@ pub fn outcome(id: &str, sqlstate: Option<&str>) -> Body {
     })
 }
 
-pub fn opened() -> Body {
+pub fn opened() -> RecordBody {
     let (session, authentication) = (session(), "token".to_owned());
-    Body::SessionOpened(SessionOpened { session, authentication, tls: true, epoch: Epoch(7) })
+    RecordBody::SessionOpened(SessionOpened { session, authentication, tls: true, epoch: Epoch(7) })
 }
 
-pub fn closed() -> Body {
-    Body::SessionClosed(SessionClosed {
+pub fn closed() -> RecordBody {
+    RecordBody::SessionClosed(SessionClosed {
         session: "s-1".parse().expect("id"),
         reason: "terminated".into(),
         statements: 2,
@@ -129,8 +129,8 @@ pub fn closed() -> Body {
     })
 }
 
-pub fn event(event_seq: u64, kind: &str, payload: &str) -> Body {
-    Body::ControlEvent(ControlEvent {
+pub fn event(event_seq: u64, kind: &str, payload: &str) -> RecordBody {
+    RecordBody::ControlEvent(ControlEvent {
         event_seq,
         kind: kind.into(),
         actor: "user:lee".into(),

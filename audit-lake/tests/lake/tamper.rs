@@ -9,7 +9,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use writ_audit::{Body, DecisionKind, Framed, PublicKey, SigningKey};
+use writ_audit::{RecordBody, DecisionKind, ChainedRecord, PublicKey, SigningKey};
 use writ_audit_lake::verify::{Extent, Finding, Report, verify, verify_with};
 use writ_audit_lake::{checkpoints, storage::Lake};
 
@@ -17,7 +17,7 @@ use crate::files::{Files, clock, files_of, filled, parquet_files};
 use crate::source::{Source, event, intent, outcome};
 
 /// Two sources, three commits, three checkpoints, ten records.
-fn batches() -> Vec<(&'static str, Vec<Framed>)> {
+fn batches() -> Vec<(&'static str, Vec<ChainedRecord>)> {
     let mut one = Source::new("edge-1");
     let mut two = Source::new("edge-2");
     let first = one.statements(2);
@@ -230,7 +230,7 @@ async fn an_edited_record_is_named() {
 }
 
 /// The strongest attacker short of having the key: everything is recomputed, only the checkpoints are real.
-async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<Framed>)>)) -> Report {
+async fn recomputed(edit: impl Fn(&mut Vec<(&'static str, Vec<ChainedRecord>)>)) -> Report {
     let files = lake().await;
     let mut batches = batches();
     edit(&mut batches);
@@ -263,7 +263,7 @@ async fn recomputing_everything_still_meets_the_signed_root() {
         batches[1].1 = edge.statements(1);
         batches[1].1[1] = {
             let mut edge = Source::new("edge-2");
-            let intent: Body = intent("edge-2-0-0", "SELECT 0", DecisionKind::Allow);
+            let intent: RecordBody = intent("edge-2-0-0", "SELECT 0", DecisionKind::Allow);
             edge.all([intent, outcome("edge-2-0-0", Some("57014"))])[1].clone()
         };
     })
@@ -437,7 +437,7 @@ async fn a_head_that_does_not_go_with_the_events_is_found() {
     const OWN: &str = "control-plane:1";
     let events = (1..=3).map(|n| event(n, "policies_applied", "{}"));
     let files = filled(vec![(OWN, Source::new(OWN).all(events))]).await;
-    let Body::ControlEvent(third) = event(3, "policies_applied", "{}") else { panic!("an event") };
+    let RecordBody::ControlEvent(third) = event(3, "policies_applied", "{}") else { panic!("an event") };
     let directory = files.lake().join("heads");
     std::fs::create_dir(&directory).expect("made");
     let found = |event: u64, hash: &[u8]| {

@@ -1,6 +1,6 @@
 //! What auditors ask, and what they get.
 
-use writ_audit::{Body, DecisionInputs, DecisionKind, Facts, Intent};
+use writ_audit::{RecordBody, DecisionInputs, DecisionKind, RecordedFacts, Intent};
 use writ_model::facts::WriteExtent;
 use writ_model::{StatementFacts, StatementKind};
 
@@ -97,7 +97,7 @@ async fn what_policy_was_asked_is_there_for_each_decision() {
         extent: WriteExtent::Filtered,
         ..StatementFacts::default()
     };
-    let facts = Facts::new(&found, |_, _| vec![]);
+    let facts = RecordedFacts::new(&found, |_, _| vec![]);
     let inputs = DecisionInputs {
         facts: facts.digest(),
         at: None,
@@ -107,16 +107,16 @@ async fn what_policy_was_asked_is_there_for_each_decision() {
         bytes_last_hour: None,
     };
     let asked = |id: &str| match intent(id, "DELETE FROM orders", DecisionKind::Allow) {
-        Body::Intent(intent) => Body::Intent(Intent { inputs: Some(inputs.clone()), ..intent }),
+        RecordBody::Intent(intent) => RecordBody::Intent(Intent { inputs: Some(inputs.clone()), ..intent }),
         other => other,
     };
     let before = intent("st-0", "SELECT 1", DecisionKind::Allow);
     let framed = Source::new("edge-1").all([
         before,
-        Body::Facts(facts.clone()),
+        RecordBody::Facts(facts.clone()),
         asked("st-1"),
         asked("st-2"),
-        Body::Facts(facts),
+        RecordBody::Facts(facts),
     ]);
     append(&lake, "edge-1", framed).await.expect("appended");
     let sql = "SELECT s.statement_id, s.rows_expected, f.content::json ->> 'extent' \

@@ -1,7 +1,7 @@
 //! `writ audit ask`: the predefined audit questions.
 
 use serde_json::{Value, json};
-use writ_audit::questions::{self, LIMIT, Parameter, QUESTIONS, Question};
+use writ_audit::questions::{self, LIMIT, QuestionParameter, QUESTIONS, AuditQuestion};
 
 use crate::failure::{Failure, Result};
 use crate::output::{Format, document, say};
@@ -16,7 +16,7 @@ const NAMES: [&str; 6] = ["table", "schema", "column", "person", "database", "en
 /// A question with its parameters filled in.
 #[derive(Debug)]
 pub(super) struct Asked {
-    pub(super) question: &'static Question,
+    pub(super) question: &'static AuditQuestion,
     /// The SQL shown to the user.
     pub(super) query: String,
     /// The same SQL with the limit raised by one, to detect truncation.
@@ -27,7 +27,7 @@ pub(super) struct Asked {
 
 /// Looks up a question by name or number, and fills in `values` (`name=value`).
 pub(super) fn find(which: &str, values: &[String]) -> Result<Asked> {
-    let usage = |error: questions::Unanswerable| Failure::usage(error.to_string());
+    let usage = |error: questions::QuestionError| Failure::usage(error.to_string());
     let question = questions::find(which).map_err(usage)?;
     let mut pairs = Vec::new();
     for value in values {
@@ -75,15 +75,15 @@ pub(super) fn list(format: Format) {
     }
 }
 
-fn object(number: usize, question: &Question) -> Value {
-    let Question { name, group, title, parameters, .. } = question;
-    let parameter = |one: &Parameter| json!({ "name": one.name, "default": one.default, "needed": one.is_needed });
+fn object(number: usize, question: &AuditQuestion) -> Value {
+    let AuditQuestion { name, group, title, parameters, .. } = question;
+    let parameter = |one: &QuestionParameter| json!({ "name": one.name, "default": one.default, "needed": one.is_needed });
     let parameters: Vec<Value> = parameters.iter().map(parameter).collect();
     json!({ "number": number, "name": name, "group": group, "question": title, "parameters": parameters })
 }
 
 fn text() -> String {
-    let width = |of: fn(&Question) -> &str| {
+    let width = |of: fn(&AuditQuestion) -> &str| {
         QUESTIONS.iter().map(|question| of(question).chars().count()).max().unwrap_or(0)
     };
     let (names, titles) = (width(|question| question.name), width(|question| question.title));
@@ -93,7 +93,7 @@ fn text() -> String {
             group = question.group;
             lines.push(format!("\n{group}"));
         }
-        let Question { name, title, parameters, .. } = question;
+        let AuditQuestion { name, title, parameters, .. } = question;
         let line =
             format!("{:>4}  {name:names$}  {title:titles$}  {}", place + 1, written(parameters));
         lines.push(line.trim_end().to_owned());
@@ -107,11 +107,11 @@ fn text() -> String {
 }
 
 /// Formats a question's parameters, except the common ones: `table=… [column, schema, database]`.
-fn written(parameters: &[Parameter]) -> String {
+fn written(parameters: &[QuestionParameter]) -> String {
     let own = parameters.iter().filter(|one| !COMMON.contains(&one.name));
-    let (needed, others): (Vec<&Parameter>, Vec<&Parameter>) = own.partition(|one| one.is_needed);
+    let (needed, others): (Vec<&QuestionParameter>, Vec<&QuestionParameter>) = own.partition(|one| one.is_needed);
     let mut words: Vec<String> = needed.iter().map(|one| format!("{}=…", one.name)).collect();
-    let other = |one: &&Parameter| match one.default {
+    let other = |one: &&QuestionParameter| match one.default {
         "" => one.name.to_owned(),
         default => format!("{}={default}", one.name),
     };
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn until_alone_is_about_all_time_before_it() {
-        let has_until = |one: &&Question| one.parameters.iter().any(|it| it.name == "until");
+        let has_until = |one: &&AuditQuestion| one.parameters.iter().any(|it| it.name == "until");
         for question in QUESTIONS.iter().filter(has_until) {
             let needed = question.parameters.iter().filter(|one| one.is_needed);
             let needed = needed.map(|one| format!("{}=x", one.name));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
-use writ_audit::{Body, Record, STREAMS_MAX, stream_name};
+use writ_audit::{RecordBody, Record, STREAMS_MAX, stream_name};
 use writ_control_core::{EventHash, Links, Recorded};
 use writ_model::{Epoch, EventSeq};
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
@@ -153,7 +153,7 @@ impl Later {
 /// directly follows `end`.
 fn following(end: End, record: &v1::FramedRecord) -> Option<(String, End)> {
     let Record { at, body, .. } = Record::decode(&record.record).ok()?;
-    let Body::ControlEvent(event) = body else { return None };
+    let RecordBody::ControlEvent(event) = body else { return None };
     let recorded = Recorded {
         seq: EventSeq(event.event_seq),
         at,

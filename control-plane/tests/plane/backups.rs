@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use writ_audit::{Body, ControlEvent, Record};
+use writ_audit::{RecordBody, ControlEvent, Record};
 use writ_control_core::{EventHash, Recorded};
 use writ_control_plane::backup::{Backup, BackupError, Lake, RecoveryKey, Restored, restore};
 use writ_control_plane::backup::{SealError, keep_recovery_key};
@@ -206,7 +206,7 @@ async fn only_who_can_read_the_keys_gets_the_log() {
 
 /// What somebody adds to the lake's copy of the log, as if it had happened after the last event there: a new administrator.
 fn forged(last: &Record, epoch: u64) -> Record {
-    let Body::ControlEvent(event) = &last.body else { panic!("{last:?}") };
+    let RecordBody::ControlEvent(event) = &last.body else { panic!("{last:?}") };
     let payload = r#"{"type":"principal_added","principal":{"id":"user:eve","display_name":"Eve","groups":["admins"],"on_behalf_of":null,"disabled":false}}"#;
     let (seq, at) = (last.seq + 1, last.at);
     let body = format!(
@@ -226,7 +226,7 @@ fn forged(last: &Record, epoch: u64) -> Record {
         payload: payload.into(),
         hash: hash.0,
     };
-    Record { source: last.source.clone(), seq, at, body: Body::ControlEvent(event) }
+    Record { source: last.source.clone(), seq, at, body: RecordBody::ControlEvent(event) }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
-use writ_audit::{Body, ChainHash, ChainState, FramedRef, Record};
+use writ_audit::{RecordBody, ChainHash, ChainState, ChainedRecordRef, Record};
 use writ_control_plane::ca::Subject;
 use writ_proto::node::{NodeIdentity, enroll_or_load};
 use writ_proto::v1;
@@ -53,7 +53,7 @@ impl Held {
     /// The kinds of events in a stream.
     pub(crate) fn kinds(&self, source: &str) -> Vec<String> {
         let kind = |record: &Record| match &record.body {
-            Body::ControlEvent(event) => event.kind.clone(),
+            RecordBody::ControlEvent(event) => event.kind.clone(),
             body => panic!("{body:?}"),
         };
         self.records.iter().filter(|record| record.source == source).map(kind).collect()
@@ -94,7 +94,7 @@ impl IngestService for Lake {
                     let mut head = held.chain(&batch.source);
                     for record in batch.records {
                         let chain = ChainHash::from_slice(&record.chain).expect("32 bytes");
-                        let framed = FramedRef { seq: record.seq, bytes: &record.record, chain };
+                        let framed = ChainedRecordRef { seq: record.seq, bytes: &record.record, chain };
                         head.accept(framed).expect("the next record");
                         held.records.push(Record::decode(&record.record).expect("a record"));
                     }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use tokio::net::TcpListener;
-use writ_audit::Body;
+use writ_audit::RecordBody;
 use writ_control_plane::ca::Subject;
 use writ_control_plane::raft::{Durability, Store};
 use writ_proto::peer::Role;
@@ -33,7 +33,7 @@ async fn the_lake_gets_every_event_once() {
     assert_eq!((source.as_str(), peer), ("control-plane:1", &Some(Subject::ControlPlane(1))));
     assert!(held.sources.len() > 2, "the streams were cut, and shipping went on");
     let record = held.records.last().expect("records");
-    let Body::ControlEvent(event) = &record.body else { panic!("{:?}", record.body) };
+    let RecordBody::ControlEvent(event) = &record.body else { panic!("{:?}", record.body) };
     assert_eq!((event.event_seq, event.kind.as_str()), (last, "policies_applied"));
     assert_eq!(event.actor, "user:admin");
 }

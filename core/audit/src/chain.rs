@@ -4,7 +4,7 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-use crate::apart;
+use crate::detachable;
 
 /// The SHA-256 of the previous hash and the record's canonical bytes, excluding the detachable
 /// section.
@@ -52,7 +52,7 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
 
 /// An encoded record with its position in the hash chain, as it is spooled and shipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Framed {
+pub struct ChainedRecord {
     /// The record's sequence number at its source.
     pub seq: u64,
     /// The record's canonical bytes.
@@ -61,9 +61,9 @@ pub struct Framed {
     pub chain: ChainHash,
 }
 
-/// A borrowed [`Framed`].
+/// A borrowed [`ChainedRecord`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FramedRef<'a> {
+pub struct ChainedRecordRef<'a> {
     /// The record's sequence number at its source.
     pub seq: u64,
     /// The record's canonical bytes.
@@ -72,11 +72,11 @@ pub struct FramedRef<'a> {
     pub chain: ChainHash,
 }
 
-impl Framed {
+impl ChainedRecord {
     /// Returns a borrowed view of the record.
     #[must_use]
-    pub fn as_ref(&self) -> FramedRef<'_> {
-        FramedRef { seq: self.seq, bytes: &self.bytes, chain: self.chain }
+    pub fn as_ref(&self) -> ChainedRecordRef<'_> {
+        ChainedRecordRef { seq: self.seq, bytes: &self.bytes, chain: self.chain }
     }
 }
 
@@ -125,18 +125,18 @@ impl ChainState {
     /// Appends `bytes` as the next record. Returns its sequence number and chain hash.
     pub fn append(&mut self, bytes: &[u8]) -> (u64, ChainHash) {
         self.seq = self.seq.saturating_add(1);
-        self.chain = self.chain.next(apart::hashed(bytes));
+        self.chain = self.chain.next(detachable::hashed(bytes));
         (self.seq, self.chain)
     }
 
     /// Verifies that `record` extends the chain, and advances the head to it.
-    pub fn accept(&mut self, record: FramedRef<'_>) -> Result<(), ChainError> {
+    pub fn accept(&mut self, record: ChainedRecordRef<'_>) -> Result<(), ChainError> {
         let expected = self.seq.saturating_add(1);
         if record.seq != expected {
             return Err(ChainError::Hole { expected, found: record.seq });
         }
-        let chain = self.chain.next(apart::hashed(record.bytes));
-        if chain != record.chain || !apart::holds(record.bytes) {
+        let chain = self.chain.next(detachable::hashed(record.bytes));
+        if chain != record.chain || !detachable::holds(record.bytes) {
             return Err(ChainError::Broken {
                 seq: record.seq,
                 expected: chain,
@@ -158,14 +158,14 @@ mod tests {
         let mut lake = ChainState::default();
         for bytes in [b"one".as_slice(), b"two", b"three"] {
             let (seq, chain) = source.append(bytes);
-            lake.accept(FramedRef { seq, bytes, chain }).expect("next");
+            lake.accept(ChainedRecordRef { seq, bytes, chain }).expect("next");
         }
         assert_eq!(source, lake);
         let mut ahead = source;
         let (seq, chain) = ahead.append(b"four");
-        let hole = FramedRef { seq: seq + 1, bytes: b"four", chain };
+        let hole = ChainedRecordRef { seq: seq + 1, bytes: b"four", chain };
         assert_eq!(lake.accept(hole), Err(ChainError::Hole { expected: 4, found: 5 }));
-        let altered = FramedRef { seq, bytes: b"f0ur", chain };
+        let altered = ChainedRecordRef { seq, bytes: b"f0ur", chain };
         assert!(matches!(lake.accept(altered), Err(ChainError::Broken { seq: 4, .. })));
         assert_eq!(source, lake, "a refused record moves nothing");
     }

@@ -5,17 +5,17 @@ use std::fmt;
 use writ_model::Timestamp;
 
 use crate::chain::{ChainHash, sha256};
-use crate::codec::{DecodeError, Reader, Wire, put_list, take_list, wire_struct};
+use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec, put_list, take_list, wire_struct};
 use crate::keys::SigningKey;
-use crate::merkle::Hash;
-use crate::signed::{Canonical, Signed};
+use crate::merkle::MerkleHash;
+use crate::signed::{SignableContent, Signed};
 
 /// The domain separation prefix, which prevents a checkpoint's signature from being valid for
 /// anything else.
 const CONTEXT: &[u8] = b"writ checkpoint v1\n";
 
 /// SHA-256 over a checkpoint's canonical bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, MerkleHash)]
 pub struct CheckpointHash(pub [u8; 32]);
 
 impl fmt::Debug for CheckpointHash {
@@ -51,7 +51,7 @@ pub struct Checkpoint {
     /// The number of records covered.
     pub tree_size: u64,
     /// The Merkle root over those records.
-    pub root: Hash,
+    pub root: MerkleHash,
     /// The head of every source, sorted by source name.
     pub heads: Vec<SourceHead>,
     /// The time at which the lake received the last of those records.
@@ -60,27 +60,27 @@ pub struct Checkpoint {
     pub previous: Option<CheckpointHash>,
 }
 
-impl Wire for ChainHash {
+impl CanonicalCodec for ChainHash {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Wire::take(reader).map(Self)
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        CanonicalCodec::take(reader).map(Self)
     }
 }
 
-impl Wire for CheckpointHash {
+impl CanonicalCodec for CheckpointHash {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Wire::take(reader).map(Self)
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
+        CanonicalCodec::take(reader).map(Self)
     }
 }
 
 wire_struct!(SourceHead { source, seq, chain });
 
-impl Canonical for Checkpoint {
+impl SignableContent for Checkpoint {
     fn to_bytes(&self) -> Vec<u8> {
         let Self { lake, number, tree_size, root, heads, at, previous } = self;
         let mut out = CONTEXT.to_vec();
@@ -95,18 +95,18 @@ impl Canonical for Checkpoint {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = CanonicalReader::new(bytes);
         if reader.bytes(CONTEXT.len(), "checkpoint")? != CONTEXT {
             return Err(DecodeError::Tag { what: "checkpoint", tag: 0 });
         }
         let checkpoint = Self {
-            lake: Wire::take(&mut reader)?,
-            number: Wire::take(&mut reader)?,
-            tree_size: Wire::take(&mut reader)?,
-            root: Hash(Wire::take(&mut reader)?),
+            lake: CanonicalCodec::take(&mut reader)?,
+            number: CanonicalCodec::take(&mut reader)?,
+            tree_size: CanonicalCodec::take(&mut reader)?,
+            root: MerkleHash(CanonicalCodec::take(&mut reader)?),
             heads: take_list(&mut reader)?,
-            at: Wire::take(&mut reader)?,
-            previous: Wire::take(&mut reader)?,
+            at: CanonicalCodec::take(&mut reader)?,
+            previous: CanonicalCodec::take(&mut reader)?,
         };
         reader.finish()?;
         Ok(checkpoint)
@@ -141,7 +141,7 @@ mod tests {
             lake: "lake-1".into(),
             number: 2,
             tree_size: 3,
-            root: Hash([7; 32]),
+            root: MerkleHash([7; 32]),
             heads: vec![SourceHead { source: "edge-1".into(), seq: 3, chain: ChainHash([9; 32]) }],
             at: Timestamp(1),
             previous: Some(CheckpointHash([1; 32])),

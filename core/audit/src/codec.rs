@@ -53,11 +53,11 @@ pub enum DecodeError {
 
 /// Reads values off the front of a byte slice.
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub struct CanonicalReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> CanonicalReader<'a> {
     /// Creates a reader over `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
@@ -128,11 +128,11 @@ impl<'a> Reader<'a> {
 }
 
 /// A value with exactly one encoding.
-pub trait Wire: Sized {
+pub trait CanonicalCodec: Sized {
     /// Appends the encoding.
     fn put(&self, out: &mut Vec<u8>);
-    /// Decodes a value. Accepts only bytes that [`Wire::put`] could have written.
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
+    /// Decodes a value. Accepts only bytes that [`CanonicalCodec::put`] could have written.
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError>;
 }
 
 /// Appends a varint in its shortest form.
@@ -150,29 +150,29 @@ pub fn put_blob(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-impl Wire for u64 {
+impl CanonicalCodec for u64 {
     fn put(&self, out: &mut Vec<u8>) {
         put_number(*self, out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         reader.number()
     }
 }
 
-impl Wire for u32 {
+impl CanonicalCodec for u32 {
     fn put(&self, out: &mut Vec<u8>) {
         put_number(u64::from(*self), out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         u32::try_from(reader.number()?).map_err(|_| DecodeError::Number)
     }
 }
 
-impl Wire for bool {
+impl CanonicalCodec for bool {
     fn put(&self, out: &mut Vec<u8>) {
         out.push(u8::from(*self));
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         match reader.byte("flag")? {
             0 => Ok(false),
             1 => Ok(true),
@@ -181,71 +181,71 @@ impl Wire for bool {
     }
 }
 
-impl Wire for String {
+impl CanonicalCodec for String {
     fn put(&self, out: &mut Vec<u8>) {
         put_blob(self.as_bytes(), out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         reader.text("text").map(str::to_owned)
     }
 }
 
-impl Wire for Vec<u8> {
+impl CanonicalCodec for Vec<u8> {
     fn put(&self, out: &mut Vec<u8>) {
         put_blob(self, out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         reader.blob("bytes").map(<[u8]>::to_vec)
     }
 }
 
-impl Wire for [u8; 32] {
+impl CanonicalCodec for [u8; 32] {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         reader.array("hash")
     }
 }
 
-impl Wire for Timestamp {
+impl CanonicalCodec for Timestamp {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0.to_be_bytes());
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         reader.array("time").map(|bytes| Self(i64::from_be_bytes(bytes)))
     }
 }
 
-impl Wire for Epoch {
+impl CanonicalCodec for Epoch {
     fn put(&self, out: &mut Vec<u8>) {
         put_number(self.0, out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         reader.number().map(Self)
     }
 }
 
-impl<T: Wire> Wire for Option<T> {
+impl<T: CanonicalCodec> CanonicalCodec for Option<T> {
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
         if let Some(value) = self {
             value.put(out);
         }
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         if bool::take(reader)? { T::take(reader).map(Some) } else { Ok(None) }
     }
 }
 
 /// Appends a count and every item.
-pub fn put_list<T: Wire>(items: &[T], out: &mut Vec<u8>) {
+pub fn put_list<T: CanonicalCodec>(items: &[T], out: &mut Vec<u8>) {
     put_number(items.len() as u64, out);
     items.iter().for_each(|item| item.put(out));
 }
 
 /// Decodes a list written by [`put_list`].
-pub fn take_list<T: Wire>(reader: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
+pub fn take_list<T: CanonicalCodec>(reader: &mut CanonicalReader<'_>) -> Result<Vec<T>, DecodeError> {
     let count = reader.number()?;
     // Every item takes at least one byte. Reject a count larger than the remaining input before
     // allocating for it.
@@ -258,11 +258,11 @@ pub fn take_list<T: Wire>(reader: &mut Reader<'_>) -> Result<Vec<T>, DecodeError
 
 macro_rules! wire_text {
     ($($name:ty),*) => { $(
-        impl Wire for $name {
+        impl CanonicalCodec for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 put_blob(self.to_string().as_bytes(), out);
             }
-            fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+            fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
                 let text = reader.text("identifier")?;
                 <$name>::from_str(text).map_err(|_| DecodeError::Identifier(text.to_owned()))
             }
@@ -283,12 +283,12 @@ wire_text!(
 
 macro_rules! wire_lists {
     ($($name:ty),* $(,)?) => { $(
-        impl $crate::codec::Wire for Vec<$name> {
+        impl $crate::codec::CanonicalCodec for Vec<$name> {
             fn put(&self, out: &mut Vec<u8>) {
                 $crate::codec::put_list(self, out);
             }
             fn take(
-                reader: &mut $crate::codec::Reader<'_>,
+                reader: &mut $crate::codec::CanonicalReader<'_>,
             ) -> Result<Self, $crate::codec::DecodeError> {
                 $crate::codec::take_list(reader)
             }
@@ -300,16 +300,16 @@ wire_lists!(String, PrincipalId, RuleId, StatementKind);
 /// Encodes a struct's fields in the listed order. Adding a field requires a new record version.
 macro_rules! wire_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
-        impl $crate::codec::Wire for $name {
+        impl $crate::codec::CanonicalCodec for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 // Destructured so that a new field breaks the build here.
                 let Self { $($field),* } = self;
-                $( $crate::codec::Wire::put($field, out); )*
+                $( $crate::codec::CanonicalCodec::put($field, out); )*
             }
             fn take(
-                reader: &mut $crate::codec::Reader<'_>,
+                reader: &mut $crate::codec::CanonicalReader<'_>,
             ) -> Result<Self, $crate::codec::DecodeError> {
-                $( let $field = $crate::codec::Wire::take(reader)?; )*
+                $( let $field = $crate::codec::CanonicalCodec::take(reader)?; )*
                 Ok(Self { $($field),* })
             }
         }
@@ -319,12 +319,12 @@ macro_rules! wire_struct {
 /// Encodes a fieldless enum as one byte.
 macro_rules! wire_enum {
     ($name:ident $what:literal { $($variant:ident = $tag:literal),* $(,)? }) => {
-        impl $crate::codec::Wire for $name {
+        impl $crate::codec::CanonicalCodec for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 out.push(match self { $( Self::$variant => $tag ),* });
             }
             fn take(
-                reader: &mut $crate::codec::Reader<'_>,
+                reader: &mut $crate::codec::CanonicalReader<'_>,
             ) -> Result<Self, $crate::codec::DecodeError> {
                 match reader.byte($what)? {
                     $( $tag => Ok(Self::$variant), )*

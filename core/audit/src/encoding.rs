@@ -2,16 +2,17 @@
 
 use writ_model::Timestamp;
 
-use crate::apart::{self, APART_VERSION};
+use crate::detachable;
+use crate::detachable::APART_VERSION;
 use crate::codec::{
-    DecodeError, RECORD_BYTES_MAX, Reader, Wire, put_blob, put_list, put_number, take_list,
+    DecodeError, RECORD_BYTES_MAX, CanonicalReader, CanonicalCodec, put_blob, put_list, put_number, take_list,
     wire_enum, wire_lists, wire_struct,
 };
 use crate::record::*;
-use crate::server::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
+use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 
 wire_enum!(DecisionKind "decision" { Allow = 1, Mask = 2, Hold = 3, Deny = 4 });
-wire_enum!(Effect "effect" { Forwarded = 1, Withheld = 2 });
+wire_enum!(StatementEffect "effect" { Forwarded = 1, Withheld = 2 });
 wire_enum!(ProtocolKind "protocol" { Simple = 1, Parse = 2, Execute = 3, FunctionCall = 4 });
 wire_struct!(ColumnUse { name, tag, masked });
 wire_struct!(RelationUse { schema, relation, columns });
@@ -46,10 +47,10 @@ wire_struct!(SessionOpened { session, authentication, tls, epoch });
 wire_struct!(SessionClosed { session, reason, statements, duration_us });
 wire_struct!(ConnectionRefused { client_address, user, database, sqlstate, reason });
 wire_struct!(SourceStarted { version, environment, clean });
-wire_struct!(Gap { first, last, reason });
+wire_struct!(RecordGap { first, last, reason });
 wire_struct!(ControlEvent { event_seq, kind, actor, payload, hash });
 wire_struct!(RetentionRule { days, legal_hold });
-wire_struct!(Question { principal, on_behalf_of, client_address, application_name, text, binds });
+wire_struct!(LakeQuery { principal, on_behalf_of, client_address, application_name, text, binds });
 wire_struct!(ServerDatabase { database, environment, server });
 wire_struct!(ServerSessions {
     place,
@@ -66,7 +67,7 @@ wire_struct!(ServerRoles { place, own, roles, left_out });
 /// The tag of [`TextValue::Clear`].
 pub(crate) const CLEAR: u8 = 1;
 
-impl Wire for TextValue {
+impl CanonicalCodec for TextValue {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Clear(text) => {
@@ -85,18 +86,18 @@ impl Wire for TextValue {
             }
         }
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         match reader.byte("text value")? {
-            CLEAR => Wire::take(reader).map(Self::Clear),
+            CLEAR => CanonicalCodec::take(reader).map(Self::Clear),
             2 => Ok(Self::Redacted),
-            3 => Wire::take(reader).map(Self::Sealed),
-            4 => Ok(Self::Digest { sha256: Wire::take(reader)?, length: Wire::take(reader)? }),
+            3 => CanonicalCodec::take(reader).map(Self::Sealed),
+            4 => Ok(Self::Digest { sha256: CanonicalCodec::take(reader)?, length: CanonicalCodec::take(reader)? }),
             tag => Err(DecodeError::Tag { what: "text value", tag: u64::from(tag) }),
         }
     }
 }
 
-impl Wire for BindValue {
+impl CanonicalCodec for BindValue {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(1),
@@ -110,17 +111,17 @@ impl Wire for BindValue {
             }
         }
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         match reader.byte("bind value")? {
             1 => Ok(Self::Null),
-            2 => Wire::take(reader).map(Self::Text),
-            3 => Wire::take(reader).map(Self::Binary),
+            2 => CanonicalCodec::take(reader).map(Self::Text),
+            3 => CanonicalCodec::take(reader).map(Self::Binary),
             tag => Err(DecodeError::Tag { what: "bind value", tag: u64::from(tag) }),
         }
     }
 }
 
-impl Wire for BindValues {
+impl CanonicalCodec for BindValues {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::None => out.push(1),
@@ -138,26 +139,26 @@ impl Wire for BindValues {
             }
         }
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         match reader.byte("bind values")? {
             1 => Ok(Self::None),
             2 => take_list(reader).map(Self::Clear),
-            3 => Wire::take(reader).map(Self::Redacted),
-            4 => Wire::take(reader).map(Self::Sealed),
+            3 => CanonicalCodec::take(reader).map(Self::Redacted),
+            4 => CanonicalCodec::take(reader).map(Self::Sealed),
             tag => Err(DecodeError::Tag { what: "bind values", tag: u64::from(tag) }),
         }
     }
 }
 
 /// Decodes a length-prefixed value, which must use all of its bytes.
-fn take_framed<T: Wire>(reader: &mut Reader<'_>, what: &'static str) -> Result<T, DecodeError> {
-    let mut inner = Reader::new(reader.blob(what)?);
+fn take_framed<T: CanonicalCodec>(reader: &mut CanonicalReader<'_>, what: &'static str) -> Result<T, DecodeError> {
+    let mut inner = CanonicalReader::new(reader.blob(what)?);
     let value = T::take(&mut inner)?;
     inner.finish()?;
     Ok(value)
 }
 
-impl Wire for Intent {
+impl CanonicalCodec for Intent {
     fn put(&self, out: &mut Vec<u8>) {
         let Self { statement, session, profile, protocol, effect, approval, binds, inputs } = self;
         // The two profiles are length-prefixed so that an edge can splice in bytes that it encoded
@@ -176,15 +177,15 @@ impl Wire for Intent {
         // The record's version indicates whether inputs are present.
         inputs.iter().for_each(|inputs| inputs.put(out));
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            statement: Wire::take(reader)?,
+            statement: CanonicalCodec::take(reader)?,
             session: take_framed(reader, "session")?,
             profile: take_framed(reader, "statement")?,
-            protocol: Wire::take(reader)?,
-            effect: Wire::take(reader)?,
-            approval: Wire::take(reader)?,
-            binds: Wire::take(reader)?,
+            protocol: CanonicalCodec::take(reader)?,
+            effect: CanonicalCodec::take(reader)?,
+            approval: CanonicalCodec::take(reader)?,
+            binds: CanonicalCodec::take(reader)?,
             inputs: None,
         })
     }
@@ -236,19 +237,19 @@ impl Record {
             }};
         }
         match &self.body {
-            Body::SourceStarted(body) => put!(SOURCE_STARTED, body),
-            Body::Gap(body) => put!(GAP, body),
-            Body::SessionOpened(body) => put!(SESSION_OPENED, body),
-            Body::SessionClosed(body) => put!(SESSION_CLOSED, body),
-            Body::ConnectionRefused(body) => put!(CONNECTION_REFUSED, body),
-            Body::Intent(body) => put!(INTENT, body),
-            Body::Outcome(body) => put!(OUTCOME, body),
-            Body::ControlEvent(body) => put!(CONTROL_EVENT, body),
-            Body::Facts(body) => put!(FACTS, body),
-            Body::Question(body) => put!(QUESTION, body),
-            Body::Retention(body) => put!(RETENTION, body),
-            Body::ServerSessions(body) => put!(SERVER_SESSIONS, body),
-            Body::ServerRoles(body) => put!(SERVER_ROLES, body),
+            RecordBody::SourceStarted(body) => put!(SOURCE_STARTED, body),
+            RecordBody::Gap(body) => put!(GAP, body),
+            RecordBody::SessionOpened(body) => put!(SESSION_OPENED, body),
+            RecordBody::SessionClosed(body) => put!(SESSION_CLOSED, body),
+            RecordBody::ConnectionRefused(body) => put!(CONNECTION_REFUSED, body),
+            RecordBody::Intent(body) => put!(INTENT, body),
+            RecordBody::Outcome(body) => put!(OUTCOME, body),
+            RecordBody::ControlEvent(body) => put!(CONTROL_EVENT, body),
+            RecordBody::Facts(body) => put!(FACTS, body),
+            RecordBody::Question(body) => put!(QUESTION, body),
+            RecordBody::Retention(body) => put!(RETENTION, body),
+            RecordBody::ServerSessions(body) => put!(SERVER_SESSIONS, body),
+            RecordBody::ServerRoles(body) => put!(SERVER_ROLES, body),
         }
     }
 
@@ -265,23 +266,23 @@ impl Record {
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(DecodeError::TooLarge(bytes.len()));
         }
-        let mut reader = Reader::new(bytes);
+        let mut reader = CanonicalReader::new(bytes);
         let version = reader.byte("version")?;
         if !(1..=RECORD_VERSION).contains(&version) {
             return Err(DecodeError::Version(version));
         }
         if version == APART_VERSION {
-            return apart::decode(bytes);
+            return detachable::decode(bytes);
         }
         let kind = reader.byte("record kind")?;
         let source = String::take(&mut reader)?;
         let seq = reader.number()?;
         let at = Timestamp::take(&mut reader)?;
         let mut body = take_body(kind, &mut reader)?;
-        if let Body::Intent(intent) = &mut body
+        if let RecordBody::Intent(intent) = &mut body
             && version >= 2
         {
-            intent.inputs = Some(Wire::take(&mut reader)?);
+            intent.inputs = Some(CanonicalCodec::take(&mut reader)?);
         }
         if version != body.version() {
             // Each value has exactly one encoding.
@@ -292,21 +293,21 @@ impl Record {
     }
 }
 
-fn take_body(kind: u8, reader: &mut Reader<'_>) -> Result<Body, DecodeError> {
+fn take_body(kind: u8, reader: &mut CanonicalReader<'_>) -> Result<RecordBody, DecodeError> {
     match kind {
-        tag::SOURCE_STARTED => Wire::take(reader).map(Body::SourceStarted),
-        tag::GAP => Wire::take(reader).map(Body::Gap),
-        tag::SESSION_OPENED => Wire::take(reader).map(Body::SessionOpened),
-        tag::SESSION_CLOSED => Wire::take(reader).map(Body::SessionClosed),
-        tag::CONNECTION_REFUSED => Wire::take(reader).map(Body::ConnectionRefused),
-        tag::INTENT => Wire::take(reader).map(Body::Intent),
-        tag::OUTCOME => Wire::take(reader).map(Body::Outcome),
-        tag::CONTROL_EVENT => Wire::take(reader).map(Body::ControlEvent),
-        tag::FACTS => Wire::take(reader).map(Body::Facts),
-        tag::QUESTION => Wire::take(reader).map(Body::Question),
-        tag::RETENTION => Wire::take(reader).map(Body::Retention),
-        tag::SERVER_SESSIONS => Wire::take(reader).map(Body::ServerSessions),
-        tag::SERVER_ROLES => Wire::take(reader).map(Body::ServerRoles),
+        tag::SOURCE_STARTED => CanonicalCodec::take(reader).map(RecordBody::SourceStarted),
+        tag::GAP => CanonicalCodec::take(reader).map(RecordBody::Gap),
+        tag::SESSION_OPENED => CanonicalCodec::take(reader).map(RecordBody::SessionOpened),
+        tag::SESSION_CLOSED => CanonicalCodec::take(reader).map(RecordBody::SessionClosed),
+        tag::CONNECTION_REFUSED => CanonicalCodec::take(reader).map(RecordBody::ConnectionRefused),
+        tag::INTENT => CanonicalCodec::take(reader).map(RecordBody::Intent),
+        tag::OUTCOME => CanonicalCodec::take(reader).map(RecordBody::Outcome),
+        tag::CONTROL_EVENT => CanonicalCodec::take(reader).map(RecordBody::ControlEvent),
+        tag::FACTS => CanonicalCodec::take(reader).map(RecordBody::Facts),
+        tag::QUESTION => CanonicalCodec::take(reader).map(RecordBody::Question),
+        tag::RETENTION => CanonicalCodec::take(reader).map(RecordBody::Retention),
+        tag::SERVER_SESSIONS => CanonicalCodec::take(reader).map(RecordBody::ServerSessions),
+        tag::SERVER_ROLES => CanonicalCodec::take(reader).map(RecordBody::ServerRoles),
         tag => Err(DecodeError::Tag { what: "record kind", tag: u64::from(tag) }),
     }
 }

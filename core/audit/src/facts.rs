@@ -14,7 +14,7 @@ use writ_model::{
     ColumnRef, OpaqueReason, RelationUse, StatementFacts, StatementKind, Tag, Timestamp,
 };
 
-use crate::codec::{Reader, Wire, wire_enum, wire_lists, wire_struct};
+use crate::codec::{CanonicalReader, CanonicalCodec, wire_enum, wire_lists, wire_struct};
 use crate::record::OpaquePart;
 
 /// The results of SQL analysis that policy rules can see. They contain names and counts, but no
@@ -22,7 +22,7 @@ use crate::record::OpaquePart;
 ///
 /// The lake shows and verifies them as JSON, so the field names must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Facts {
+pub struct RecordedFacts {
     /// The kinds of all statements in the SQL.
     pub kinds: Vec<StatementKind>,
     /// The number of statements in the SQL.
@@ -73,7 +73,7 @@ pub struct ColumnFacts {
     pub tags: Vec<Tag>,
 }
 
-/// The SHA-256 of the encoding of [`Facts`].
+/// The SHA-256 of the encoding of [`RecordedFacts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FactsDigest(pub [u8; 32]);
 
@@ -101,7 +101,7 @@ wire_enum!(SessionEffect "session effect" {
 wire_struct!(ColumnFacts { name, tags });
 wire_struct!(RelationFacts { schema, relation, columns, through_view });
 wire_lists!(SessionEffect, ColumnFacts, RelationFacts, Tag, Option<String>);
-wire_struct!(Facts {
+wire_struct!(RecordedFacts {
     kinds,
     statements,
     reads,
@@ -125,16 +125,16 @@ wire_struct!(DecisionInputs {
     bytes_last_hour,
 });
 
-impl Wire for FactsDigest {
+impl CanonicalCodec for FactsDigest {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);
     }
-    fn take(reader: &mut Reader<'_>) -> Result<Self, crate::DecodeError> {
-        Wire::take(reader).map(Self)
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, crate::DecodeError> {
+        CanonicalCodec::take(reader).map(Self)
     }
 }
 
-impl Facts {
+impl RecordedFacts {
     /// Extracts the facts that rules can see from the analysis result. `tags_of` returns all tags
     /// of a column.
     #[must_use]
@@ -285,7 +285,7 @@ impl EncodedInputs {
     /// Encodes `facts` and the decision inputs. The `inputs` closure receives the digest of the
     /// facts.
     #[must_use]
-    pub fn new(facts: &Facts, inputs: impl FnOnce(FactsDigest) -> DecisionInputs) -> Self {
+    pub fn new(facts: &RecordedFacts, inputs: impl FnOnce(FactsDigest) -> DecisionInputs) -> Self {
         let (mut encoded, mut of_inputs) = (Vec::new(), Vec::new());
         facts.put(&mut encoded);
         let digest = FactsDigest(Sha256::digest(&encoded).into());

@@ -6,7 +6,7 @@ use writ_model::{Epoch, StatementKind, Timestamp};
 
 use crate::facts::*;
 use crate::record::*;
-use crate::server::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
+use crate::bypass_detection::{LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 
 pub(crate) fn session_profile() -> SessionProfile {
     SessionProfile {
@@ -55,15 +55,15 @@ pub(crate) fn intent(text: TextValue, binds: BindValues) -> Intent {
         session: session_profile(),
         profile: statement_profile(text),
         protocol: ProtocolKind::Execute,
-        effect: Effect::Forwarded,
+        effect: StatementEffect::Forwarded,
         approval: Some("apr-1".parse().expect("id")),
         binds,
         inputs: None,
     }
 }
 
-pub(crate) fn facts(defines: Vec<String>) -> Facts {
-    Facts {
+pub(crate) fn facts(defines: Vec<String>) -> RecordedFacts {
+    RecordedFacts {
         kinds: vec![StatementKind::Delete],
         statements: 1,
         reads: vec![],
@@ -166,51 +166,51 @@ fn outcome() -> impl Strategy<Value = Outcome> {
     )
 }
 
-fn body() -> impl Strategy<Value = Body> {
+fn body() -> impl Strategy<Value = RecordBody> {
     prop_oneof![
-        (text_value(), bind_values()).prop_map(|(text, binds)| Body::Intent(intent(text, binds))),
+        (text_value(), bind_values()).prop_map(|(text, binds)| RecordBody::Intent(intent(text, binds))),
         (any::<[u8; 32]>(), proptest::option::of(any::<u64>())).prop_map(|(facts, expected)| {
             let inputs = Some(inputs(FactsDigest(facts), expected));
-            Body::Intent(Intent { inputs, ..intent(TextValue::Redacted, BindValues::None) })
+            RecordBody::Intent(Intent { inputs, ..intent(TextValue::Redacted, BindValues::None) })
         }),
-        proptest::collection::vec(".*", 0..3).prop_map(|defines| Body::Facts(facts(defines))),
+        proptest::collection::vec(".*", 0..3).prop_map(|defines| RecordBody::Facts(facts(defines))),
         (any::<Option<u64>>(), any::<bool>())
-            .prop_map(|(counted, is_last)| Body::ServerSessions(server_sessions(counted, is_last))),
+            .prop_map(|(counted, is_last)| RecordBody::ServerSessions(server_sessions(counted, is_last))),
         proptest::collection::vec(".*", 0..3)
-            .prop_map(|names| Body::ServerRoles(server_roles(names))),
-        outcome().prop_map(Body::Outcome),
-        (".*", any::<bool>()).prop_map(|(version, clean)| Body::SourceStarted(SourceStarted {
+            .prop_map(|names| RecordBody::ServerRoles(server_roles(names))),
+        outcome().prop_map(RecordBody::Outcome),
+        (".*", any::<bool>()).prop_map(|(version, clean)| RecordBody::SourceStarted(SourceStarted {
             version,
             environment: "prod".into(),
             clean
         })),
-        (any::<[u64; 2]>(), ".*").prop_map(|([first, last], reason)| Body::Gap(Gap {
+        (any::<[u64; 2]>(), ".*").prop_map(|([first, last], reason)| RecordBody::Gap(RecordGap {
             first,
             last,
             reason
         })),
         (".*", any::<bool>()).prop_map(|(authentication, tls)| {
             let session = session_profile();
-            Body::SessionOpened(SessionOpened { session, authentication, tls, epoch: Epoch(1) })
+            RecordBody::SessionOpened(SessionOpened { session, authentication, tls, epoch: Epoch(1) })
         }),
         (any::<[u64; 2]>(), ".*").prop_map(|([statements, duration_us], reason)| {
             let session = "s-1".parse().expect("id");
-            Body::SessionClosed(SessionClosed { session, reason, statements, duration_us })
+            RecordBody::SessionClosed(SessionClosed { session, reason, statements, duration_us })
         }),
         any::<[String; 5]>().prop_map(|[client_address, user, database, sqlstate, reason]| {
             let refused = ConnectionRefused { client_address, user, database, sqlstate, reason };
-            Body::ConnectionRefused(refused)
+            RecordBody::ConnectionRefused(refused)
         }),
         (any::<u64>(), any::<[String; 3]>(), any::<[u8; 32]>()).prop_map(
             |(event_seq, [kind, actor, payload], hash)| {
-                Body::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash })
+                RecordBody::ControlEvent(ControlEvent { event_seq, kind, actor, payload, hash })
             }
         ),
         (any::<Option<u32>>(), any::<Option<String>>())
-            .prop_map(|(days, legal_hold)| Body::Retention(RetentionRule { days, legal_hold })),
+            .prop_map(|(days, legal_hold)| RecordBody::Retention(RetentionRule { days, legal_hold })),
         (text_value(), bind_values(), any::<[String; 2]>()).prop_map(
             |(text, binds, [client_address, application_name])| {
-                Body::Question(Question {
+                RecordBody::Question(LakeQuery {
                     principal: "agent:copilot".parse().expect("id"),
                     on_behalf_of: vec!["user:dana".parse().expect("id")],
                     client_address,

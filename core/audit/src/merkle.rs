@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::apart::hashed;
+use crate::detachable::hashed;
 use crate::chain::sha256;
 
 const LEAF_PREFIX: &[u8] = &[0];
@@ -15,16 +15,16 @@ const NODE_PREFIX: &[u8] = &[1];
 pub const PROOF_HASHES_MAX: usize = 64;
 
 /// The hash of a leaf, a node or a whole tree.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Hash(pub [u8; 32]);
+#[derive(Clone, Copy, PartialEq, Eq, MerkleHash)]
+pub struct MerkleHash(pub [u8; 32]);
 
-impl fmt::Debug for Hash {
+impl fmt::Debug for MerkleHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Hash({self})")
     }
 }
 
-impl fmt::Display for Hash {
+impl fmt::Display for MerkleHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
     }
@@ -54,20 +54,20 @@ pub enum MerkleError {
 
 /// Returns the leaf hash of a record's canonical bytes. The detachable section does not affect it.
 #[must_use]
-pub fn leaf(bytes: &[u8]) -> Hash {
-    Hash(sha256(&[LEAF_PREFIX, hashed(bytes)]))
+pub fn leaf(bytes: &[u8]) -> MerkleHash {
+    MerkleHash(sha256(&[LEAF_PREFIX, hashed(bytes)]))
 }
 
 /// Returns the hash of the parent of two sibling subtrees.
 #[must_use]
-pub fn node(left: Hash, right: Hash) -> Hash {
-    Hash(sha256(&[NODE_PREFIX, &left.0, &right.0]))
+pub fn node(left: MerkleHash, right: MerkleHash) -> MerkleHash {
+    MerkleHash(sha256(&[NODE_PREFIX, &left.0, &right.0]))
 }
 
 /// The root of a tree without leaves.
 #[must_use]
-pub fn empty_root() -> Hash {
-    Hash(sha256(&[]))
+pub fn empty_root() -> MerkleHash {
+    MerkleHash(sha256(&[]))
 }
 
 /// The largest power of two below `size`; `size` must be at least 2.
@@ -77,19 +77,19 @@ fn split(size: u64) -> u64 {
 
 /// The root over `leaves`.
 #[must_use]
-pub fn root(leaves: &[Hash]) -> Hash {
-    let mut frontier = Frontier::default();
+pub fn root(leaves: &[MerkleHash]) -> MerkleHash {
+    let mut frontier = MerkleFrontier::default();
     leaves.iter().for_each(|leaf| frontier.push(*leaf));
     frontier.root()
 }
 
-fn split_leaves(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
+fn split_leaves(leaves: &[MerkleHash]) -> (&[MerkleHash], &[MerkleHash]) {
     let middle = usize::try_from(split(leaves.len() as u64)).unwrap_or(usize::MAX);
     leaves.split_at_checked(middle).unwrap_or((leaves, &[]))
 }
 
 /// Returns the inclusion proof for leaf `index`: the sibling hashes on its path to the root.
-pub fn inclusion_proof(leaves: &[Hash], index: u64) -> Result<Vec<Hash>, MerkleError> {
+pub fn inclusion_proof(leaves: &[MerkleHash], index: u64) -> Result<Vec<MerkleHash>, MerkleError> {
     let size = leaves.len() as u64;
     if index >= size {
         return Err(MerkleError::OutOfRange { size, asked: index });
@@ -114,11 +114,11 @@ pub fn inclusion_proof(leaves: &[Hash], index: u64) -> Result<Vec<Hash>, MerkleE
 
 /// Verifies that `leaf` is at position `index` in the tree with this `size` and `root`.
 pub fn verify_inclusion(
-    leaf: Hash,
+    leaf: MerkleHash,
     index: u64,
     size: u64,
-    proof: &[Hash],
-    root: Hash,
+    proof: &[MerkleHash],
+    root: MerkleHash,
 ) -> Result<(), MerkleError> {
     if index >= size {
         return Err(MerkleError::OutOfRange { size, asked: index });
@@ -142,7 +142,7 @@ pub fn verify_inclusion(
 
 /// Returns the consistency proof that the tree over `leaves` extends the tree over its first `old`
 /// leaves.
-pub fn consistency_proof(leaves: &[Hash], old: u64) -> Result<Vec<Hash>, MerkleError> {
+pub fn consistency_proof(leaves: &[MerkleHash], old: u64) -> Result<Vec<MerkleHash>, MerkleError> {
     let size = leaves.len() as u64;
     if old > size {
         return Err(MerkleError::OutOfRange { size, asked: old });
@@ -177,10 +177,10 @@ pub fn consistency_proof(leaves: &[Hash], old: u64) -> Result<Vec<Hash>, MerkleE
 /// `old_root`.
 pub fn verify_consistency(
     old_size: u64,
-    old_root: Hash,
+    old_root: MerkleHash,
     new_size: u64,
-    new_root: Hash,
-    proof: &[Hash],
+    new_root: MerkleHash,
+    proof: &[MerkleHash],
 ) -> Result<(), MerkleError> {
     if old_size > new_size {
         return Err(MerkleError::OutOfRange { size: new_size, asked: old_size });
@@ -220,12 +220,12 @@ pub fn verify_consistency(
 
 /// An append-only Merkle tree, stored as the roots of its perfect subtrees, largest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Frontier {
+pub struct MerkleFrontier {
     size: u64,
-    subtrees: Vec<Hash>,
+    subtrees: Vec<MerkleHash>,
 }
 
-impl Frontier {
+impl MerkleFrontier {
     /// Returns the number of leaves.
     #[must_use]
     pub fn size(&self) -> u64 {
@@ -233,7 +233,7 @@ impl Frontier {
     }
 
     /// Adds a leaf at the end.
-    pub fn push(&mut self, leaf: Hash) {
+    pub fn push(&mut self, leaf: MerkleHash) {
         let mut hash = leaf;
         // Each trailing one-bit of the size is a perfect subtree as large as the one being carried,
         // so merge them.
@@ -248,7 +248,7 @@ impl Frontier {
 
     /// The root over all leaves so far.
     #[must_use]
-    pub fn root(&self) -> Hash {
+    pub fn root(&self) -> MerkleHash {
         self.subtrees
             .iter()
             .rev()
@@ -259,7 +259,7 @@ impl Frontier {
 
     /// Returns the index of the first leaf, the height and the root of each perfect subtree, in
     /// order.
-    pub fn subtrees(&self) -> impl Iterator<Item = (u64, u32, Hash)> {
+    pub fn subtrees(&self) -> impl Iterator<Item = (u64, u32, MerkleHash)> {
         let mut first = 0_u64;
         let levels = (0..u64::BITS).rev().filter(|level| self.size >> level & 1 == 1);
         levels.zip(&self.subtrees).map(move |(level, hash)| {
@@ -277,7 +277,7 @@ impl Frontier {
         out
     }
 
-    /// Parses the output of [`Frontier::to_bytes`].
+    /// Parses the output of [`MerkleFrontier::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, MerkleError> {
         let (size, hashes) = bytes.split_first_chunk().ok_or(MerkleError::Frontier)?;
         let size = u64::from_be_bytes(*size);
@@ -285,7 +285,7 @@ impl Frontier {
         if !rest.is_empty() || chunks.len() != size.count_ones() as usize {
             return Err(MerkleError::Frontier);
         }
-        Ok(Self { size, subtrees: chunks.iter().copied().map(Hash).collect() })
+        Ok(Self { size, subtrees: chunks.iter().copied().map(MerkleHash).collect() })
     }
 }
 
@@ -293,12 +293,12 @@ impl Frontier {
 mod tests {
     use super::*;
 
-    fn leaves(count: u64) -> Vec<Hash> {
+    fn leaves(count: u64) -> Vec<MerkleHash> {
         (0..count).map(|n| leaf(&n.to_be_bytes())).collect()
     }
 
     /// Computes the root directly from the recursive definition, as an oracle for the frontier.
-    fn root_by_definition(leaves: &[Hash]) -> Hash {
+    fn root_by_definition(leaves: &[MerkleHash]) -> MerkleHash {
         match leaves {
             [] => empty_root(),
             [one] => *one,
@@ -313,10 +313,10 @@ mod tests {
     fn the_frontier_agrees_with_the_definition_and_survives_storage() {
         for count in 0..70 {
             let leaves = leaves(count);
-            let mut frontier = Frontier::default();
+            let mut frontier = MerkleFrontier::default();
             for leaf in &leaves {
                 frontier.push(*leaf);
-                frontier = Frontier::from_bytes(&frontier.to_bytes()).expect("stored");
+                frontier = MerkleFrontier::from_bytes(&frontier.to_bytes()).expect("stored");
             }
             assert_eq!(frontier.root(), root_by_definition(&leaves), "{count} leaves");
         }
@@ -374,10 +374,10 @@ mod tests {
 
     #[test]
     fn a_damaged_frontier_is_refused() {
-        let mut frontier = Frontier::default();
+        let mut frontier = MerkleFrontier::default();
         leaves(5).into_iter().for_each(|leaf| frontier.push(leaf));
         let bytes = frontier.to_bytes();
-        assert_eq!(Frontier::from_bytes(&bytes[..bytes.len() - 1]), Err(MerkleError::Frontier));
-        assert_eq!(Frontier::from_bytes(&bytes[..40]), Err(MerkleError::Frontier));
+        assert_eq!(MerkleFrontier::from_bytes(&bytes[..bytes.len() - 1]), Err(MerkleError::Frontier));
+        assert_eq!(MerkleFrontier::from_bytes(&bytes[..40]), Err(MerkleError::Frontier));
     }
 }

@@ -7,12 +7,12 @@ use writ_model::{
     StatementKind, Tag, Timestamp,
 };
 
-use crate::facts::{DecisionInputs, Facts};
-use crate::server::{ServerRoles, ServerSessions};
+use crate::facts::{DecisionInputs, RecordedFacts};
+use crate::bypass_detection::{ServerRoles, ServerSessions};
 
 /// The newest version of the canonical encoding. Each record uses the lowest version that can
 /// represent it, so a record without newer content keeps its original encoding.
-pub const RECORD_VERSION: u8 = crate::apart::APART_VERSION;
+pub const RECORD_VERSION: u8 = crate::detachable::APART_VERSION;
 
 /// The version that introduced facts. A source never writes a version newer than its lake accepts.
 pub const FACTS_VERSION: u8 = 2;
@@ -29,7 +29,7 @@ pub struct Record {
     /// The time at which the source wrote the record.
     pub at: Timestamp,
     /// The record's content.
-    pub body: Body,
+    pub body: RecordBody,
 }
 
 /// The content of a record.
@@ -37,11 +37,11 @@ pub struct Record {
 // allocation.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Body {
+pub enum RecordBody {
     /// The source's process started. This is the first record of every run.
     SourceStarted(SourceStarted),
     /// Records were lost before they could be shipped.
-    Gap(Gap),
+    Gap(RecordGap),
     /// A client authenticated and its session started.
     SessionOpened(SessionOpened),
     /// A session ended.
@@ -49,7 +49,7 @@ pub enum Body {
     /// A client was rejected before it had a session.
     ConnectionRefused(ConnectionRefused),
     /// A statement was decided. Written before the statement takes effect. A refused statement also
-    /// has an intent, with [`Effect::Withheld`].
+    /// has an intent, with [`StatementEffect::Withheld`].
     Intent(Intent),
     /// The result of a statement. Every intent has at most one outcome. For a withheld statement,
     /// the outcome has the SQLSTATE that the client received.
@@ -57,18 +57,18 @@ pub enum Body {
     /// An event of the control plane's log.
     ControlEvent(ControlEvent),
     /// A principal queried the lake.
-    Question(Question),
+    Question(LakeQuery),
     /// The retention rule that applies from now on.
     Retention(RetentionRule),
     /// The statement facts behind decisions. Intents refer to them by digest.
-    Facts(Facts),
+    Facts(RecordedFacts),
     /// A database server's session count, and the number of connections that an edge opened to it.
     ServerSessions(ServerSessions),
     /// The roles that could log in to a database server.
     ServerRoles(ServerRoles),
 }
 
-impl Body {
+impl RecordBody {
     /// Returns the lowest format version that can represent this content.
     pub(crate) fn version(&self) -> u8 {
         match self {
@@ -109,7 +109,7 @@ impl Body {
     }
 }
 
-impl Body {
+impl RecordBody {
     /// Returns the environment that the record refers to, if it names one.
     #[must_use]
     pub fn environment(&self) -> Option<&str> {
@@ -188,7 +188,7 @@ pub enum DecisionKind {
 
 /// The effect of a decision: the statement was either sent to the database or withheld.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Effect {
+pub enum StatementEffect {
     /// The statement was sent, after this record was written (E6).
     Forwarded,
     /// The statement was not sent, because it was denied or not approved.
@@ -220,7 +220,7 @@ macro_rules! names {
     };
 }
 names!(DecisionKind { Allow = "allow", Mask = "mask", Hold = "hold", Deny = "deny" });
-names!(Effect { Forwarded = "forwarded", Withheld = "withheld" });
+names!(StatementEffect { Forwarded = "forwarded", Withheld = "withheld" });
 names!(ProtocolKind {
     Simple = "simple", Parse = "parse", Execute = "execute", FunctionCall = "function_call",
 });
@@ -318,7 +318,7 @@ pub struct Intent {
     /// The protocol message that carried the statement.
     pub protocol: ProtocolKind,
     /// The effect: forwarded to the database, or withheld.
-    pub effect: Effect,
+    pub effect: StatementEffect,
     /// The approval that was requested or used.
     pub approval: Option<ApprovalId>,
     /// The Bind message's values.
@@ -402,7 +402,7 @@ pub struct SourceStarted {
 /// A range of records that were lost before they could be shipped. Numbering resumes at this
 /// record's own `seq`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Gap {
+pub struct RecordGap {
     /// The sequence number of the first lost record, or 0 if the lost records were never numbered.
     pub first: u64,
     /// The sequence number of the last lost record. For unnumbered records, this is their count, or
@@ -412,7 +412,7 @@ pub struct Gap {
     pub reason: String,
 }
 
-impl Gap {
+impl RecordGap {
     /// Creates a gap of `count` records that were never numbered. A count of 0 means unknown.
     #[must_use]
     pub fn unnumbered(count: u64, reason: String) -> Self {
@@ -420,7 +420,7 @@ impl Gap {
     }
 }
 
-impl fmt::Display for Gap {
+impl fmt::Display for RecordGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { first, last, reason } = self;
         match (first, last) {
@@ -434,7 +434,7 @@ impl fmt::Display for Gap {
 
 /// The record of a query against the lake. The lake writes it before it returns the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Question {
+pub struct LakeQuery {
     /// The principal that ran the query.
     pub principal: PrincipalId,
     /// The principals that it acts for, nearest first.

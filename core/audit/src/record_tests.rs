@@ -3,18 +3,15 @@
 use proptest::prelude::*;
 use writ_model::Timestamp;
 
-use crate::apart;
-use crate::chain::{ChainState, FramedRef};
-use crate::codec::{DecodeError, Reader, put_number};
+use crate::detachable;
+use crate::chain::{ChainState, ChainedRecordRef};
+use crate::codec::{DecodeError, CanonicalReader, put_number};
 use crate::facts::EncodedInputs;
 use crate::fixtures::{
     facts, inputs, intent, record, server_roles, server_sessions, session_profile,
     statement_profile,
 };
-use crate::intent::{
-    BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, Header, IntentRef, OutcomeRef,
-    Seal, encode_facts, encode_intent, encode_intent_apart, encode_outcome,
-};
+use crate::hot_path::{BindValueRef, BindValuesRef, EncodedSession, EncodedStatement, RecordHeader, IntentRef, OutcomeRef, SaltedDigest, encode_facts, encode_intent, encode_intent_apart, encode_outcome};
 use crate::merkle;
 use crate::record::*;
 
@@ -39,7 +36,7 @@ proptest! {
         }
         let mut chain = ChainState::default();
         let (seq, hash) = chain.append(&bytes);
-        let altered = FramedRef { seq, bytes: &flipped, chain: hash };
+        let altered = ChainedRecordRef { seq, bytes: &flipped, chain: hash };
         prop_assert!(ChainState::default().accept(altered).is_err());
         prop_assert_ne!(merkle::leaf(&flipped), merkle::leaf(&bytes));
     }
@@ -67,18 +64,18 @@ proptest! {
     fn numbers_have_one_form(value in any::<u64>()) {
         let mut bytes = Vec::new();
         put_number(value, &mut bytes);
-        prop_assert_eq!(Reader::new(&bytes).number(), Ok(value));
+        prop_assert_eq!(CanonicalReader::new(&bytes).number(), Ok(value));
         if let Some(last) = bytes.last_mut() {
             *last |= 0x80;
         }
         bytes.push(0);
-        prop_assert_eq!(Reader::new(&bytes).number(), Err(DecodeError::Number));
+        prop_assert_eq!(CanonicalReader::new(&bytes).number(), Err(DecodeError::Number));
     }
 }
 
 #[test]
 fn unknown_versions_kinds_and_flags_are_refused() {
-    let body = Body::Intent(intent(TextValue::Redacted, BindValues::None));
+    let body = RecordBody::Intent(intent(TextValue::Redacted, BindValues::None));
     let record = Record { source: "e".into(), seq: 1, at: Timestamp(2), body };
     let bytes = record.to_bytes();
     let mut version = bytes.clone();
@@ -106,7 +103,7 @@ fn the_hot_path_writes_the_same_bytes() {
     ];
     let session = EncodedSession::from(&session_profile());
     let profile = EncodedStatement::from(&statement_profile(text.clone()));
-    let header = Header { source: "edge-1", seq: 9, at: Timestamp(5) };
+    let header = RecordHeader { source: "edge-1", seq: 9, at: Timestamp(5) };
     let asked = EncodedInputs::new(&facts(vec![]), |facts| inputs(facts, Some(9)));
     let mut out = Vec::new();
     let both = |(binds, borrowed): (BindValues, _)| {
@@ -130,16 +127,16 @@ fn the_hot_path_writes_the_same_bytes() {
         };
         out.clear();
         encode_intent(header, &fast, &mut out);
-        let body = Body::Intent(intent.clone());
+        let body = RecordBody::Intent(intent.clone());
         let slow = Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body };
         assert_eq!(out, slow.to_bytes());
         out.clear();
-        encode_intent_apart(header, &fast, Seal::of(&fast, [7; 16]).as_ref(), &mut out);
+        encode_intent_apart(header, &fast, SaltedDigest::of(&fast, [7; 16]).as_ref(), &mut out);
         assert_eq!(out, slow.to_bytes_apart([7; 16]));
     }
     out.clear();
     encode_facts(header, &asked, &mut out);
-    let body = Body::Facts(facts(vec![]));
+    let body = RecordBody::Facts(facts(vec![]));
     assert_eq!(asked.digest(), facts(vec![]).digest());
     assert_eq!(out, Record { source: "edge-1".into(), seq: 9, at: Timestamp(5), body }.to_bytes());
 }
@@ -155,10 +152,10 @@ fn outcomes_are_written_as_they_are_read() {
         cancelled: false,
         command_tag: "SELECT 1",
     };
-    let header = Header { source: "edge-1", seq: 9, at: Timestamp(5) };
+    let header = RecordHeader { source: "edge-1", seq: 9, at: Timestamp(5) };
     let mut out = Vec::new();
     encode_outcome(header, &outcome, &mut out);
-    let Ok(Record { body: Body::Outcome(decoded), .. }) = Record::decode(&out) else {
+    let Ok(Record { body: RecordBody::Outcome(decoded), .. }) = Record::decode(&out) else {
         panic!("not an outcome");
     };
     assert_eq!(decoded.sqlstate.as_deref(), Some("42501"));
@@ -169,7 +166,7 @@ fn outcomes_are_written_as_they_are_read() {
 #[test]
 fn the_bytes_of_version_1_stay_as_they_are() {
     let text = TextValue::Clear("SELECT 1".into());
-    let body = Body::Intent(intent(text, BindValues::Redacted(2)));
+    let body = RecordBody::Intent(intent(text, BindValues::Redacted(2)));
     let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
     let digest = merkle::leaf(&record.to_bytes()).to_string();
     expect_test::expect!["9d3c4c916f1425f27ddf3b5f601e39d95d7c489167d3287448039134f7756bcf"]
@@ -183,7 +180,7 @@ const VERSION_1: &str = include_str!("../tests/data/intent_v1.hex");
 fn records_of_before_there_were_facts_are_read() {
     let bytes = hex::decode(VERSION_1.trim()).expect("hex");
     let record = Record::decode(&bytes).expect("readable");
-    let Body::Intent(intent) = &record.body else { panic!("{record:?}") };
+    let RecordBody::Intent(intent) = &record.body else { panic!("{record:?}") };
     assert_eq!((intent.inputs.as_ref(), record.seq), (None, 300));
     assert_eq!(record.to_bytes(), bytes);
     // The same content under a newer version number is rejected.
@@ -201,21 +198,21 @@ fn the_bytes_of_version_2_stay_as_they_are() {
         merkle::leaf(&record.to_bytes()).to_string()
     };
     expect_test::expect!["16fff9c3bf2716e2d4ef59505df044a35f43fe334815d8b1dc3e1133d6eb3ebb"]
-        .assert_eq(&leaf(Body::Facts(facts)));
+        .assert_eq(&leaf(RecordBody::Facts(facts)));
     expect_test::expect!["f1cc6161982c7d06542c7c49b176398c0f8321ee0ee934f4f80d59ed39c9c5df"]
-        .assert_eq(&leaf(Body::Intent(intent)));
+        .assert_eq(&leaf(RecordBody::Intent(intent)));
 }
 
 #[test]
 fn the_bytes_of_version_4_stay_as_they_are() {
     let text = TextValue::Clear("SELECT 1".into());
-    let body = Body::Intent(intent(text, BindValues::Clear(vec![BindValue::Null])));
+    let body = RecordBody::Intent(intent(text, BindValues::Clear(vec![BindValue::Null])));
     let record = Record { source: "edge-1".into(), seq: 300, at: Timestamp(-1), body };
     let bytes = record.to_bytes_apart([7; 16]);
     expect_test::expect!["1e02a27b4a5b1048a1e913b20a0554d9b87608cb72f9dac8e90e0975089324f4"]
         .assert_eq(&merkle::leaf(&bytes).to_string());
     expect_test::expect!["07070707070707070707070707070707010853454c4543542031010178020101"]
-        .assert_eq(&hex::encode(&bytes[apart::hashed(&bytes).len()..]));
+        .assert_eq(&hex::encode(&bytes[detachable::hashed(&bytes).len()..]));
 }
 
 #[test]
@@ -225,7 +222,7 @@ fn the_bytes_of_version_3_stay_as_they_are() {
         merkle::leaf(&record.to_bytes()).to_string()
     };
     expect_test::expect!["d7e1085370f9977fa762aa181c7340341338e29971f31281f02cdcc4796ae671"]
-        .assert_eq(&leaf(Body::ServerSessions(server_sessions(Some(41_203), false))));
+        .assert_eq(&leaf(RecordBody::ServerSessions(server_sessions(Some(41_203), false))));
     expect_test::expect!["6db37ee47e28668a9b20143fc264a9029bb5f67976d69ade1d5649cf354df741"]
-        .assert_eq(&leaf(Body::ServerRoles(server_roles(vec!["postgres".into()]))));
+        .assert_eq(&leaf(RecordBody::ServerRoles(server_roles(vec!["postgres".into()]))));
 }

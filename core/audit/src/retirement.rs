@@ -4,9 +4,9 @@
 use writ_model::Timestamp;
 
 use crate::checkpoint::SourceHead;
-use crate::codec::{DecodeError, Reader, Wire, put_list, take_list};
+use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec, put_list, take_list};
 use crate::keys::SigningKey;
-use crate::signed::{Canonical, Signed};
+use crate::signed::{SignableContent, Signed};
 
 /// The domain separation prefix, which prevents the signature from being valid for anything else.
 const CONTEXT: &[u8] = b"writ retirement v1\n";
@@ -17,7 +17,7 @@ pub struct Retirement {
     /// The lake's name.
     pub lake: String,
     /// The Merkle frontier over the removed records, as written by
-    /// [`Frontier::to_bytes`](crate::Frontier::to_bytes). Later roots are computed from it.
+    /// [`Frontier::to_bytes`](crate::MerkleFrontier::to_bytes). Later roots are computed from it.
     pub frontier: Vec<u8>,
     /// The head of every source at the end of the removed prefix, sorted by source name.
     pub heads: Vec<SourceHead>,
@@ -27,7 +27,7 @@ pub struct Retirement {
     pub rule: String,
 }
 
-impl Canonical for Retirement {
+impl SignableContent for Retirement {
     fn to_bytes(&self) -> Vec<u8> {
         let Self { lake, frontier, heads, at, rule } = self;
         let mut out = CONTEXT.to_vec();
@@ -40,16 +40,16 @@ impl Canonical for Retirement {
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = CanonicalReader::new(bytes);
         if reader.bytes(CONTEXT.len(), "retirement")? != CONTEXT {
             return Err(DecodeError::Tag { what: "retirement", tag: 0 });
         }
         let retirement = Self {
-            lake: Wire::take(&mut reader)?,
-            frontier: Wire::take(&mut reader)?,
+            lake: CanonicalCodec::take(&mut reader)?,
+            frontier: CanonicalCodec::take(&mut reader)?,
             heads: take_list(&mut reader)?,
-            at: Wire::take(&mut reader)?,
-            rule: Wire::take(&mut reader)?,
+            at: CanonicalCodec::take(&mut reader)?,
+            rule: CanonicalCodec::take(&mut reader)?,
         };
         reader.finish()?;
         Ok(retirement)

@@ -1,11 +1,11 @@
 //! The envelope for values that a lake signs: canonical bytes, key id and signature.
 
-use crate::codec::{DecodeError, Reader, Wire, put_blob};
+use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec, put_blob};
 use crate::keys::{KeyId, PublicKey, SigningKey};
 
 /// A signable value with a canonical encoding. The encoding starts with a prefix unique to the
 /// type, so that a signature is not valid for any other type.
-pub trait Canonical: Sized {
+pub trait SignableContent: Sized {
     /// Returns the canonical bytes, which the signature covers.
     fn to_bytes(&self) -> Vec<u8>;
 
@@ -35,7 +35,7 @@ pub enum SignatureError {
     Altered(KeyId),
 }
 
-impl<T: Canonical> Signed<T> {
+impl<T: SignableContent> Signed<T> {
     /// Signs `content`.
     #[must_use]
     pub fn new(content: T, key: &SigningKey) -> Self {
@@ -68,12 +68,12 @@ impl<T: Canonical> Signed<T> {
 
     /// Parses the output of [`Signed::to_bytes`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = CanonicalReader::new(bytes);
         let content = T::decode(reader.blob("signed content")?)?;
         let signed = Self {
             content,
-            key: KeyId(Wire::take(&mut reader)?),
-            signature: Wire::take(&mut reader)?,
+            key: KeyId(CanonicalCodec::take(&mut reader)?),
+            signature: CanonicalCodec::take(&mut reader)?,
         };
         reader.finish()?;
         Ok(signed)

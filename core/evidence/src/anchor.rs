@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use sha2::{Digest, Sha256};
-use writ_audit::{Checkpoint, Hash, KeyId};
+use writ_audit::{Checkpoint, MerkleHash, KeyId};
 
 use crate::line::parse_hash;
 
@@ -23,7 +23,7 @@ pub struct Anchor {
     /// How many records it is over.
     pub records: u64,
     /// The root over them.
-    pub root: Hash,
+    pub root: MerkleHash,
     /// The key that signed it.
     pub key: KeyId,
 }
@@ -108,7 +108,7 @@ mod tests {
             lake: "writ-01".to_owned(),
             checkpoint: 42,
             records: 1_201,
-            root: Hash([0x5f; 32]),
+            root: MerkleHash([0x5f; 32]),
             key: KeyId("728a9c71e3c929b3".to_owned()),
         };
         let line = anchor.to_string();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
-use writ_audit::Hash;
+use writ_audit::MerkleHash;
 
 use crate::checks::{self, CHECKS, Check, Found, Kind, OF_LEAVERS};
 use crate::derivations::DERIVATIONS;
@@ -90,7 +90,7 @@ pub struct Evidence {
     pub(crate) first_record: Option<Moment>,
     /// The first events that are not here, though later ones are.
     pub(crate) events_missing: Option<(u64, u64)>,
-    pub(crate) roots: BTreeMap<u64, Hash>,
+    pub(crate) roots: BTreeMap<u64, MerkleHash>,
 }
 
 /// What is written of the results.

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use writ_audit::Hash;
+use writ_audit::MerkleHash;
 
 /// One line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum Line {
         /// Its place in the lake.
         index: u64,
         /// The leaf of the whole record.
-        leaf: Hash,
+        leaf: MerkleHash,
         /// The canonical bytes of what is left of it.
         record: Vec<u8>,
     },
@@ -34,7 +34,7 @@ pub enum Line {
         /// There are 2 to the power of this.
         level: u32,
         /// The root of the subtree over them.
-        hash: Hash,
+        hash: MerkleHash,
     },
 }
 
@@ -64,7 +64,7 @@ struct Written {
 
 /// A line with what stands for it in the lake's tree.
 #[derive(Debug)]
-pub(crate) struct Hashed(Line, Hash);
+pub(crate) struct Hashed(Line, MerkleHash);
 
 impl From<Line> for Hashed {
     fn from(line: Line) -> Self {
@@ -77,7 +77,7 @@ impl From<Line> for Hashed {
 }
 
 impl Hashed {
-    pub(crate) fn into_parts(self) -> (Line, Hash) {
+    pub(crate) fn into_parts(self) -> (Line, MerkleHash) {
         (self.0, self.1)
     }
 }
@@ -149,10 +149,10 @@ impl Line {
 }
 
 /// Reads 64 hexadecimal digits.
-pub(crate) fn parse_hash(text: &str) -> Result<Hash, LineError> {
+pub(crate) fn parse_hash(text: &str) -> Result<MerkleHash, LineError> {
     let mut hash = [0; 32];
     hex::decode_to_slice(text, &mut hash).map_err(|error| LineError::Json(error.to_string()))?;
-    Ok(Hash(hash))
+    Ok(MerkleHash(hash))
 }
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn lines_are_read_as_they_are_written() {
-        let hash = Hash([7; 32]);
+        let hash = MerkleHash([7; 32]);
         for line in [
             Line::Whole { index: 5, record: vec![1, 2] },
             Line::Partial { index: 6, leaf: hash, record: vec![] },

@@ -8,7 +8,7 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use writ_audit::merkle::leaf;
-use writ_audit::{DecodeError, Frontier, Hash, PublicKey, Record, SignedCheckpoint, apart};
+use writ_audit::{DecodeError, MerkleFrontier, MerkleHash, PublicKey, Record, SignedCheckpoint, detachable};
 
 use crate::evidence::Evidence;
 use crate::fold::{Broken, Fold};
@@ -194,7 +194,7 @@ pub struct StoredRecord {
     /// Its place.
     pub index: u64,
     /// Its leaf.
-    pub leaf: Hash,
+    pub leaf: MerkleHash,
     /// Its canonical bytes, or those of what is shown of it; `None`: it is not for the pack.
     pub bytes: Option<Vec<u8>>,
 }
@@ -227,7 +227,7 @@ impl<'p> PackWriter<'p> {
     }
 
     /// Goes on after records that the lake has no more: a rule took them, and left these roots.
-    pub fn go_on_after(&mut self, gone: &Frontier) -> Result<(), PackError> {
+    pub fn go_on_after(&mut self, gone: &MerkleFrontier) -> Result<(), PackError> {
         let mut lines =
             gone.subtrees().map(|(index, level, hash)| Line::Elsewhere { index, level, hash });
         lines.try_for_each(|line| self.line(line))
@@ -241,7 +241,7 @@ impl<'p> PackWriter<'p> {
             return Ok(());
         };
         let record = Record::decode(&bytes).map_err(|error| PackError::Record(index, error))?;
-        let bare = apart::bare(&bytes).filter(|bare| leaf(bare) == its);
+        let bare = detachable::bare(&bytes).filter(|bare| leaf(bare) == its);
         let line = match travel::partial(&record, self.setup.with_text) {
             // What is left is proven by itself.
             Some(_) if bare.is_some() => {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use writ_audit::Hash;
+use writ_audit::MerkleHash;
 use writ_audit::merkle::{leaf, verify_inclusion};
 
 use crate::evidence::Evidence;
@@ -82,8 +82,8 @@ pub struct Sample {
 
 /// The places of the first `size` leaves by SHA-256 of the seed, a zero byte and the leaf.
 #[must_use]
-pub fn draw(leaves: &BTreeMap<u64, Hash>, seed: &str, size: usize) -> Vec<u64> {
-    let key = |leaf: &Hash| {
+pub fn draw(leaves: &BTreeMap<u64, MerkleHash>, seed: &str, size: usize) -> Vec<u64> {
+    let key = |leaf: &MerkleHash| {
         let sha256 = Sha256::new().chain_update(seed).chain_update([0]).chain_update(leaf.0);
         <[u8; 32]>::from(sha256.finalize())
     };
@@ -93,7 +93,7 @@ pub fn draw(leaves: &BTreeMap<u64, Hash>, seed: &str, size: usize) -> Vec<u64> {
 }
 
 /// The leaf of a line's record.
-fn leaf_of(line: &Line) -> Option<Hash> {
+fn leaf_of(line: &Line) -> Option<MerkleHash> {
     match line {
         Line::Whole { record, .. } => Some(leaf(record)),
         Line::Partial { leaf, .. } => Some(*leaf),

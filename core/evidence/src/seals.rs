@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use writ_audit::{Hash, PublicKey, SignatureError, SignedCheckpoint, SourceHead};
+use writ_audit::{MerkleHash, PublicKey, SignatureError, SignedCheckpoint, SourceHead};
 
 use crate::fold::StreamCount;
 use crate::moment::{HOUR_US, Moment};
@@ -108,7 +108,7 @@ impl Seals {
     /// What speaks against the records with these roots and streams.
     pub(crate) fn doubts(
         &self,
-        roots: &BTreeMap<u64, Hash>,
+        roots: &BTreeMap<u64, MerkleHash>,
         found: u64,
         streams: &BTreeMap<String, StreamCount>,
         period: &Settings,

@@ -2,7 +2,7 @@
 //! stays always. The leaf of the whole record goes along: what is left out is counted.
 
 use serde_json::Value;
-use writ_audit::{Body, ControlEvent, Record};
+use writ_audit::{RecordBody, ControlEvent, Record};
 
 /// Where a database is, and as whom edges log in there.
 const PLACE: &[&str] = &[
@@ -73,9 +73,9 @@ impl Unproven {
 pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<Unproven> {
     let writer = [CONTROL_PLANE, LAKE].into_iter().find(|name| left.source.starts_with(name));
     let kind = match (&left.body, writer) {
-        (Body::Intent(_), None) if !with_text => Unproven::Statement,
-        (Body::Question(_), Some(LAKE)) if !with_text => Unproven::Question,
-        (Body::ControlEvent(event), Some(CONTROL_PLANE)) => {
+        (RecordBody::Intent(_), None) if !with_text => Unproven::Statement,
+        (RecordBody::Question(_), Some(LAKE)) if !with_text => Unproven::Question,
+        (RecordBody::ControlEvent(event), Some(CONTROL_PLANE)) => {
             let texts = TEXTS.iter().filter(|_| !with_text);
             let (kind, path, _) =
                 NEVER.iter().chain(texts).find(|(kind, ..)| *kind == event.kind)?;
@@ -96,25 +96,25 @@ pub(crate) fn unproven(left: &Record, with_text: bool) -> Option<Unproven> {
 pub(crate) fn partial(record: &Record, with_text: bool) -> Option<Record> {
     let mut left = record.clone();
     match &mut left.body {
-        Body::ControlEvent(event) => {
+        RecordBody::ControlEvent(event) => {
             strip(event, NEVER);
             if !with_text {
                 strip(event, TEXTS);
             }
         }
-        Body::Intent(_) | Body::Question(_) if !with_text => left = record.without_quotes(),
-        Body::Intent(_)
-        | Body::Question(_)
-        | Body::SourceStarted(_)
-        | Body::Gap(_)
-        | Body::SessionOpened(_)
-        | Body::SessionClosed(_)
-        | Body::ConnectionRefused(_)
-        | Body::Outcome(_)
-        | Body::Retention(_)
-        | Body::Facts(_)
-        | Body::ServerSessions(_)
-        | Body::ServerRoles(_) => {}
+        RecordBody::Intent(_) | RecordBody::Question(_) if !with_text => left = record.without_quotes(),
+        RecordBody::Intent(_)
+        | RecordBody::Question(_)
+        | RecordBody::SourceStarted(_)
+        | RecordBody::Gap(_)
+        | RecordBody::SessionOpened(_)
+        | RecordBody::SessionClosed(_)
+        | RecordBody::ConnectionRefused(_)
+        | RecordBody::Outcome(_)
+        | RecordBody::Retention(_)
+        | RecordBody::Facts(_)
+        | RecordBody::ServerSessions(_)
+        | RecordBody::ServerRoles(_) => {}
     }
     (left != *record).then_some(left)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_audit::Hash;
+use writ_audit::MerkleHash;
 use writ_audit::merkle::{empty_root, node};
 
 use crate::line::Line;
@@ -16,16 +16,16 @@ pub struct Proof {
     /// Its place.
     pub index: u64,
     /// The leaf.
-    pub leaf: Hash,
+    pub leaf: MerkleHash,
     /// The hashes beside the way from the leaf to the root.
-    pub path: Vec<Hash>,
+    pub path: Vec<MerkleHash>,
 }
 
 /// A whole subtree.
 #[derive(Debug)]
 struct Subtree {
     level: u32,
-    hash: Hash,
+    hash: MerkleHash,
     /// The chosen leaves in it.
     chosen: Vec<u64>,
 }
@@ -51,7 +51,7 @@ impl Tree {
     }
 
     /// Adds the subtree over the next 2^`level` leaves. `None`: no subtree of that size begins here.
-    pub(crate) fn push(&mut self, level: u32, hash: Hash) -> Option<()> {
+    pub(crate) fn push(&mut self, level: u32, hash: MerkleHash) -> Option<()> {
         let count = 1_u64 << level.min(LEVEL_MAX);
         if level > LEVEL_MAX || !self.size.is_multiple_of(count) {
             return None;
@@ -86,7 +86,7 @@ impl Tree {
     }
 
     /// The root over all leaves so far.
-    pub(crate) fn root(&self) -> Hash {
+    pub(crate) fn root(&self) -> MerkleHash {
         let hashes = self.subtrees.iter().rev().map(|subtree| subtree.hash);
         hashes.reduce(|right, left| node(left, right)).unwrap_or_else(empty_root)
     }
@@ -107,7 +107,7 @@ impl Tree {
 pub(crate) struct Hidden {
     /// No subtree goes over these: the root at each can be told.
     borders: BTreeSet<u64>,
-    subtrees: Vec<(u64, u32, Hash)>,
+    subtrees: Vec<(u64, u32, MerkleHash)>,
 }
 
 impl Hidden {
@@ -116,7 +116,7 @@ impl Hidden {
     }
 
     /// Adds the next leaf.
-    pub(crate) fn push(&mut self, index: u64, leaf: Hash) {
+    pub(crate) fn push(&mut self, index: u64, leaf: MerkleHash) {
         let (mut first, mut level, mut hash) = (index, 0, leaf);
         let borders = &self.borders;
         let joins = |before: u64, its_level: u32, level: u32| {
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn what_is_hidden_changes_no_root_and_no_proof() {
         for (count, border) in [(1, 0), (2, 1), (13, 5), (64, 32), (100, 37)] {
-            let leaves: Vec<Hash> = (0..count).map(|n: u64| leaf(&n.to_be_bytes())).collect();
+            let leaves: Vec<MerkleHash> = (0..count).map(|n: u64| leaf(&n.to_be_bytes())).collect();
             let shown = |index: u64| index % 17 == 3 || index == count - 1;
             let mut hidden = Hidden::new([border].into());
             let mut tree = Tree::proving((0..count).filter(|index| shown(*index)).collect());

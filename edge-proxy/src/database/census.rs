@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use writ_audit::server::LOGIN_ROLES_MAX;
-use writ_audit::{Body, LoginRole, ServerDatabase, ServerRoles, ServerSessions};
+use writ_audit::bypass_detection::LOGIN_ROLES_MAX;
+use writ_audit::{RecordBody, LoginRole, ServerDatabase, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 use writ_model::config::Database;
 
@@ -30,7 +30,7 @@ const ROLES: &str = "SELECT rolname, rolname = session_user, rolsuper, \
 
 /// Appends an audit record, and returns true if it did. Records are accepted only once the lake
 /// supports their type and this process has started its own records.
-pub type Records = Arc<dyn Fn(Body) -> bool + Send + Sync>;
+pub type Records = Arc<dyn Fn(RecordBody) -> bool + Send + Sync>;
 
 /// Settings and dependencies shared by the censuses of all databases.
 #[derive(Clone)]
@@ -105,7 +105,7 @@ impl Census {
             opened_max: count.opened_max(),
             is_last: false,
         };
-        if (self.ports.records)(Body::ServerSessions(sessions)) {
+        if (self.ports.records)(RecordBody::ServerSessions(sessions)) {
             self.asked = Some(now);
             self.roles(upstream, place, now).await?;
         }
@@ -135,7 +135,7 @@ impl Census {
             *told == roles && !is_over(*at, now, ROLES_EVERY)
         };
         if !self.roles.as_ref().is_some_and(is_told)
-            && (self.ports.records)(Body::ServerRoles(roles.clone()))
+            && (self.ports.records)(RecordBody::ServerRoles(roles.clone()))
         {
             self.roles = Some((now, roles));
         }
@@ -156,7 +156,7 @@ pub(crate) fn end(ports: &CensusPorts, database: &Database, credentials: &Creden
     for server in database.servers().unwrap_or_default() {
         let place = place(database, &opened_name(&server, &database.dbname));
         let count = credentials.opened.at(&place.server);
-        (ports.records)(Body::ServerSessions(ServerSessions {
+        (ports.records)(RecordBody::ServerSessions(ServerSessions {
             place,
             counted: None,
             counted_since: None,

@@ -21,7 +21,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
-use writ_audit::{ChainHash, ChainState, Framed};
+use writ_audit::{ChainHash, ChainState, ChainedRecord};
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
@@ -370,11 +370,11 @@ async fn next_durable(spool: &Spool, sent: u64, durable: &mut watch::Receiver<u6
     std::future::pending().await
 }
 
-fn batch(source: &str, records: Vec<Framed>, metrics: &ShipMetrics) -> v1::ShipBatch {
+fn batch(source: &str, records: Vec<ChainedRecord>, metrics: &ShipMetrics) -> v1::ShipBatch {
     count(&metrics.batches, 1);
     count(&metrics.records, records.len());
     count(&metrics.bytes, records.iter().map(|record| record.bytes.len()).sum());
-    let framed = |Framed { seq, bytes, chain }| v1::FramedRecord {
+    let framed = |ChainedRecord { seq, bytes, chain }| v1::FramedRecord {
         seq,
         record: bytes,
         chain: chain.0.to_vec(),

@@ -10,7 +10,7 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
-use writ_audit::FramedRef;
+use writ_audit::ChainedRecordRef;
 use writ_model::Timestamp;
 use writ_model::config::EnrolledNode;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
@@ -96,7 +96,7 @@ impl FakeLake {
                 continue;
             }
             let chain = ChainHash::from_slice(chain).expect("a hash");
-            let record = FramedRef { seq: *seq, bytes: record, chain };
+            let record = ChainedRecordRef { seq: *seq, bytes: record, chain };
             state.accept(record).map_err(|error| Status::data_loss(error.to_string()))?;
         }
         Ok(v1::ShipAck { seq: state.seq })

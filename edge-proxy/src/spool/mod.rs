@@ -27,7 +27,7 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use writ_audit::{ChainHash, ChainState, Framed, Header};
+use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
 
 use shared::Shared;
@@ -280,7 +280,7 @@ impl Spool {
     pub fn append(
         &self,
         at: Timestamp,
-        encode: impl FnOnce(Header<'_>, &mut Vec<u8>),
+        encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
         self.0.shared.append(at, encode)
     }
@@ -291,7 +291,7 @@ impl Spool {
         &self,
         reserve_bytes: u64,
         at: Timestamp,
-        encode: impl FnOnce(Header<'_>, &mut Vec<u8>),
+        encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
         self.0.shared.room_beside(reserve_bytes)?;
         self.0.shared.append(at, encode)
@@ -353,13 +353,13 @@ impl Spool {
 
     /// Reads the records after `seq` in order, up to `bytes_max` bytes. Returns at least one record
     /// if there is one.
-    pub fn read_after(&self, seq: u64, bytes_max: usize) -> Result<Vec<Framed>, SpoolError> {
+    pub fn read_after(&self, seq: u64, bytes_max: usize) -> Result<Vec<ChainedRecord>, SpoolError> {
         let limits = ReadLimits { up_to: u64::MAX, bytes_max, records_max: usize::MAX };
         self.read_within(seq, limits)
     }
 
     /// Like [`Spool::read_after`], with additional limits.
-    pub fn read_within(&self, seq: u64, limits: ReadLimits) -> Result<Vec<Framed>, SpoolError> {
+    pub fn read_within(&self, seq: u64, limits: ReadLimits) -> Result<Vec<ChainedRecord>, SpoolError> {
         self.0.shared.read(seq, limits)
     }
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-use writ_audit::{ChainHash, ChainState, FramedRef};
+use writ_audit::{ChainHash, ChainState, ChainedRecordRef};
 
 use super::map::{Map, MapWriter, WORD_BYTES};
 
@@ -300,7 +300,7 @@ impl Active {
 
 /// Returns the entry at offset `at` and the offset of the next one, or `None` if there is no
 /// complete entry.
-pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(FramedRef<'_>, usize)> {
+pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(ChainedRecordRef<'_>, usize)> {
     let rest = bytes.get(at..)?;
     let (word, rest) = rest.split_first_chunk()?;
     let word = u64::from_le_bytes(*word);
@@ -313,7 +313,7 @@ pub(super) fn entry_at(bytes: &[u8], at: usize) -> Option<(FramedRef<'_>, usize)
     let payload = rest.get(..length)?;
     let next = at.checked_add(entry_bytes(length)).filter(|next| *next <= bytes.len())?;
     let record =
-        FramedRef { seq: u64::from_le_bytes(*seq), bytes: payload, chain: ChainHash(*chain) };
+        ChainedRecordRef { seq: u64::from_le_bytes(*seq), bytes: payload, chain: ChainHash(*chain) };
     Some((record, next))
 }
 

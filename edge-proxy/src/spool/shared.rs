@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use writ_audit::codec::RECORD_BYTES_MAX;
-use writ_audit::{ChainHash, ChainState, Framed, Header};
+use writ_audit::{ChainHash, ChainState, ChainedRecord, RecordHeader};
 use writ_model::Timestamp;
 
 use super::recover::{self, Opened};
@@ -179,7 +179,7 @@ impl Shared {
     pub(super) fn append(
         &self,
         at: Timestamp,
-        encode: impl FnOnce(Header<'_>, &mut Vec<u8>),
+        encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
         BUFFER.with_borrow_mut(|buffer| self.append_with(buffer, at, encode))
     }
@@ -188,7 +188,7 @@ impl Shared {
         &self,
         buffer: &mut Vec<u8>,
         at: Timestamp,
-        encode: impl FnOnce(Header<'_>, &mut Vec<u8>),
+        encode: impl FnOnce(RecordHeader<'_>, &mut Vec<u8>),
     ) -> Result<u64, SpoolFull> {
         buffer.clear();
         buffer.shrink_to(BUFFER_BYTES_KEPT);
@@ -198,7 +198,7 @@ impl Shared {
             return Err(stopped.clone());
         }
         let seq = inner.last.seq.saturating_add(1);
-        encode(Header { source: self.source(), seq, at }, buffer);
+        encode(RecordHeader { source: self.source(), seq, at }, buffer);
         let bytes = buffer.len();
         if !inner.active.fits(bytes) {
             self.roll(inner, bytes)?;
@@ -231,7 +231,7 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn read(&self, seq: u64, limits: ReadLimits) -> Result<Vec<Framed>, SpoolError> {
+    pub(super) fn read(&self, seq: u64, limits: ReadLimits) -> Result<Vec<ChainedRecord>, SpoolError> {
         let (segments, mut at) = self.segments_after(seq, limits.bytes_max)?;
         let mut records = Vec::new();
         let mut bytes = 0_usize;
@@ -245,7 +245,7 @@ impl Shared {
                     return Ok(records);
                 }
                 let framed =
-                    Framed { seq: record.seq, bytes: record.bytes.to_vec(), chain: record.chain };
+                    ChainedRecord { seq: record.seq, bytes: record.bytes.to_vec(), chain: record.chain };
                 records.push(framed);
                 at = next;
             }

@@ -1,7 +1,7 @@
 //! The spool directories of one edge.
 //!
 //! Each process locks a directory of its own, so two are in use during a takeover. Each spool is a
-//! separate stream to the lake ([`writ_audit::stream`]).
+//! separate stream to the lake ([`writ_audit::stream_names`]).
 //!
 //! A process leaves records behind if it is killed, or if it exits while the lake is unreachable. A
 //! later process ships them. Only the holder of a directory's lock ships from it, so nothing is

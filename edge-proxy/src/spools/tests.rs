@@ -12,7 +12,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
-use writ_audit::{ChainHash, ChainState, FramedRef};
+use writ_audit::{ChainHash, ChainState, ChainedRecordRef};
 use writ_model::Timestamp;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
@@ -61,7 +61,7 @@ impl FakeLake {
         let state = streams.entry(source).or_default();
         for v1::FramedRecord { seq, record, chain } in records {
             let chain = ChainHash::from_slice(chain).expect("a hash");
-            let framed = FramedRef { seq: *seq, bytes: record, chain };
+            let framed = ChainedRecordRef { seq: *seq, bytes: record, chain };
             state.accept(framed).map_err(|error| Status::data_loss(error.to_string()))?;
         }
         Ok(v1::ShipAck { seq: state.seq })

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use writ_audit::{Effect, IntentRef, OutcomeRef, ProtocolKind, SessionProfile};
+use writ_audit::{StatementEffect, IntentRef, OutcomeRef, ProtocolKind, SessionProfile};
 use writ_edge_core::trace_context;
 use writ_model::Timestamp;
 use writ_model::server::ServerAddress;
@@ -51,7 +51,7 @@ struct Open {
     decided: Timestamp,
     parts: Vec<Part>,
     decision: &'static str,
-    effect: Effect,
+    effect: StatementEffect,
     protocol: ProtocolKind,
     approval: Option<String>,
     epoch: u64,
@@ -141,7 +141,7 @@ impl SessionTrace {
         };
         let Some(mut open) = self.open.remove(index) else { return };
         open.parts.append(&mut self.waited);
-        if open.effect == Effect::Forwarded {
+        if open.effect == StatementEffect::Forwarded {
             run(&mut open, at, outcome.duration_us);
         }
         self.telemetry.finish(Finished::Statement(Box::new(StatementFacts {

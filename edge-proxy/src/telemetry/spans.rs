@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use writ_audit::{Effect, ProtocolKind, SessionProfile};
+use writ_audit::{StatementEffect, ProtocolKind, SessionProfile};
 use writ_model::{PrincipalId, Timestamp};
 use writ_proto::otlp::any_value::Value;
 use writ_proto::otlp::span::Kind;
@@ -114,7 +114,7 @@ pub(super) struct StatementFacts {
     pub(super) when: Interval,
     pub(super) parts: Vec<Part>,
     pub(super) decision: &'static str,
-    pub(super) effect: Effect,
+    pub(super) effect: StatementEffect,
     pub(super) protocol: ProtocolKind,
     pub(super) approval: Option<String>,
     pub(super) epoch: u64,

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 use writ_audit::record::{DecisionKind, StatementProfile, TextValue};
 use writ_audit::{
-    BindValuesRef, Effect, EncodedSession, EncodedStatement, IntentRef, OutcomeRef, ProtocolKind,
+    BindValuesRef, StatementEffect, EncodedSession, EncodedStatement, IntentRef, OutcomeRef, ProtocolKind,
     SessionProfile,
 };
 use writ_model::server::ServerAddress;
@@ -146,13 +146,13 @@ struct Statement<'a> {
     id: &'a str,
     text: &'a str,
     decided: &'static str,
-    effect: Effect,
+    effect: StatementEffect,
     approval: Option<ApprovalId>,
 }
 
 impl Default for Statement<'_> {
     fn default() -> Self {
-        let (text, effect) = ("SELECT 1", Effect::Forwarded);
+        let (text, effect) = ("SELECT 1", StatementEffect::Forwarded);
         Self { id: "s-1-1", text, decided: "allow", effect, approval: None }
     }
 }
@@ -294,7 +294,7 @@ async fn an_error_is_its_code_and_nothing_that_is_no_code() {
     let collected = Arc::new(Collected::default());
     let world = World::new(&settings(collect(Arc::clone(&collected)).await));
     let mut trace = world.session();
-    let refused = Statement { decided: "deny", effect: Effect::Withheld, ..Statement::default() };
+    let refused = Statement { decided: "deny", effect: StatementEffect::Withheld, ..Statement::default() };
     refused.begin(&mut trace, world.at(2_000_000));
     refused.end(&mut trace, world.at(2_100_000), ("", Some("42501"), 100_000));
     let strange = Statement { id: "s-1-2", ..Statement::default() };

@@ -2,7 +2,7 @@
 //! server's answers to them. What is left out is what the shell does: sockets, the clock, the spool's file.
 
 use writ_audit::{
-    Header, IntentRef, OutcomeRef, Seal, SessionProfile, encode_intent_apart, encode_outcome,
+    RecordHeader, IntentRef, OutcomeRef, SaltedDigest, SessionProfile, encode_intent_apart, encode_outcome,
 };
 use writ_edge_core::policy_gate::PolicyGate;
 use writ_edge_core::{
@@ -18,14 +18,14 @@ pub struct Encoding {
     seq: u64,
     bytes: Vec<u8>,
     /// Of the first intent.
-    seal: Option<Seal>,
+    seal: Option<SaltedDigest>,
 }
 
 impl Encoding {
-    fn header(&mut self, at: Timestamp) -> Header<'static> {
+    fn header(&mut self, at: Timestamp) -> RecordHeader<'static> {
         self.bytes.clear();
         self.seq += 1;
-        Header { source: "edge-1", seq: self.seq, at }
+        RecordHeader { source: "edge-1", seq: self.seq, at }
     }
 }
 
@@ -33,7 +33,7 @@ impl Journal for Encoding {
     fn intent(&mut self, at: Timestamp, intent: &IntentRef<'_>) -> Result<u64, JournalFull> {
         let header = self.header(at);
         if self.seal.is_none() {
-            self.seal = Seal::of(intent, [7; 16]);
+            self.seal = SaltedDigest::of(intent, [7; 16]);
         }
         encode_intent_apart(header, intent, self.seal.as_ref(), &mut self.bytes);
         Ok(self.seq)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 use writ_audit::{
-    Body, ChainHash, Checkpoint, CheckpointHash, ControlEvent, Frontier, Hash, KeyId, Record,
+    RecordBody, ChainHash, Checkpoint, CheckpointHash, ControlEvent, MerkleFrontier, MerkleHash, KeyId, Record,
     Retirement, SignedCheckpoint, SignedRetirement, SourceHead,
 };
 use writ_evidence::moment::DAY_US;
@@ -76,7 +76,7 @@ fn time(row: &SimpleQueryRow, column: &str) -> Result<Timestamp> {
 
 /// A record as the lake shows it. Of events that say where databases are it shows less than it has.
 fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
-    let (index, leaf) = (number(row, "lake_index")?, Hash(hash(text(row, "leaf")?, "leaf")?));
+    let (index, leaf) = (number(row, "lake_index")?, MerkleHash(hash(text(row, "leaf")?, "leaf")?));
     let given = |column: &str| row.try_get(column).ok().flatten();
     if let Some(record) = given("record") {
         return Ok(StoredRecord { index, leaf, bytes: Some(bytes(record, "record")?) });
@@ -95,7 +95,7 @@ fn stored(row: &SimpleQueryRow) -> Result<StoredRecord> {
         source: text(row, "source")?.to_owned(),
         seq: number(row, "seq")?,
         at: time(row, "at")?,
-        body: Body::ControlEvent(event),
+        body: RecordBody::ControlEvent(event),
     };
     Ok(StoredRecord { index, leaf, bytes: Some(record.to_bytes()) })
 }
@@ -155,7 +155,7 @@ impl Lake {
                 lake: text(row, "lake")?.to_owned(),
                 number: number(row, "number")?,
                 tree_size: number(row, "tree_size")?,
-                root: Hash(hash(text(row, "root")?, "root")?),
+                root: MerkleHash(hash(text(row, "root")?, "root")?),
                 heads: Vec::new(),
                 at: time(row, "time")?,
                 previous: previous
@@ -241,10 +241,10 @@ impl Lake {
     }
 
     /// The checkpoints around a period, and what stands for records that the lake has no more.
-    pub(super) async fn seals(&self, period: &Period) -> Result<(Seals, Frontier)> {
+    pub(super) async fn seals(&self, period: &Period) -> Result<(Seals, MerkleFrontier)> {
         self.signed(period.period_end).await?;
         let retired = self.retired().await?;
-        let gone = retired.as_ref().map(|gone| Frontier::from_bytes(&gone.frontier)).transpose();
+        let gone = retired.as_ref().map(|gone| MerkleFrontier::from_bytes(&gone.frontier)).transpose();
         let gone = gone.map_err(|_| strange("proof"))?.unwrap_or_default();
         let before = period.period_start.plus(-BEFORE_US);
         let after = period.period_end.plus(AFTER_US);
@@ -279,7 +279,7 @@ impl Lake {
     pub(super) async fn pack(
         &self,
         setup: &Setup,
-        (seals, gone): (&Seals, &Frontier),
+        (seals, gone): (&Seals, &MerkleFrontier),
         borders: BTreeSet<u64>,
         beside: &Beside,
     ) -> Result<Evidence> {

@@ -1,18 +1,18 @@
 //! The predefined questions, by group. A question's number is its position in the list; its name is
 //! stable.
 
-use super::{Parameter, Question};
+use super::{QuestionParameter, AuditQuestion};
 
-const TABLE: Parameter = Parameter::needed("table");
-const SCHEMA: Parameter = Parameter::text("schema");
-const COLUMN: Parameter = Parameter::text("column");
-const PERSON: Parameter = Parameter::person("person");
-const SOMEBODY: Parameter = Parameter { is_needed: true, ..PERSON };
-const DATABASE: Parameter = Parameter::text("database");
-const ENVIRONMENT: Parameter = Parameter::text("environment");
-const SINCE: Parameter = Parameter::time("since", "30d");
-const UNTIL: Parameter = Parameter::time("until", "");
-const LIMIT: Parameter = Parameter::number(super::LIMIT, "100");
+const TABLE: QuestionParameter = QuestionParameter::needed("table");
+const SCHEMA: QuestionParameter = QuestionParameter::text("schema");
+const COLUMN: QuestionParameter = QuestionParameter::text("column");
+const PERSON: QuestionParameter = QuestionParameter::person("person");
+const SOMEBODY: QuestionParameter = QuestionParameter { is_needed: true, ..PERSON };
+const DATABASE: QuestionParameter = QuestionParameter::text("database");
+const ENVIRONMENT: QuestionParameter = QuestionParameter::text("environment");
+const SINCE: QuestionParameter = QuestionParameter::time("since", "30d");
+const UNTIL: QuestionParameter = QuestionParameter::time("until", "");
+const LIMIT: QuestionParameter = QuestionParameter::number(super::LIMIT, "100");
 
 const SEEN: &str = "Who saw what";
 const CHANGED: &str = "What changed";
@@ -22,8 +22,8 @@ const REFUSED: &str = "What was refused, or failed";
 const RECORD: &str = "Audit log and administration";
 
 /// All predefined questions.
-pub const QUESTIONS: &[Question] = &[
-    Question {
+pub const QUESTIONS: &[AuditQuestion] = &[
+    AuditQuestion {
         name: "readers",
         group: SEEN,
         title: "Who read a table, or a column of it?",
@@ -42,7 +42,7 @@ GROUP BY actor_user, on_behalf_of, column_name, masked
 ORDER BY statements DESC, actor_user, column_name
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "unmasked",
         group: SEEN,
         title: "Who saw sensitive data unmasked?",
@@ -60,7 +60,7 @@ GROUP BY actor_user, on_behalf_of, database, relation_name, column_name, tag
 ORDER BY statements DESC, actor_user, column_name
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "seen-by",
         group: SEEN,
         title: "What sensitive data did one person see?",
@@ -79,11 +79,11 @@ GROUP BY database, relation_name, column_name, tag, masked, actor_user
 ORDER BY masked, statements DESC, column_name
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "exports",
         group: SEEN,
         title: "Which statements returned the most data?",
-        parameters: &[PERSON, DATABASE, SINCE, UNTIL, Parameter::number("limit", "25")],
+        parameters: &[PERSON, DATABASE, SINCE, UNTIL, QuestionParameter::number("limit", "25")],
         sql: "
 SELECT time, actor_user, on_behalf_of, database, application_name, rows, bytes, statement_text
 FROM statements
@@ -95,11 +95,11 @@ WHERE bytes > 0 AND effect = 'forwarded'
 ORDER BY bytes DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "bulk",
         group: SEEN,
         title: "Who read sensitive data in bulk?",
-        parameters: &[Parameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
+        parameters: &[QuestionParameter::number("rows", "1000"), SINCE, UNTIL, LIMIT],
         sql: "
 WITH answers AS NOT MATERIALIZED (
   SELECT *, statement_kinds ~ '(^|,)(cursor|prepare)(,|$)' AS by_name
@@ -139,7 +139,7 @@ SELECT time, actor_user, on_behalf_of, database, much.rows, much.bytes, relation
 FROM much JOIN answers USING (lake_index)
 ORDER BY much.bytes DESC, lake_index DESC",
     },
-    Question {
+    AuditQuestion {
         name: "changes",
         group: CHANGED,
         title: "What changed in a table?",
@@ -170,7 +170,7 @@ SELECT time, actor_user, on_behalf_of, database, command_tag, sqlstate, approval
 FROM newest JOIN writes USING (lake_index)
 ORDER BY time DESC, lake_index DESC",
     },
-    Question {
+    AuditQuestion {
         name: "structure",
         group: CHANGED,
         title: "Who changed the structure of databases?",
@@ -186,7 +186,7 @@ WHERE statement_kinds ~ '(^|,)(create|alter|drop)(,|$)' AND effect = 'forwarded'
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "deletions",
         group: CHANGED,
         title: "What deleted the most rows, or whole tables?",
@@ -210,7 +210,7 @@ WHERE statement_kinds ~ '(^|,)(delete|merge|truncate|drop)(,|$)' AND effect = 'f
 ORDER BY statement_kinds ~ 'truncate|drop' DESC, rows DESC NULLS FIRST, time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "unapproved",
         group: CHANGED,
         title: "Which changes ran without an approval?",
@@ -229,7 +229,7 @@ WHERE statement_kinds ~ '(^|,)(insert|update|delete|merge|truncate|copy_in|creat
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "grants",
         group: CHANGED,
         title: "Who changed privileges and roles in databases?",
@@ -245,7 +245,7 @@ WHERE statement_kinds ~ '(^|,)(grant|role)(,|$)'
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "databases",
         group: PEOPLE,
         title: "Which databases did each person use?",
@@ -262,7 +262,7 @@ GROUP BY actor_user, environment, database
 ORDER BY actor_user, last DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "activity",
         group: PEOPLE,
         title: "What did one person do?",
@@ -279,14 +279,14 @@ WHERE (actor_user = {person} OR {person} = ANY(string_to_array(on_behalf_of, ','
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "hours",
         group: PEOPLE,
         title: "Which people worked at night or on a weekend?",
         parameters: &[
-            Parameter::text("zone").or("UTC"),
-            Parameter::number("begin", "7"),
-            Parameter::number("end", "20"),
+            QuestionParameter::text("zone").or("UTC"),
+            QuestionParameter::number("begin", "7"),
+            QuestionParameter::number("end", "20"),
             ENVIRONMENT,
             SINCE,
             UNTIL,
@@ -306,11 +306,11 @@ GROUP BY actor_user, environment, database
 ORDER BY statements DESC, actor_user
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "dormant",
         group: PEOPLE,
         title: "Who has access and has not used it?",
-        parameters: &[Parameter::time("since", "90d"), LIMIT],
+        parameters: &[QuestionParameter::time("since", "90d"), LIMIT],
         sql: "
 SELECT people.person, people.groups, people.added, used.last
 FROM (
@@ -340,7 +340,7 @@ WHERE people.state <> 'principal_disabled' AND people.groups <> '[]'
 ORDER BY used.last NULLS FIRST, people.person
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "agents",
         group: PEOPLE,
         title: "Which agents acted, and for whom?",
@@ -357,7 +357,7 @@ GROUP BY actor_user, on_behalf_of, database
 ORDER BY statements DESC, agent
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "addresses",
         group: PEOPLE,
         title: "Who connected from a new address?",
@@ -373,7 +373,7 @@ HAVING min(time) >= {since}
 ORDER BY first DESC, actor_user
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "approvals",
         group: APPROVED,
         title: "What was requested, and who decided?",
@@ -389,11 +389,11 @@ WHERE time >= {since}
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "own-approvals",
         group: APPROVED,
         title: "Did anybody approve their own request?",
-        parameters: &[Parameter::time("since", "1y"), UNTIL, LIMIT],
+        parameters: &[QuestionParameter::time("since", "1y"), UNTIL, LIMIT],
         sql: "
 SELECT time, approval_id, actor_user, on_behalf_of, approved_by, database, statement_text
 FROM approvals
@@ -403,7 +403,7 @@ WHERE string_to_array(approved_by, ',') && string_to_array(concat_ws(',', actor_
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "unused-approvals",
         group: APPROVED,
         title: "What was approved and never ran?",
@@ -417,11 +417,11 @@ WHERE granted_at IS NOT NULL AND used_at IS NULL
 ORDER BY time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "approvers",
         group: APPROVED,
         title: "Who approves for whom, and how quickly?",
-        parameters: &[Parameter::time("since", "90d"), UNTIL, LIMIT],
+        parameters: &[QuestionParameter::time("since", "90d"), UNTIL, LIMIT],
         sql: "
 SELECT approved_by, actor_user, count(*) AS approvals,
   min(CAST(extract(epoch FROM granted_at) - extract(epoch FROM time) AS bigint)) AS least_seconds
@@ -433,7 +433,7 @@ GROUP BY approved_by, actor_user
 ORDER BY approvals DESC, approved_by, actor_user
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "refused",
         group: REFUSED,
         title: "Whose statements were refused, and by which rule?",
@@ -450,7 +450,7 @@ GROUP BY actor_user, on_behalf_of, database, rules, reason
 ORDER BY statements DESC, actor_user
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "failed-logins",
         group: REFUSED,
         title: "Who failed to log in, and from where?",
@@ -465,7 +465,7 @@ GROUP BY 1, claimed_user, database, reason
 ORDER BY attempts DESC, last DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "errors",
         group: REFUSED,
         title: "Whose statements failed, and how?",
@@ -482,7 +482,7 @@ GROUP BY actor_user, on_behalf_of, database, sqlstate
 ORDER BY statements DESC, actor_user
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "gaps",
         group: RECORD,
         title: "What is missing from the audit log?",
@@ -500,7 +500,7 @@ WHERE true
 ORDER BY kind, time DESC
 LIMIT {limit}",
     },
-    Question {
+    AuditQuestion {
         name: "administration",
         group: RECORD,
         title: "Who changed people, policies or databases?",

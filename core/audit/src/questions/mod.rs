@@ -12,7 +12,7 @@ pub const LIMIT: &str = "limit";
 
 /// A question, and the SQL that answers it.
 #[derive(Debug, Clone, Copy)]
-pub struct Question {
+pub struct AuditQuestion {
     /// The name that selects the question. Its number also does.
     pub name: &'static str,
     /// The heading that the question is listed under.
@@ -20,7 +20,7 @@ pub struct Question {
     /// The question.
     pub title: &'static str,
     /// The parameters that the question accepts.
-    pub parameters: &'static [Parameter],
+    pub parameters: &'static [QuestionParameter],
     /// The SQL template. `{name}` is a placeholder for a parameter. A line is omitted if one of its
     /// parameters has no value.
     sql: &'static str,
@@ -28,10 +28,10 @@ pub struct Question {
 
 /// A parameter that narrows a question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Parameter {
+pub struct QuestionParameter {
     /// The parameter's name.
     pub name: &'static str,
-    kind: Kind,
+    kind: ParameterKind,
     /// The default value, or empty if there is none.
     pub default: &'static str,
     /// True if the parameter is required.
@@ -39,20 +39,20 @@ pub struct Parameter {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum ParameterKind {
     Text,
     Person,
     Number,
     Time,
 }
 
-impl Parameter {
+impl QuestionParameter {
     const fn text(name: &'static str) -> Self {
-        Self { name, kind: Kind::Text, default: "", is_needed: false }
+        Self { name, kind: ParameterKind::Text, default: "", is_needed: false }
     }
 
     const fn person(name: &'static str) -> Self {
-        Self { kind: Kind::Person, ..Self::text(name) }
+        Self { kind: ParameterKind::Person, ..Self::text(name) }
     }
 
     const fn needed(name: &'static str) -> Self {
@@ -60,11 +60,11 @@ impl Parameter {
     }
 
     const fn number(name: &'static str, default: &'static str) -> Self {
-        Self { name, kind: Kind::Number, default, is_needed: false }
+        Self { name, kind: ParameterKind::Number, default, is_needed: false }
     }
 
     const fn time(name: &'static str, default: &'static str) -> Self {
-        Self { name, kind: Kind::Time, default, is_needed: false }
+        Self { name, kind: ParameterKind::Time, default, is_needed: false }
     }
 
     const fn or(self, default: &'static str) -> Self {
@@ -78,18 +78,18 @@ impl Parameter {
     }
 
     /// Converts `value` to an SQL expression.
-    fn sql(&self, value: &str) -> Result<String, Unanswerable> {
+    fn sql(&self, value: &str) -> Result<String, QuestionError> {
         let wrong = |expected| {
             let (name, value) = (self.name, value.to_owned());
-            Err(Unanswerable::Value { name, value, expected })
+            Err(QuestionError::Value { name, value, expected })
         };
         match self.kind {
-            Kind::Text => Ok(quoted(value)),
-            Kind::Person if value.contains(':') => Ok(quoted(value)),
-            Kind::Person => Ok(quoted(&format!("user:{value}"))),
-            Kind::Number if value.parse::<u32>().is_ok() => Ok(value.to_owned()),
-            Kind::Number => wrong("a number"),
-            Kind::Time => match (ago(value), is_date(value)) {
+            ParameterKind::Text => Ok(quoted(value)),
+            ParameterKind::Person if value.contains(':') => Ok(quoted(value)),
+            ParameterKind::Person => Ok(quoted(&format!("user:{value}"))),
+            ParameterKind::Number if value.parse::<u32>().is_ok() => Ok(value.to_owned()),
+            ParameterKind::Number => wrong("a number"),
+            ParameterKind::Time => match (ago(value), is_date(value)) {
                 (Some(length), _) => Ok(format!("now() - INTERVAL '{length}'")),
                 // The lake cannot parse a time without seconds.
                 (None, true) if value.len() == 16 && value.get(13..14) == Some(":") => {
@@ -106,7 +106,7 @@ impl Parameter {
 
 /// The reason that the SQL for a question cannot be built.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unanswerable {
+pub enum QuestionError {
     /// No question has this name or number.
     #[error("there is no question `{0}`; `writ audit ask` lists them")]
     Unknown(String),
@@ -141,20 +141,20 @@ pub enum Unanswerable {
 }
 
 /// Finds a question by name, or by its 1-based number in the list.
-pub fn find(which: &str) -> Result<&'static Question, Unanswerable> {
+pub fn find(which: &str) -> Result<&'static AuditQuestion, QuestionError> {
     let by_number = which.parse::<usize>().ok().and_then(|n| QUESTIONS.get(n.checked_sub(1)?));
     let by_name = || QUESTIONS.iter().find(|question| question.name == which);
-    by_number.or_else(by_name).ok_or_else(|| Unanswerable::Unknown(which.to_owned()))
+    by_number.or_else(by_name).ok_or_else(|| QuestionError::Unknown(which.to_owned()))
 }
 
-impl Question {
+impl AuditQuestion {
     /// Returns the question's SQL for these `(parameter name, value)` pairs.
-    pub fn sql(&self, values: &[(&str, &str)]) -> Result<String, Unanswerable> {
+    pub fn sql(&self, values: &[(&str, &str)]) -> Result<String, QuestionError> {
         let known = |name: &str| self.parameters.iter().any(|parameter| parameter.name == name);
         if let Some((name, _)) = values.iter().find(|(name, _)| !known(name)) {
             let names: Vec<&str> = self.parameters.iter().map(|one| one.name).collect();
             let (question, known) = (self.name, names.join(", "));
-            return Err(Unanswerable::Parameter { question, name: (*name).to_owned(), known });
+            return Err(QuestionError::Parameter { question, name: (*name).to_owned(), known });
         }
         let values = &self.with_schema(values)[..];
         let mut filled = BTreeMap::new();
@@ -162,7 +162,7 @@ impl Question {
             match parameter.said(values) {
                 "" if parameter.is_needed => {
                     let (question, name) = (self.name, parameter.name);
-                    return Err(Unanswerable::Needed { question, name });
+                    return Err(QuestionError::Needed { question, name });
                 }
                 "" => {}
                 value => {
@@ -255,7 +255,7 @@ mod tests {
         names.dedup();
         assert_eq!(names.len(), QUESTIONS.len());
         for question in QUESTIONS {
-            let place = |parameter: &Parameter| format!("{{{}}}", parameter.name);
+            let place = |parameter: &QuestionParameter| format!("{{{}}}", parameter.name);
             let used = question.parameters.iter().filter(|one| question.sql.contains(&place(one)));
             assert_eq!(used.count(), question.parameters.len(), "{}", question.name);
             assert_eq!(find(question.name).map(|found| found.title), Ok(question.title));
@@ -268,14 +268,14 @@ mod tests {
             let sql = question.sql(&values).expect("SQL");
             assert!(!sql.contains(['{', '}']), "{sql}");
         }
-        assert_eq!(find("0").map(drop), Err(Unanswerable::Unknown("0".to_owned())));
+        assert_eq!(find("0").map(drop), Err(QuestionError::Unknown("0".to_owned())));
     }
 
     #[test]
     fn the_page_has_all_of_them() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/questions.md");
         let page = std::fs::read_to_string(page).expect("the page");
-        for (place, Question { name, title, .. }) in QUESTIONS.iter().enumerate() {
+        for (place, AuditQuestion { name, title, .. }) in QUESTIONS.iter().enumerate() {
             let line = format!("| {} | `{name}` | {title} |", place + 1);
             assert!(page.lines().any(|found| found == line), "{line}");
         }

@@ -12,7 +12,7 @@ mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_audit::{APART_VERSION, Body, ControlEvent, Hash, Record, apart};
+use writ_audit::{APART_VERSION, RecordBody, ControlEvent, MerkleHash, Record, detachable};
 
 use crate::framework::Framework;
 use crate::leavers::Gone;
@@ -95,7 +95,7 @@ pub(crate) struct Folded {
     pub(crate) tables: Tables,
     pub(crate) days: Vec<DayValue>,
     pub(crate) streams: BTreeMap<String, StreamCount>,
-    pub(crate) roots: BTreeMap<u64, Hash>,
+    pub(crate) roots: BTreeMap<u64, MerkleHash>,
     pub(crate) size: u64,
     pub(crate) counts: Counts,
     pub(crate) unproven: BTreeMap<Unproven, usize>,
@@ -113,7 +113,7 @@ pub(crate) struct Fold<'s> {
     tree: Tree,
     /// The sizes at which the root is wanted.
     borders: BTreeSet<u64>,
-    roots: BTreeMap<u64, Hash>,
+    roots: BTreeMap<u64, MerkleHash>,
     counts: Counts,
     unproven: BTreeMap<Unproven, usize>,
     last: Option<Moment>,
@@ -169,7 +169,7 @@ impl<'s> Fold<'s> {
         };
         let (level, record) = match line {
             Line::Whole { record, .. } => {
-                match apart::is_bare(&record) {
+                match detachable::is_bare(&record) {
                     true => self.counts.bare += 1,
                     false => self.counts.whole += 1,
                 }
@@ -209,16 +209,16 @@ impl<'s> Fold<'s> {
         let in_period = is_late && at >= settings.period_start && at < settings.period_end;
         let Record { source, seq, at: _, body } = record;
         match body {
-            Body::Intent(intent) if in_period => {
+            RecordBody::Intent(intent) if in_period => {
                 let place = statements::Place { at, index, source: self.names.get(&source), seq };
                 self.statements.intent(&mut self.names, place, &intent);
             }
-            Body::Outcome(outcome) => self.statements.outcome(at, &outcome),
-            Body::SessionOpened(opened) if at < settings.period_end => {
+            RecordBody::Outcome(outcome) => self.statements.outcome(at, &outcome),
+            RecordBody::SessionOpened(opened) if at < settings.period_end => {
                 self.sessions.opened(&mut self.names, (at, index), &opened, in_period);
             }
-            Body::SessionClosed(closed) => self.sessions.closed(at, &closed.session),
-            Body::ConnectionRefused(refused) if in_period => self.refused.push(Refused {
+            RecordBody::SessionClosed(closed) => self.sessions.closed(at, &closed.session),
+            RecordBody::ConnectionRefused(refused) if in_period => self.refused.push(Refused {
                 time: at,
                 lake_index: index,
                 client_address: refused.client_address.into(),
@@ -226,28 +226,28 @@ impl<'s> Fold<'s> {
                 database: self.names.get(&refused.database),
                 sqlstate: self.names.get(&refused.sqlstate),
             }),
-            Body::Question(question) if in_period => self.reads.push(RecordRead {
+            RecordBody::Question(question) if in_period => self.reads.push(RecordRead {
                 time: at,
                 lake_index: index,
                 reader: self.names.get(&question.principal.to_string()),
                 statement_text: statements::text(&question.text),
             }),
-            Body::ControlEvent(body) if at < settings.period_end => {
+            RecordBody::ControlEvent(body) if at < settings.period_end => {
                 self.events.push(Event { at, body });
             }
-            Body::ServerSessions(body) => self.servers.counted(at, &source, &body),
-            Body::ServerRoles(body) if at < settings.period_end => self.servers.roles(body),
+            RecordBody::ServerSessions(body) => self.servers.counted(at, &source, &body),
+            RecordBody::ServerRoles(body) if at < settings.period_end => self.servers.roles(body),
             // What is outside the period, and what no table is made of.
-            Body::Intent(_)
-            | Body::SessionOpened(_)
-            | Body::ConnectionRefused(_)
-            | Body::Question(_)
-            | Body::ControlEvent(_)
-            | Body::SourceStarted(_)
-            | Body::Gap(_)
-            | Body::Retention(_)
-            | Body::Facts(_)
-            | Body::ServerRoles(_) => {}
+            RecordBody::Intent(_)
+            | RecordBody::SessionOpened(_)
+            | RecordBody::ConnectionRefused(_)
+            | RecordBody::Question(_)
+            | RecordBody::ControlEvent(_)
+            | RecordBody::SourceStarted(_)
+            | RecordBody::Gap(_)
+            | RecordBody::Retention(_)
+            | RecordBody::Facts(_)
+            | RecordBody::ServerRoles(_) => {}
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use writ_audit::{Body, Record};
+use writ_audit::{RecordBody, Record};
 
 use super::{Event, field};
 use crate::moment::Moment;
@@ -57,9 +57,9 @@ impl StreamCount {
         self.latest = self.latest.max(at.micros());
         match &record.body {
             // Without numbers the second says how many; 0: nobody knows.
-            Body::Gap(gap) if gap.first == 0 => self.lost += gap.last.max(1),
-            Body::Gap(gap) => self.lost += gap.last.saturating_sub(gap.first).saturating_add(1),
-            Body::SourceStarted(started) if !started.clean && record.seq > 1 => {
+            RecordBody::Gap(gap) if gap.first == 0 => self.lost += gap.last.max(1),
+            RecordBody::Gap(gap) => self.lost += gap.last.saturating_sub(gap.first).saturating_add(1),
+            RecordBody::SourceStarted(started) if !started.clean && record.seq > 1 => {
                 self.unclean_starts += 1;
             }
             _ => {}

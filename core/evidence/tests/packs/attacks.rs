@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use writ_audit::merkle::leaf;
-use writ_audit::{BindValues, Body, Question, Record, SigningKey, TextValue};
+use writ_audit::{BindValues, RecordBody, LakeQuery, Record, SigningKey, TextValue};
 use writ_evidence::line::Line;
 use writ_evidence::tables::SHAPES;
 use writ_evidence::verify::{Trusted, verify};
@@ -235,7 +235,7 @@ fn an_anchor_before_the_period_needs_its_border() {
     let (mut lake, first, _) = Lake::quarter();
     lake.records.truncate(41);
     let (whole, ..) = Lake::quarter();
-    let mut early = writ_audit::Frontier::default();
+    let mut early = writ_audit::MerkleFrontier::default();
     whole.records.iter().take(41).for_each(|record| early.push(record.leaf));
     let mut anchor = Anchor::of(&first.content, &first.key);
     (anchor.records, anchor.root) = (41, early.root());
@@ -254,7 +254,7 @@ fn an_anchor_before_the_period_needs_its_border() {
 /// What a record is, as far as packs tell records apart.
 fn kind(record: &Record) -> String {
     match &record.body {
-        Body::ControlEvent(event) => event.kind.clone(),
+        RecordBody::ControlEvent(event) => event.kind.clone(),
         body => body.kind().to_owned(),
     }
 }
@@ -335,7 +335,7 @@ fn busy() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::SignedCheckpoint) 
     lake.approved(1, "user:ada");
     lake.event("approval_revoked", "user:ada", json!({"id": "apr-1"}));
     lake.approved(2, "user:dana");
-    let asked = Question {
+    let asked = LakeQuery {
         principal: "user:ada".parse().expect("a principal"),
         on_behalf_of: vec![],
         client_address: "10.0.0.7:1".to_owned(),
@@ -343,7 +343,7 @@ fn busy() -> (Lake, writ_audit::SignedCheckpoint, writ_audit::SignedCheckpoint) 
         text: TextValue::Clear("SELECT 1".to_owned()),
         binds: BindValues::None,
     };
-    lake.record("lake:lake-7", Body::Question(asked));
+    lake.record("lake:lake-7", RecordBody::Question(asked));
     lake.refused("root");
     lake.go_on("2026-07-01T08:00");
     lake.ran(intent("after", "user:dana"), 1);

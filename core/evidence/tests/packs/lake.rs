@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use writ_audit::merkle::{Frontier, leaf};
+use writ_audit::merkle::{MerkleFrontier, leaf};
 use writ_audit::{
-    BindValue, BindValues, Body, ChainState, Checkpoint, ColumnUse, ConnectionRefused,
-    ControlEvent, DecisionKind, Effect, Intent, LoginRole, Outcome, ProtocolKind, Record,
+    BindValue, BindValues, RecordBody, ChainState, Checkpoint, ColumnUse, ConnectionRefused,
+    ControlEvent, DecisionKind, StatementEffect, Intent, LoginRole, Outcome, ProtocolKind, Record,
     RelationUse, ServerDatabase, ServerRoles, ServerSessions, SessionOpened, SessionProfile,
     SignedCheckpoint, SigningKey, SourceHead, SourceStarted, StatementProfile, TextValue,
 };
@@ -35,10 +35,10 @@ pub(crate) struct Lake {
     /// Whether texts and values lie beside their records, as edges write them since version 4.
     pub(crate) apart: bool,
     /// The first records, which went by rule.
-    pub(crate) gone: Option<Frontier>,
+    pub(crate) gone: Option<MerkleFrontier>,
     pub(crate) now: i64,
     chains: BTreeMap<String, ChainState>,
-    tree: Frontier,
+    tree: MerkleFrontier,
     events: u64,
     checkpoints: u64,
 }
@@ -91,7 +91,7 @@ pub(crate) fn intent(id: &str, user: &str) -> Intent {
             rewritten: false,
         },
         protocol: ProtocolKind::Execute,
-        effect: Effect::Forwarded,
+        effect: StatementEffect::Forwarded,
         approval: None,
         binds: BindValues::Clear(vec![BindValue::Text("quux-4711".to_owned())]),
         inputs: None,
@@ -109,7 +109,7 @@ impl Lake {
             gone: None,
             now: day.parse::<Moment>().expect("a day").micros(),
             chains: BTreeMap::new(),
-            tree: Frontier::default(),
+            tree: MerkleFrontier::default(),
             events: 0,
             checkpoints: 0,
         };
@@ -125,7 +125,7 @@ impl Lake {
         lake.event("node_enrolled", "node:edge-1", edge);
         let started =
             SourceStarted { version: "0.1.0".into(), environment: "prod".into(), clean: true };
-        lake.record(EDGE, Body::SourceStarted(started));
+        lake.record(EDGE, RecordBody::SourceStarted(started));
         lake
     }
 
@@ -145,7 +145,7 @@ impl Lake {
     }
 
     /// A source writes a record, a second after the last.
-    pub(crate) fn record(&mut self, source: &str, body: Body) {
+    pub(crate) fn record(&mut self, source: &str, body: RecordBody) {
         self.now += 1_000_000;
         let chain = self.chains.entry(source.to_owned()).or_default();
         let record =
@@ -166,7 +166,7 @@ impl Lake {
             payload: payload.to_string(),
             hash: leaf(&self.events.to_be_bytes()).0,
         };
-        self.record(CONTROL, Body::ControlEvent(event));
+        self.record(CONTROL, RecordBody::ControlEvent(event));
     }
 
     pub(crate) fn opened(&mut self, id: &str, user: &str, tls: bool) {
@@ -176,7 +176,7 @@ impl Lake {
             (*counted, *opened) = (*counted + 1, *opened + 1);
         }
         let opened = SessionOpened { session, authentication, tls, epoch: Epoch(7) };
-        self.record(EDGE, Body::SessionOpened(opened));
+        self.record(EDGE, RecordBody::SessionOpened(opened));
     }
 
     /// The edge reads what the database counted by now, after it opened so many connections itself.
@@ -184,7 +184,7 @@ impl Lake {
         let (opened_max, process_since) = (opened, Timestamp(1));
         self.record(
             EDGE,
-            Body::ServerSessions(ServerSessions {
+            RecordBody::ServerSessions(ServerSessions {
                 place: server(),
                 counted: Some(counted),
                 counted_since: None,
@@ -205,16 +205,16 @@ impl Lake {
         };
         let roles = names.iter().map(role).collect();
         let roles = ServerRoles { place: server(), own: "app".to_owned(), roles, left_out: 0 };
-        self.record(EDGE, Body::ServerRoles(roles));
+        self.record(EDGE, RecordBody::ServerRoles(roles));
     }
 
     /// A statement and its outcome.
     pub(crate) fn ran(&mut self, intent: Intent, rows: u64) {
         let statement = intent.statement.clone();
-        self.record(EDGE, Body::Intent(intent));
+        self.record(EDGE, RecordBody::Intent(intent));
         self.record(
             EDGE,
-            Body::Outcome(Outcome {
+            RecordBody::Outcome(Outcome {
                 statement,
                 sqlstate: None,
                 rows,
@@ -234,7 +234,7 @@ impl Lake {
             sqlstate: "28P01".to_owned(),
             reason: "wrong".to_owned(),
         };
-        self.record(EDGE, Body::ConnectionRefused(refused));
+        self.record(EDGE, RecordBody::ConnectionRefused(refused));
     }
 
     /// Dana asks to delete, `approver` says yes, and it runs.

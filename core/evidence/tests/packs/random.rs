@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use writ_audit::{
-    Body, Gap, LoginRole, Outcome, ServerDatabase, ServerRoles, ServerSessions, SessionClosed,
+    RecordBody, RecordGap, LoginRole, Outcome, ServerDatabase, ServerRoles, ServerSessions, SessionClosed,
     SourceStarted, TextValue,
 };
 use writ_evidence::leavers::Leaver;
@@ -120,7 +120,7 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
     let (id, user) = (format!("id-{}", dice.below(4)), dice.pick(PEOPLE));
     let body = match dice.below(9) {
         0 | 1 => return lake.opened(&id, user, dice.one_in(2)),
-        2 => Body::SessionClosed(SessionClosed {
+        2 => RecordBody::SessionClosed(SessionClosed {
             session: id.parse().expect("an id"),
             reason: String::new(),
             statements: 0,
@@ -131,9 +131,9 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
             intent.profile.text = TextValue::Clear(dice.pick(TEXTS).to_owned());
             intent.profile.writes = intent.profile.reads.clone();
             intent.profile.writes[0].columns.truncate(dice.pick(&[0, 1]));
-            Body::Intent(intent)
+            RecordBody::Intent(intent)
         }
-        4 => Body::Outcome(Outcome {
+        4 => RecordBody::Outcome(Outcome {
             statement: id.parse().expect("an id"),
             sqlstate: dice.one_in(2).then(|| "42501".to_owned()),
             rows: dice.pick(&[0, 5_000, u64::MAX]),
@@ -142,8 +142,8 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
             cancelled: false,
             command_tag: String::new(),
         }),
-        5 => Body::Gap(Gap { first: dice.below(3), last: dice.below(4), reason: String::new() }),
-        6 => Body::SourceStarted(SourceStarted {
+        5 => RecordBody::Gap(RecordGap { first: dice.below(3), last: dice.below(4), reason: String::new() }),
+        6 => RecordBody::SourceStarted(SourceStarted {
             version: "0.1.0".into(),
             environment: "prod".into(),
             clean: dice.one_in(2),
@@ -158,7 +158,7 @@ fn traffic(dice: &mut Dice, lake: &mut Lake) {
                 valid_until: dice.one_in(2).then_some(Timestamp(i64::MAX)),
             };
             let roles = names.into_iter().map(role).collect();
-            Body::ServerRoles(ServerRoles { place, own, roles, left_out: 0 })
+            RecordBody::ServerRoles(ServerRoles { place, own, roles, left_out: 0 })
         }
     };
     lake.record(dice.pick(EDGES), body);
@@ -196,7 +196,7 @@ impl Server {
             opened_max: *opened + dice.pick(&[0, 0, 2]),
             is_last,
         };
-        lake.record(&format!("edge-{}", which + 1), Body::ServerSessions(reading));
+        lake.record(&format!("edge-{}", which + 1), RecordBody::ServerSessions(reading));
         if is_last || is_killed {
             (*since, *opened) = (now.micros(), 0);
         }

@@ -1,6 +1,6 @@
 //! Packs of lakes whose first records went by rule.
 
-use writ_audit::Frontier;
+use writ_audit::MerkleFrontier;
 
 use crate::attacks::script;
 use crate::lake::Lake;
@@ -9,7 +9,7 @@ use crate::pack::{Pack, setup};
 #[test]
 fn records_that_went_by_rule_leave_a_pack_that_can_be_checked() {
     let (mut lake, first, last) = Lake::quarter();
-    let mut frontier = Frontier::default();
+    let mut frontier = MerkleFrontier::default();
     lake.records.drain(..37).for_each(|record| frontier.push(record.leaf));
     lake.gone = Some(frontier);
     let (pack, evidence) = Pack::export(&lake, (&first, &last), &setup(false), [].into());

@@ -106,7 +106,7 @@ fn what_a_record_says_is_proven_without_its_text() {
         assert!(!forged.verify().findings.is_empty());
         assert_eq!(script(&forged, &[]).0, 1);
         let engine = base64::engine::general_purpose::STANDARD;
-        if let Some(bare) = writ_audit::apart::bare(&bytes) {
+        if let Some(bare) = writ_audit::detachable::bare(&bytes) {
             value["record"] = engine.encode(bare).into();
             forged.put("records.jsonl.gz", &records.replace(line, &value.to_string()));
             forged.list_anew();
@@ -128,8 +128,8 @@ fn a_pack_with_texts_says_first_that_some_were_erased() {
     assert!(!export(&lake).text("report.html").contains(says), "the control");
     let of_period = lake.records.iter_mut().filter(|it| it.index >= first.content.tree_size);
     let mut all = of_period.filter_map(|stored| stored.bytes.as_mut());
-    let bytes = all.find(|bytes| writ_audit::apart::bare(bytes).is_some()).expect("a statement");
-    *bytes = writ_audit::apart::hashed(bytes).to_vec();
+    let bytes = all.find(|bytes| writ_audit::detachable::bare(bytes).is_some()).expect("a statement");
+    *bytes = writ_audit::detachable::hashed(bytes).to_vec();
     let pack = export(&lake);
     assert_eq!(pack.verify().findings, []);
     assert!(pack.text("report.html").contains(says));

@@ -1,6 +1,6 @@
 //! What the databases' servers counted against what edges opened there.
 
-use writ_audit::{Body, ServerSessions, SignedCheckpoint};
+use writ_audit::{RecordBody, ServerSessions, SignedCheckpoint};
 use writ_evidence::Evidence;
 use writ_evidence::tables::ServerDay;
 use writ_model::Timestamp;
@@ -33,7 +33,7 @@ impl Rig {
     fn write(&mut self, at: &str, reading: Reading, is_last: bool) -> &mut Self {
         let (edge, counted, since, opened, opened_max) = reading;
         self.lake.go_on(at);
-        let body = Body::ServerSessions(ServerSessions {
+        let body = RecordBody::ServerSessions(ServerSessions {
             place: server(),
             counted,
             counted_since: Some(Timestamp(since)),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use writ_audit::{DecisionInputs, EncodedInputs, Facts};
+use writ_audit::{DecisionInputs, EncodedInputs, RecordedFacts};
 use writ_decision::SensitiveColumns;
 use writ_model::{RelationUse, StatementFacts};
 use writ_policy::{Policies, RequestContext};
@@ -20,7 +20,7 @@ pub(super) fn encoded(
     let tags = |relation: &RelationUse, column: &String| {
         sensitive.tags(&column_ref(relation, column)).to_vec()
     };
-    let mut recorded = Facts::new(facts, tags);
+    let mut recorded = RecordedFacts::new(facts, tags);
     for part in &mut recorded.opaque {
         // Facts are shared by statements with different values, so they must contain none.
         part.detail = unquoted(&part.detail, facts);

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use writ_audit::{Effect as RecordEffect, ProtocolKind};
+use writ_audit::{StatementEffect as RecordEffect, ProtocolKind};
 use writ_model::approval::GrantBinding;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate;

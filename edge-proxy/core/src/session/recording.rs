@@ -1,7 +1,7 @@
 //! Numbers a session's statements and writes their intent records.
 
 use writ_audit::{
-    BindValueRef, BindValuesRef, Effect as RecordEffect, EncodedSession, IntentRef, ProtocolKind,
+    BindValueRef, BindValuesRef, StatementEffect as RecordEffect, EncodedSession, IntentRef, ProtocolKind,
     SessionProfile,
 };
 use writ_model::{ApprovalId, SessionId};

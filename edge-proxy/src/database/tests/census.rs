@@ -1,7 +1,7 @@
 //! Tests that compare a server's session count with the connections that the edge opened.
 
 use parking_lot::Mutex;
-use writ_audit::{Body, ServerRoles, ServerSessions};
+use writ_audit::{RecordBody, ServerRoles, ServerSessions};
 use writ_model::Timestamp;
 
 use super::super::census::{Census, CensusPorts, end};
@@ -15,7 +15,7 @@ const SECOND_US: i64 = 1_000_000;
 #[derive(Default)]
 struct Written {
     refuses: bool,
-    bodies: Vec<Body>,
+    bodies: Vec<RecordBody>,
 }
 
 fn ports(written: &Arc<Mutex<Written>>) -> CensusPorts {
@@ -33,13 +33,13 @@ fn ports(written: &Arc<Mutex<Written>>) -> CensusPorts {
 
 fn counts(written: &Mutex<Written>) -> Vec<ServerSessions> {
     let bodies = written.lock().bodies.clone();
-    let is_count = |body| if let Body::ServerSessions(count) = body { Some(count) } else { None };
+    let is_count = |body| if let RecordBody::ServerSessions(count) = body { Some(count) } else { None };
     bodies.into_iter().filter_map(is_count).collect()
 }
 
 fn roles(written: &Mutex<Written>) -> Vec<ServerRoles> {
     let bodies = written.lock().bodies.clone();
-    let is_list = |body| if let Body::ServerRoles(list) = body { Some(list) } else { None };
+    let is_list = |body| if let RecordBody::ServerRoles(list) = body { Some(list) } else { None };
     bodies.into_iter().filter_map(is_list).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use writ_edge_testkit::gates::*;
 use writ_audit::{
-    BindValuesRef, Body, DecisionKind, Effect, EncodedSession, Facts, Header, Intent, IntentRef,
+    BindValuesRef, RecordBody, DecisionKind, StatementEffect, EncodedSession, RecordedFacts, RecordHeader, Intent, IntentRef,
     ProtocolKind, Record, SessionProfile, encode_facts, encode_intent,
 };
 use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
@@ -24,9 +24,9 @@ fn session(who: &str) -> SessionProfile {
 }
 
 /// What the lake has of a decision; `None`: policy was not asked.
-fn recorded(who: &str, ruling: &Ruling) -> Option<(Intent, Facts)> {
+fn recorded(who: &str, ruling: &Ruling) -> Option<(Intent, RecordedFacts)> {
     let inputs = ruling.inputs.as_deref()?;
-    let header = Header { source: "edge-1", seq: 1, at: NOW };
+    let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
     let (mut facts, mut intent) = (Vec::new(), Vec::new());
     encode_facts(header, inputs, &mut facts);
     let written = IntentRef {
@@ -34,7 +34,7 @@ fn recorded(who: &str, ruling: &Ruling) -> Option<(Intent, Facts)> {
         session: &EncodedSession::from(&session(who)),
         profile: &ruling.profile,
         protocol: ProtocolKind::Simple,
-        effect: Effect::Withheld,
+        effect: StatementEffect::Withheld,
         decided: ruling.decided(),
         epoch: ruling.decision.epoch,
         text: &ruling.text,
@@ -45,13 +45,13 @@ fn recorded(who: &str, ruling: &Ruling) -> Option<(Intent, Facts)> {
     encode_intent(header, &written, &mut intent);
     let read = |bytes: &[u8]| Record::decode(bytes).expect("a record").body;
     match (read(&intent), read(&facts)) {
-        (Body::Intent(intent), Body::Facts(facts)) => Some((intent, facts)),
+        (RecordBody::Intent(intent), RecordBody::Facts(facts)) => Some((intent, facts)),
         other => panic!("{other:?}"),
     }
 }
 
 /// Asks again, from the record alone.
-fn again(state: &DatabaseState, intent: &Intent, facts: &Facts) -> (DecisionKind, Vec<RuleId>) {
+fn again(state: &DatabaseState, intent: &Intent, facts: &RecordedFacts) -> (DecisionKind, Vec<RuleId>) {
     let inputs = intent.inputs.as_ref().expect("asked");
     assert_eq!(inputs.facts, facts.digest());
     let actor = state.config.actor(&intent.session.principal).expect("known");

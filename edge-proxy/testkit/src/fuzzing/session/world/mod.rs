@@ -5,7 +5,7 @@ mod sharing;
 use std::collections::HashMap;
 
 use bytes::BytesMut;
-use writ_audit::{Effect as RecordEffect, EncodedStatement, IntentRef, OutcomeRef, SessionProfile};
+use writ_audit::{StatementEffect as RecordEffect, EncodedStatement, IntentRef, OutcomeRef, SessionProfile};
 use writ_edge_core::{
     ApprovalAsk, ApprovalNews, Cx, Effect, Journal, JournalFull, Outbox, Session,
 };

@@ -11,8 +11,8 @@
 //! ```
 
 use crate::chain::sha256;
-use crate::codec::{DecodeError, Reader, Wire};
-use crate::record::{BindValues, Body, Record, TextValue};
+use crate::codec::{DecodeError, CanonicalReader, CanonicalCodec};
+use crate::record::{BindValues, RecordBody, Record, TextValue};
 
 /// The record format version that has a detachable section.
 pub const APART_VERSION: u8 = 4;
@@ -72,7 +72,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
     let inside = inside.filter(|inside| inside.first() != Some(&APART_VERSION));
     let mut record = Record::decode(inside.ok_or(DecodeError::Truncated("record"))?)?;
     let quotes =
-        Quotes::of(&record).ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
+        DetachableContent::of(&record).ok_or(DecodeError::Apart("is of a kind that cannot have a detachable section"))?;
     if !quotes.is_empty() {
         return Err(DecodeError::Apart("has SQL or values outside its detachable section"));
     }
@@ -84,9 +84,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
             "does not match the digest of its SQL and values",
         ));
     }
-    let mut reader = Reader::new(beside);
+    let mut reader = CanonicalReader::new(beside);
     reader.array::<SALT_BYTES>("salt")?;
-    let quotes = Quotes::take(&mut reader)?;
+    let quotes = DetachableContent::take(&mut reader)?;
     reader.finish()?;
     // Each value has exactly one encoding.
     if quotes.is_empty() || !quotes.put_into(&mut record) {
@@ -97,23 +97,23 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Record, DecodeError> {
 
 /// The content of the detachable section: the SQL and values that a client sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Quotes {
+struct DetachableContent {
     text: TextValue,
     /// The details of the statement's opaque parts, which may quote the SQL.
     details: Vec<String>,
     binds: BindValues,
 }
 
-impl Quotes {
+impl DetachableContent {
     /// Copies the detachable content from `record`. Returns `None` for record kinds that have none.
     fn of(record: &Record) -> Option<Self> {
         match &record.body {
-            Body::Intent(intent) => Some(Self {
+            RecordBody::Intent(intent) => Some(Self {
                 text: intent.profile.text.clone(),
                 details: intent.profile.opaque.iter().map(|part| part.detail.clone()).collect(),
                 binds: intent.binds.clone(),
             }),
-            Body::Question(question) => Some(Self {
+            RecordBody::Question(question) => Some(Self {
                 text: question.text.clone(),
                 details: vec![],
                 binds: question.binds.clone(),
@@ -150,12 +150,12 @@ impl Quotes {
     fn set(self, record: &mut Record) {
         let Self { text, details, binds } = self;
         match &mut record.body {
-            Body::Intent(intent) => {
+            RecordBody::Intent(intent) => {
                 (intent.profile.text, intent.binds) = (text, binds);
                 let parts = intent.profile.opaque.iter_mut();
                 parts.zip(details).for_each(|(part, detail)| part.detail = detail);
             }
-            Body::Question(question) => (question.text, question.binds) = (text, binds),
+            RecordBody::Question(question) => (question.text, question.binds) = (text, binds),
             _ => {}
         }
     }
@@ -167,11 +167,11 @@ impl Quotes {
         binds.put(out);
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn take(reader: &mut CanonicalReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
-            text: Wire::take(reader)?,
-            details: Wire::take(reader)?,
-            binds: Wire::take(reader)?,
+            text: CanonicalCodec::take(reader)?,
+            details: CanonicalCodec::take(reader)?,
+            binds: CanonicalCodec::take(reader)?,
         })
     }
 }
@@ -192,7 +192,7 @@ impl Record {
     #[must_use]
     pub fn without_quotes(&self) -> Self {
         let mut record = self.clone();
-        let left = Quotes::of(self).map(|quotes| quotes.left());
+        let left = DetachableContent::of(self).map(|quotes| quotes.left());
         left.into_iter().for_each(|left| left.set(&mut record));
         record
     }
@@ -201,7 +201,7 @@ impl Record {
     /// neither is encoded in its earlier version.
     #[must_use]
     pub fn to_bytes_apart(&self, salt: Salt) -> Vec<u8> {
-        let Some(quotes) = Quotes::of(self).filter(|quotes| !quotes.is_empty()) else {
+        let Some(quotes) = DetachableContent::of(self).filter(|quotes| !quotes.is_empty()) else {
             return self.to_bytes();
         };
         let mut beside = salt.to_vec();
@@ -236,7 +236,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::chain::{ChainState, FramedRef};
+    use crate::chain::{ChainState, ChainedRecordRef};
     use crate::fixtures::record;
     use crate::merkle;
 
@@ -255,7 +255,7 @@ mod tests {
             prop_assert_eq!(merkle::leaf(bare), merkle::leaf(&bytes));
             let (seq, chain) = ChainState::default().append(&bytes);
             for bytes in [bare, &bytes] {
-                let framed = FramedRef { seq, bytes, chain };
+                let framed = ChainedRecordRef { seq, bytes, chain };
                 prop_assert!(ChainState::default().accept(framed).is_ok());
             }
             let again = record.to_bytes_apart(salt.map(|byte| byte ^ 1));
@@ -271,7 +271,7 @@ mod tests {
             let mut flipped = bytes.clone();
             let at = place.index(bytes.len());
             flipped[at] ^= 1 << bit;
-            let altered = FramedRef { seq, bytes: &flipped, chain };
+            let altered = ChainedRecordRef { seq, bytes: &flipped, chain };
             prop_assert!(ChainState::default().accept(altered).is_err(), "byte {}", at);
             if is_version_4(&bytes) && is_version_4(&flipped) {
                 prop_assert!(Record::decode(&flipped).is_err() || at < hashed(&bytes).len());

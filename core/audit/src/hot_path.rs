@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use writ_model::{ApprovalId, Epoch, Timestamp};
 
-use crate::apart::{self, DIGEST_BYTES, SALT_BYTES, Salt};
+use crate::detachable;
+use crate::detachable::{DIGEST_BYTES, SALT_BYTES, Salt};
 use crate::chain::sha256;
-use crate::codec::{Reader, Wire, put_blob, put_number};
+use crate::codec::{CanonicalReader, CanonicalCodec, put_blob, put_number};
 use crate::encoding::{CLEAR, put_header, tag};
 use crate::facts::EncodedInputs;
-use crate::record::{Effect, ProtocolKind, SessionProfile, StatementProfile, TextValue};
+use crate::record::{StatementEffect, ProtocolKind, SessionProfile, StatementProfile, TextValue};
 
 /// An encoded, length-prefixed [`SessionProfile`]. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub struct EncodedStatement {
 }
 
 /// Encodes a value with a length prefix.
-fn framed(value: &impl Wire) -> Arc<[u8]> {
+fn framed(value: &impl CanonicalCodec) -> Arc<[u8]> {
     let (mut inside, mut out) = (Vec::new(), Vec::new());
     value.put(&mut inside);
     put_blob(&inside, &mut out);
@@ -61,7 +62,7 @@ impl EncodedStatement {
     /// plaintext. Does not decode the profile, because it runs for every new SQL string.
     #[must_use]
     pub fn with_text(&self, text: &str) -> Option<Self> {
-        let mut reader = Reader::new(&self.quotes);
+        let mut reader = CanonicalReader::new(&self.quotes);
         if reader.byte("text value").ok()? != CLEAR {
             return None;
         }
@@ -85,9 +86,9 @@ impl EncodedStatement {
 
     /// Decodes the complete profile.
     fn profile(&self) -> Option<StatementProfile> {
-        let bare = Reader::new(&self.bare).blob("statement").ok()?;
-        let mut profile = StatementProfile::take(&mut Reader::new(bare)).ok()?;
-        let mut quotes = Reader::new(&self.quotes);
+        let bare = CanonicalReader::new(&self.bare).blob("statement").ok()?;
+        let mut profile = StatementProfile::take(&mut CanonicalReader::new(bare)).ok()?;
+        let mut quotes = CanonicalReader::new(&self.quotes);
         profile.text = TextValue::take(&mut quotes).ok()?;
         let details = Vec::<String>::take(&mut quotes).ok()?;
         profile.opaque.iter_mut().zip(details).for_each(|(part, detail)| part.detail = detail);
@@ -99,7 +100,7 @@ impl EncodedStatement {
     #[must_use]
     pub fn keeps_text(&self) -> bool {
         matches!(
-            TextValue::take(&mut Reader::new(&self.quotes)),
+            TextValue::take(&mut CanonicalReader::new(&self.quotes)),
             Ok(TextValue::Clear(_) | TextValue::Digest { .. })
         )
     }
@@ -107,7 +108,7 @@ impl EncodedStatement {
     /// Returns the SQL, or `None` if the record does not keep it in plaintext.
     #[must_use]
     pub fn clear_text(&self) -> Option<&str> {
-        let mut reader = Reader::new(&self.quotes);
+        let mut reader = CanonicalReader::new(&self.quotes);
         (reader.byte("text value").ok()? == CLEAR).then(|| reader.text("text").ok())?
     }
 
@@ -120,7 +121,7 @@ impl EncodedStatement {
 
 /// The fields that every record starts with.
 #[derive(Debug, Clone, Copy)]
-pub struct Header<'a> {
+pub struct RecordHeader<'a> {
     /// The source's name.
     pub source: &'a str,
     /// The record's sequence number at that source.
@@ -182,7 +183,7 @@ pub struct IntentRef<'a> {
     /// The protocol message that carried the statement.
     pub protocol: ProtocolKind,
     /// The effect: forwarded to the database, or withheld.
-    pub effect: Effect,
+    pub effect: StatementEffect,
     /// The decision, for metrics: `allow`, `mask`, `hold` or `deny`. The record takes it from
     /// `profile`.
     pub decided: &'static str,
@@ -221,13 +222,13 @@ pub struct OutcomeRef<'a> {
 
 /// The salted digest that binds an intent's detachable section to the rest of its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seal {
+pub struct SaltedDigest {
     /// The digest, which ends the hashed part, followed by the salt, which starts the detachable
     /// section.
     border: [u8; DIGEST_BYTES + SALT_BYTES],
 }
 
-impl Seal {
+impl SaltedDigest {
     /// Computes the digest for `intent`. Returns `None` if the intent has no SQL or values to
     /// detach; it is then encoded in an earlier version.
     #[must_use]
@@ -236,11 +237,11 @@ impl Seal {
             BindValuesRef::None | BindValuesRef::Redacted(_) if intent.profile.says_nothing => {
                 return None;
             }
-            BindValuesRef::None => (BindsHead::new(1, None), &[][..]),
-            BindValuesRef::Clear(count, values) => (BindsHead::new(2, Some(count)), values),
-            BindValuesRef::Redacted(count) => (BindsHead::new(3, Some(count)), &[][..]),
+            BindValuesRef::None => (BindValuesPrefix::new(1, None), &[][..]),
+            BindValuesRef::Clear(count, values) => (BindValuesPrefix::new(2, Some(count)), values),
+            BindValuesRef::Redacted(count) => (BindValuesPrefix::new(3, Some(count)), &[][..]),
             BindValuesRef::Sealed(bytes) => {
-                (BindsHead::new(4, u32::try_from(bytes.len()).ok()), bytes)
+                (BindValuesPrefix::new(4, u32::try_from(bytes.len()).ok()), bytes)
             }
         };
         let digest = sha256(&[&salt, &intent.profile.quotes, head.bytes(), values]);
@@ -252,12 +253,12 @@ impl Seal {
 }
 
 /// The prefix of encoded bind values, as [`put_binds`] writes it: a tag and an optional varint.
-struct BindsHead {
+struct BindValuesPrefix {
     bytes: [u8; 6],
     length: usize,
 }
 
-impl BindsHead {
+impl BindValuesPrefix {
     fn new(form: u8, number: Option<u32>) -> Self {
         let (mut bytes, mut length) = ([form, 0, 0, 0, 0, 0], 1);
         let mut rest = number;
@@ -279,7 +280,7 @@ impl BindsHead {
 
 /// Appends an intent record, with the same bytes as [`crate::Record::encode`]. Used for lakes that
 /// do not accept the output of [`encode_intent_apart`].
-pub fn encode_intent(header: Header<'_>, intent: &IntentRef<'_>, out: &mut Vec<u8>) {
+pub fn encode_intent(header: RecordHeader<'_>, intent: &IntentRef<'_>, out: &mut Vec<u8>) {
     let whole = (!intent.profile.says_nothing).then(|| intent.profile.profile()).flatten();
     let whole = whole.map_or_else(|| Arc::clone(&intent.profile.bare), |whole| framed(&whole));
     put_intent(header, intent, (&whole, intent.binds), out);
@@ -288,13 +289,13 @@ pub fn encode_intent(header: Header<'_>, intent: &IntentRef<'_>, out: &mut Vec<u
 /// Appends an intent record with a detachable section, with the same bytes as
 /// [`crate::Record::to_bytes_apart`].
 pub fn encode_intent_apart(
-    header: Header<'_>,
+    header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
-    seal: Option<&Seal>,
+    seal: Option<&SaltedDigest>,
     out: &mut Vec<u8>,
 ) {
     let bare = &*intent.profile.bare;
-    let Some(Seal { border }) = seal else {
+    let Some(SaltedDigest { border }) = seal else {
         return put_intent(header, intent, (bare, intent.binds), out);
     };
     let binds = match intent.binds {
@@ -302,16 +303,16 @@ pub fn encode_intent_apart(
         BindValuesRef::Sealed(_) => BindValuesRef::Redacted(0),
         left => left,
     };
-    let begun = apart::begin(out);
+    let begun = detachable::begin(out);
     put_intent(header, intent, (bare, binds), out);
-    apart::close(begun, out);
+    detachable::close(begun, out);
     out.extend_from_slice(border);
     out.extend_from_slice(&intent.profile.quotes);
     put_binds(intent.binds, out);
 }
 
 fn put_intent(
-    header: Header<'_>,
+    header: RecordHeader<'_>,
     intent: &IntentRef<'_>,
     (profile, binds): (&[u8], BindValuesRef<'_>),
     out: &mut Vec<u8>,
@@ -334,7 +335,7 @@ fn put_intent(
 }
 
 /// Appends the record that contains the facts that `inputs` refers to.
-pub fn encode_facts(header: Header<'_>, inputs: &EncodedInputs, out: &mut Vec<u8>) {
+pub fn encode_facts(header: RecordHeader<'_>, inputs: &EncodedInputs, out: &mut Vec<u8>) {
     put_header(2, tag::FACTS, header.source, header.seq, header.at, out);
     out.extend_from_slice(&inputs.facts);
 }
@@ -359,7 +360,7 @@ fn put_binds(binds: BindValuesRef<'_>, out: &mut Vec<u8>) {
 }
 
 /// Appends an outcome record, with the same bytes as [`crate::Record::encode`].
-pub fn encode_outcome(header: Header<'_>, outcome: &OutcomeRef<'_>, out: &mut Vec<u8>) {
+pub fn encode_outcome(header: RecordHeader<'_>, outcome: &OutcomeRef<'_>, out: &mut Vec<u8>) {
     put_header(1, tag::OUTCOME, header.source, header.seq, header.at, out);
     put_blob(outcome.statement.as_bytes(), out);
     outcome.sqlstate.is_some().put(out);
