@@ -10,10 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use writ_audit::PublicKey;
 use writ_model::PrincipalId;
-use writ_proto::node::{
-    Clock, FollowPorts, Followed, NodeCommand, NodeConfig, enroll_or_load, follow,
-    private_directory,
-};
+use writ_proto::node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, enroll_or_load, config_follower, private_directory};
 use writ_proto::{metrics_port, v1};
 
 use crate::auth::TokenAuthenticator;
@@ -89,7 +86,7 @@ pub struct Running {
     ends: Arc<Ends>,
     usage: Arc<Usage>,
     public_key: PublicKey,
-    followed: Followed,
+    followed: FollowerHandle,
     stop: CancellationToken,
     tasks: TaskTracker,
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, DurationMs, Timestamp};
-use writ_proto::node::{Followed, Heard, Removal};
+use writ_proto::node::{FollowerHandle, LastContact, NodeRemoval};
 use writ_proto::token::{Audience, TokenError, TokenVerifier};
 
 use crate::pg::{AuthError, Authenticator, Identity};
@@ -20,15 +20,15 @@ pub(crate) const CONFIGURATION_AGE_MAX: DurationMs = DurationMs::from_seconds(3_
 pub(crate) struct TokenAuthenticator {
     pub(crate) config: watch::Receiver<Arc<EdgeConfig>>,
     /// The time of the last contact with the control plane.
-    pub(crate) last_heard: watch::Receiver<Heard>,
+    pub(crate) last_heard: watch::Receiver<LastContact>,
     /// Set once this lake is removed from the fleet, after which it gets no more access updates.
-    pub(crate) removed: watch::Receiver<Option<Removal>>,
+    pub(crate) removed: watch::Receiver<Option<NodeRemoval>>,
 }
 
 impl TokenAuthenticator {
     /// Creates an authenticator that uses the followed configuration.
-    pub(crate) fn of(followed: &Followed) -> Self {
-        let Followed { config, last_heard, removed, .. } = followed;
+    pub(crate) fn of(followed: &FollowerHandle) -> Self {
+        let FollowerHandle { config, last_heard, removed, .. } = followed;
         Self { config: config.clone(), last_heard: last_heard.clone(), removed: removed.clone() }
     }
 
@@ -123,7 +123,7 @@ mod tests {
     use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
     use writ_model::config::TokenKey;
     use writ_model::{Epoch, Principal, PrincipalId};
-    use writ_proto::token::{Claims, issue};
+    use writ_proto::token::{TokenClaims, issue};
 
     const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
 
@@ -134,8 +134,8 @@ mod tests {
     /// A fixture with an auditor, Erin, and an authenticator.
     struct World {
         config: watch::Sender<Arc<EdgeConfig>>,
-        heard: watch::Sender<Heard>,
-        removed: watch::Sender<Option<Removal>>,
+        heard: watch::Sender<LastContact>,
+        removed: watch::Sender<Option<NodeRemoval>>,
         authenticator: TokenAuthenticator,
         token: String,
     }
@@ -161,11 +161,11 @@ mod tests {
                 ..EdgeConfig::default()
             };
             let actor = config.actor(&id).expect("an actor");
-            let claims = Claims::new(&actor, None, Audience::Lake, (NOW, later(7_200)), "j".into());
+            let claims = TokenClaims::new(&actor, None, Audience::Lake, (NOW, later(7_200)), "j".into());
             let pkcs8 = pair.to_pkcs8().expect("pkcs8");
             let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
             let (config, config_seen) = watch::channel(Arc::new(config));
-            let (heard, last_heard) = watch::channel(Heard::at(NOW));
+            let (heard, last_heard) = watch::channel(LastContact::at(NOW));
             let (removed, removed_seen) = watch::channel(None);
             let authenticator =
                 TokenAuthenticator { config: config_seen, last_heard, removed: removed_seen };
@@ -187,7 +187,7 @@ mod tests {
         let session = log_in().expect("an auditor");
         let reads = || world.authenticator.still_reads(&session, later(600));
         assert_eq!(reads(), Ok(()));
-        world.heard.send_replace(Heard::at(later(7_000)));
+        world.heard.send_replace(LastContact::at(later(7_000)));
         let at = |seconds| world.authenticator.still_reads(&session, later(seconds));
         assert_eq!(at(7_199), Ok(()));
         assert!(matches!(at(7_800), Err(AuthError::BadToken(_))), "it ends with its token's time");
@@ -245,7 +245,7 @@ mod tests {
         let world = World::new();
         let log_in = || world.authenticator.authenticate("erin", &world.token, NOW);
         let session = log_in().expect("control");
-        world.removed.send_replace(Some(Removal { event: 57, replaced: false }));
+        world.removed.send_replace(Some(NodeRemoval { event: 57, replaced: false }));
         let refused = world.authenticator.still_reads(&session, NOW).expect_err("out").to_string();
         assert!(refused.contains("removed from the fleet"), "{refused}");
         log_in().expect_err("nobody new either");
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(reads(later(3_600)), Ok(()));
         let refused = reads(later(3_660)).expect_err("too long").to_string();
         assert!(refused.contains("for 61 minutes"), "{refused}");
-        world.heard.send_replace(Heard::at(later(3_650)));
+        world.heard.send_replace(LastContact::at(later(3_650)));
         assert_eq!(reads(later(3_660)), Ok(()));
     }
 }

@@ -11,7 +11,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Volatility, create_udf};
 use datafusion::prelude::{Expr, SessionContext, cast, ident, left, lit, octet_length};
 use writ_audit::{merkle, ocsf};
-use writ_proto::places;
+use writ_proto::redaction;
 
 use crate::dialect::functions::Calls;
 use crate::to_char::ToChar;
@@ -54,7 +54,7 @@ pub(crate) fn without_place() -> ScalarUDF {
         };
         let payloads = as_string_array(payloads)?.iter();
         let shown: StringArray =
-            payloads.map(|payload| payload.map(places::without_place)).collect();
+            payloads.map(|payload| payload.map(redaction::without_place)).collect();
         Ok(ColumnarValue::Array(Arc::new(shown)))
     };
     let text = DataType::Utf8;

@@ -18,9 +18,9 @@ use writ_audit::{ChainHash, ChainedRecord};
 use writ_model::config::EdgeConfig;
 use writ_model::{EdgeId, EnvironmentName};
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::handshakes::Handshakes;
-use writ_proto::peer::{Peer, PeerError, Role, key_digest};
-use writ_proto::preface::Prefaced;
+use writ_proto::handshake_limit::HandshakeLimiter;
+use writ_proto::peer::{PeerIdentity, PeerError, PeerRole, key_digest};
+use writ_proto::preface_timeout::PrefaceTimeout;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_server::{IngestService, IngestServiceServer};
 
@@ -60,18 +60,18 @@ fn status(error: &IngestError) -> Status {
 }
 
 /// Returns the peer in a request's client certificate, and the SHA-256 of its key.
-pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(Peer, [u8; 32]), Status> {
+pub(crate) fn peer_of<T>(request: &Request<T>) -> Result<(PeerIdentity, [u8; 32]), Status> {
     let certificates = request.peer_certs().unwrap_or_default();
     let leaf = certificates.first().ok_or_else(|| {
         Status::unauthenticated("no client certificate; connect with the one from enrolment")
     })?;
     let unknown = |error: PeerError| Status::permission_denied(error.to_string());
-    Ok((Peer::of(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
+    Ok((PeerIdentity::of(leaf).map_err(unknown)?, key_digest(leaf).map_err(unknown)?))
 }
 
 /// An authenticated client that ships records.
 pub(crate) struct Shipper {
-    pub(crate) peer: Peer,
+    pub(crate) peer: PeerIdentity,
     /// The SHA-256 of the key in its certificate.
     key: [u8; 32],
     /// The source that it ships as.
@@ -110,7 +110,7 @@ impl Shipper {
     /// Returns the environment for which the peer is enrolled, if the configuration has one.
     fn environment(&self) -> Option<EnvironmentName> {
         let name =
-            self.peer.name.parse::<EdgeId>().ok().filter(|_| self.peer.role == Role::Edge)?;
+            self.peer.name.parse::<EdgeId>().ok().filter(|_| self.peer.role == PeerRole::Edge)?;
         self.config.borrow().nodes.get(&name)?.environment.clone()
     }
 }
@@ -247,7 +247,7 @@ pub(crate) async fn serve(
 }
 
 /// A connection after its handshake.
-type Accepted = std::io::Result<Prefaced<TlsStream<TcpStream>>>;
+type Accepted = std::io::Result<PrefaceTimeout<TlsStream<TcpStream>>>;
 
 /// Returns a future that accepts connections until `stop` is cancelled, and the stream of those
 /// connections.
@@ -266,7 +266,7 @@ async fn accept(
     accepted: mpsc::Sender<Accepted>,
     stop: CancellationToken,
 ) {
-    let mut handshakes = Handshakes::default();
+    let mut handshakes = HandshakeLimiter::default();
     loop {
         let (socket, peer) = tokio::select! {
             () = stop.cancelled() => return,
@@ -284,7 +284,7 @@ async fn accept(
             match handshake.await {
                 Some(Ok(stream)) => {
                     // A server that stopped needs no more connections.
-                    let _stopped = accepted.send(Ok(Prefaced::new(stream).until(goodbye))).await;
+                    let _stopped = accepted.send(Ok(PrefaceTimeout::new(stream).until(goodbye))).await;
                 }
                 Some(Err(error)) => tracing::info!(%peer, %error, "TLS handshake refused"),
                 None => tracing::info!(%peer, "TLS handshake timed out"),
@@ -307,7 +307,7 @@ mod tests {
         config.nodes.insert("edge-1".parse().expect("id"), node(1));
         config.nodes.insert("lake-1".parse().expect("id"), node(2));
         let (followed, seen) = watch::channel(Arc::new(config.clone()));
-        let peer = Peer::parse("writ://edge/edge-1").expect("an identity");
+        let peer = PeerIdentity::parse("writ://edge/edge-1").expect("an identity");
         let shipper = Shipper { peer, key: [1; 32], source: "edge-1".into(), config: seen };
         shipper.check().expect("enrolled");
         config.nodes.remove(&"edge-1".parse().expect("id"));

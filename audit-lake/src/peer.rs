@@ -3,7 +3,7 @@
 use writ_audit::is_stream_of;
 use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
-use writ_proto::peer::{Peer, Role};
+use writ_proto::peer::{PeerIdentity, PeerRole};
 
 /// The prefix of control-plane source names. No edge may use it.
 pub(crate) const CONTROL_PLANE_PREFIX: &str = "control-plane:";
@@ -13,11 +13,11 @@ pub(crate) const LAKE_PREFIX: &str = "lake:";
 
 /// Returns a peer's source name: an edge's name, or `control-plane:ID`. Returns `None` if the peer
 /// may not ship records.
-pub(crate) fn source_of(peer: &Peer) -> Option<String> {
+pub(crate) fn source_of(peer: &PeerIdentity) -> Option<String> {
     match peer.role {
-        Role::Edge if !is_reserved(&peer.name) => Some(peer.name.clone()),
-        Role::ControlPlane => Some(format!("{CONTROL_PLANE_PREFIX}{}", peer.name)),
-        Role::Edge | Role::Lake => None,
+        PeerRole::Edge if !is_reserved(&peer.name) => Some(peer.name.clone()),
+        PeerRole::ControlPlane => Some(format!("{CONTROL_PLANE_PREFIX}{}", peer.name)),
+        PeerRole::Edge | PeerRole::Lake => None,
     }
 }
 
@@ -49,8 +49,8 @@ pub(crate) enum NotTaken {
 
 /// Checks that `peer` may currently ship records with this key. Control-plane nodes are not
 /// enrolled: only the holder of the CA key can issue their certificates.
-pub(crate) fn may_ship(config: &EdgeConfig, peer: &Peer, key: &[u8; 32]) -> Result<(), NotTaken> {
-    if peer.role == Role::ControlPlane {
+pub(crate) fn may_ship(config: &EdgeConfig, peer: &PeerIdentity, key: &[u8; 32]) -> Result<(), NotTaken> {
+    if peer.role == PeerRole::ControlPlane {
         return Ok(());
     }
     if config.epoch.0 == 0 {
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn records_are_taken_from_who_is_enrolled() {
-        let edge = |name: &str| Peer { role: Role::Edge, name: name.to_owned() };
+        let edge = |name: &str| PeerIdentity { role: PeerRole::Edge, name: name.to_owned() };
         let mut config = EdgeConfig::default();
         let may =
             |config: &EdgeConfig, name: &str, key: u8| may_ship(config, &edge(name), &[key; 32]);
@@ -91,13 +91,13 @@ mod tests {
         assert_eq!(may(&config, "a", 2), Err(NotTaken::NotEnrolled("a".into())), "another key");
         assert_eq!(may(&config, "b", 2), Ok(()), "from before names had keys");
         assert_eq!(may(&config, "c", 1), Err(NotTaken::NotEnrolled("c".into())), "removed");
-        let control_plane = Peer { role: Role::ControlPlane, name: "1".into() };
+        let control_plane = PeerIdentity { role: PeerRole::ControlPlane, name: "1".into() };
         assert_eq!(may_ship(&config, &control_plane, &[9; 32]), Ok(()));
     }
 
     #[test]
     fn each_identity_has_one_source_name() {
-        let source = |uri: &str| source_of(&Peer::parse(uri).expect("an identity"));
+        let source = |uri: &str| source_of(&PeerIdentity::parse(uri).expect("an identity"));
         assert_eq!(source("writ://edge/edge-1").as_deref(), Some("edge-1"));
         assert_eq!(source("writ://control-plane/1").as_deref(), Some("control-plane:1"));
         for uri in ["writ://lake/l", "writ://edge/control-plane:1", "writ://edge/lake:l"] {

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use writ_model::config::EdgeConfig;
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
 
@@ -58,7 +58,7 @@ impl ReadBack {
     /// C6: checks that the caller is a control-plane node and that `source` is its own.
     fn check<T>(&self, request: &Request<T>, source: &str) -> Result<(), Status> {
         let shipper = Shipper::of(request, &self.config)?;
-        if shipper.peer.role != Role::ControlPlane {
+        if shipper.peer.role != PeerRole::ControlPlane {
             return Err(Status::permission_denied("only control-plane nodes may use this service"));
         }
         check_source(&shipper.source, source)

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use writ_audit::{Checkpoint, PublicKey, SignedCheckpoint};
 use writ_model::Timestamp;
-use writ_proto::places::DATABASE_SET;
+use writ_proto::redaction::DATABASE_SET;
 
 use crate::bounded::{BoundResults, ROWS_AT_ONCE};
 use crate::derived::{self, Table};

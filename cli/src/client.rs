@@ -6,12 +6,12 @@ use std::time::Duration;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use writ_proto::again::Again;
-use writ_proto::peer::{self, Expected, Role};
-use writ_proto::reach::Places;
+use writ_proto::idempotent_retry::RetryingChannel;
+use writ_proto::peer::{self, ExpectedPeer, PeerRole};
+use writ_proto::endpoints::KnownEndpoints;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
-use writ_proto::{GRPC_MESSAGE_BYTES_MAX, reach, v1};
+use writ_proto::{GRPC_MESSAGE_BYTES_MAX, endpoints, v1};
 
 use crate::failure::{Failure, Result, chain, file};
 use crate::settings::Settings;
@@ -47,7 +47,7 @@ impl tonic::service::Interceptor for Bearer {
 }
 
 /// A connected admin client.
-pub(crate) type Admin = AdminServiceClient<InterceptedService<Again, Bearer>>;
+pub(crate) type Admin = AdminServiceClient<InterceptedService<RetryingChannel, Bearer>>;
 
 /// Connects to the admin service. Logs in first if this machine has a login key and no valid token.
 pub(crate) async fn connect(settings: &Settings) -> Result<Admin> {
@@ -58,27 +58,27 @@ pub(crate) async fn connect(settings: &Settings) -> Result<Admin> {
 }
 
 /// Connects to the admin service without a token, in order to log in.
-pub(crate) async fn anonymous(settings: &Settings) -> Result<AdminServiceClient<Again>> {
+pub(crate) async fn anonymous(settings: &Settings) -> Result<AdminServiceClient<RetryingChannel>> {
     Ok(AdminServiceClient::new(channel(settings).await?))
 }
 
-async fn channel(settings: &Settings) -> Result<Again> {
+async fn channel(settings: &Settings) -> Result<RetryingChannel> {
     let list = settings.control_plane()?;
     let mut reached = Err(Failure::usage("the control plane URL is empty; use https://HOST:PORT"));
-    for url in reach::urls(list) {
+    for url in endpoints::urls(list) {
         reached = connected(url, &endpoint(settings, url)?).await;
         if reached.is_ok() {
             break;
         }
     }
     let channel = reached?;
-    let mut urls = reach::urls(list);
+    let mut urls = endpoints::urls(list);
     let (Some(first), Some(_)) = (urls.next(), urls.next()) else { return Ok(channel.into()) };
     let (endpoint, list) = (endpoint(settings, first)?, list.to_owned());
-    let places = Places::default();
-    Ok(Again::new(channel, move || {
+    let places = KnownEndpoints::default();
+    Ok(RetryingChannel::new(channel, move || {
         places.ask_another();
-        Some(reach::connect_lazily(&endpoint, &list, &places))
+        Some(endpoints::connect_lazily(&endpoint, &list, &places))
     }))
 }
 
@@ -89,7 +89,7 @@ fn endpoint(settings: &Settings, url: &str) -> Result<Endpoint> {
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| Failure::usage(format!("invalid URL {url}; use https://HOST:PORT")))?;
     // C6: the peer receives our token, so it must prove that it is the control plane.
-    let expected = Expected::from(Role::ControlPlane).at(reach::urls(settings.control_plane()?));
+    let expected = ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(settings.control_plane()?));
     let endpoint = peer::tls(endpoint, &ca, expected, None)
         .map_err(|error| Failure::usage(format!("{}: {}", ca_path.display(), chain(&error))))?;
     Ok(endpoint
@@ -108,7 +108,7 @@ async fn connected(url: &str, endpoint: &Endpoint) -> Result<Channel> {
 }
 
 /// A connected client of the cluster membership service.
-pub(crate) type Cluster = ClusterServiceClient<InterceptedService<Again, Bearer>>;
+pub(crate) type Cluster = ClusterServiceClient<InterceptedService<RetryingChannel, Bearer>>;
 
 /// Connects to the cluster membership service.
 pub(crate) async fn cluster(settings: &Settings) -> Result<Cluster> {
@@ -118,7 +118,7 @@ pub(crate) async fn cluster(settings: &Settings) -> Result<Cluster> {
 
 /// Connects to the cluster membership service without a token, in order to join the cluster.
 #[cfg(feature = "control-plane")]
-pub(crate) async fn joining(settings: &Settings) -> Result<ClusterServiceClient<Again>> {
+pub(crate) async fn joining(settings: &Settings) -> Result<ClusterServiceClient<RetryingChannel>> {
     Ok(ClusterServiceClient::new(channel(settings).await?))
 }
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
 use tokio_rustls::TlsConnector;
-use writ_proto::peer::{self, Role};
+use writ_proto::peer::{self, PeerRole};
 
 use crate::failure::{Failure, Result, chain, file};
 
@@ -108,7 +108,7 @@ fn decode(text: &str) -> Option<String> {
 
 /// Connects to a plane, whose certificate must have `role`. The connection closes when the client
 /// is dropped.
-pub(crate) async fn connect(target: &Target, role: Role) -> Result<tokio_postgres::Client> {
+pub(crate) async fn connect(target: &Target, role: PeerRole) -> Result<tokio_postgres::Client> {
     let Some(ca) = &target.ca else { return plain(target).await };
     let mut config = config(target);
     config.ssl_mode(tokio_postgres::config::SslMode::Require);
@@ -157,7 +157,7 @@ pub(crate) fn explain(error: &tokio_postgres::Error) -> String {
 struct Rustls(Arc<rustls::ClientConfig>);
 
 impl Rustls {
-    fn new(ca: &Path, role: Role) -> Result<Self> {
+    fn new(ca: &Path, role: PeerRole) -> Result<Self> {
         let pem = std::fs::read(ca).map_err(|error| file(ca, error))?;
         let verifier = peer::verifier(&pem, role).map_err(|error| file(ca, error))?;
         let builder = rustls::ClientConfig::builder().dangerous();

@@ -3,7 +3,8 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use writ_model::{PrincipalId, Timestamp};
-use writ_proto::proof::{self, Purpose};
+use writ_proto::key_proof;
+use writ_proto::key_proof::ProofPurpose;
 use writ_proto::v1;
 
 use crate::client;
@@ -49,7 +50,7 @@ impl LoginKey {
         let principal = principal.map_err(|error| Failure::usage(error.to_string()))?;
         let pkcs8 = self.pair.to_pkcs8().map_err(|_| damaged())?;
         let now = Timestamp(now_micros());
-        proof::make(Purpose::Login, &principal, now, KEY_ID, pkcs8.as_ref())
+        key_proof::make(ProofPurpose::Login, &principal, now, KEY_ID, pkcs8.as_ref())
             .map_err(|error| Failure::no(error.to_string()))
     }
 }

@@ -11,7 +11,7 @@ use rcgen::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use writ_control_core::{EventHash, NodeKind};
 use writ_model::{DurationMs, EdgeId, Timestamp};
-use writ_proto::peer::{Peer, Role};
+use writ_proto::peer::{PeerIdentity, PeerRole};
 
 use crate::app::Random;
 
@@ -76,11 +76,11 @@ impl Subject {
         }
     }
 
-    fn named(peer: &Peer) -> Option<Self> {
+    fn named(peer: &PeerIdentity) -> Option<Self> {
         match peer.role {
-            Role::Edge => Some(Self::Node(NodeKind::Edge, peer.name.parse().ok()?)),
-            Role::Lake => Some(Self::Node(NodeKind::Lake, peer.name.parse().ok()?)),
-            Role::ControlPlane => Some(Self::ControlPlane(peer.name.parse().ok()?)),
+            PeerRole::Edge => Some(Self::Node(NodeKind::Edge, peer.name.parse().ok()?)),
+            PeerRole::Lake => Some(Self::Node(NodeKind::Lake, peer.name.parse().ok()?)),
+            PeerRole::ControlPlane => Some(Self::ControlPlane(peer.name.parse().ok()?)),
         }
     }
 
@@ -88,7 +88,7 @@ impl Subject {
     /// it.
     #[must_use]
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        Peer::of(certificate).ok().as_ref().and_then(Self::named)
+        PeerIdentity::of(certificate).ok().as_ref().and_then(Self::named)
     }
 }
 
@@ -339,10 +339,10 @@ mod tests {
     #[test]
     fn identities_round_trip() {
         for text in ["writ://edge/a", "writ://lake/b", "writ://control-plane/3"] {
-            let peer = Peer::parse(text).expect("an identity");
+            let peer = PeerIdentity::parse(text).expect("an identity");
             assert_eq!(Subject::named(&peer).expect("a subject").to_string(), text);
         }
-        let peer = Peer::parse("writ://control-plane/x").expect("an identity");
+        let peer = PeerIdentity::parse("writ://control-plane/x").expect("an identity");
         assert_eq!(Subject::named(&peer), None, "its nodes have numbers");
     }
 }

@@ -13,7 +13,7 @@ use writ_control_core::{
     ActorName, Command, EventHash, Node, NodeKind, State, approvals, fleet, host_names,
 };
 use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
-use writ_proto::node::Removal;
+use writ_proto::node::NodeRemoval;
 use writ_proto::v1::edge_service_server::EdgeService;
 use writ_proto::{peer, v1};
 
@@ -69,7 +69,7 @@ pub(crate) fn not_enrolled(state: &State, name: &EdgeId, key: &EventHash) -> Sta
         "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
     );
     match state.departure(name, key) {
-        Some((event, gone)) => Removal { event: event.0, replaced: gone.replaced }.status(text),
+        Some((event, gone)) => NodeRemoval { event: event.0, replaced: gone.replaced }.status(text),
         None => Status::permission_denied(text),
     }
 }

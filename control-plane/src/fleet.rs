@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use writ_control_core::State;
 use writ_model::{EdgeId, EnvironmentName, Timestamp};
 use writ_proto::usage::UsageTable;
-use writ_proto::{grounds, v1};
+use writ_proto::{session_credentials, v1};
 
 use crate::convert::wire_kind;
 
@@ -234,7 +234,7 @@ impl Connected<'_> {
 
     pub(crate) fn heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
         heartbeat.diverged = shortened(&heartbeat.diverged);
-        heartbeat.grounds = grounds::bounded(heartbeat.grounds);
+        heartbeat.grounds = session_credentials::bounded(heartbeat.grounds);
         for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
             names.truncate(UNREACHED_MAX);
             names.iter_mut().for_each(|name| *name = shortened(name));

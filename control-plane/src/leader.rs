@@ -14,7 +14,7 @@ use writ_control_core::{
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
 use writ_proto::node::Clock;
-use writ_proto::token::Signatures;
+use writ_proto::token::SignatureCache;
 
 use crate::leading::{self, Standing, until};
 use crate::raft::{Contact, Node, Raft};
@@ -138,7 +138,7 @@ pub struct Leader {
     compiles: tokio::sync::Mutex<()>,
     queue: mpsc::Sender<Waiting>,
     refused: RefusedCommands,
-    signatures: Signatures,
+    signatures: SignatureCache,
 }
 
 impl Leader {
@@ -172,7 +172,7 @@ impl Leader {
             compiles,
             queue,
             refused,
-            signatures: Signatures::default(),
+            signatures: SignatureCache::default(),
         }
     }
 
@@ -182,7 +182,7 @@ impl Leader {
     }
 
     /// Returns the cache of recently verified token signatures.
-    pub(crate) fn signatures(&self) -> &Signatures {
+    pub(crate) fn signatures(&self) -> &SignatureCache {
         &self.signatures
     }
 

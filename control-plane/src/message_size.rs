@@ -15,7 +15,7 @@ use tonic::{Request, Status};
 use writ_control_core::GROUP_ADMINS;
 use writ_control_core::policy::POLICY_BYTES_MAX;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
-use writ_proto::guests::Guests;
+use writ_proto::unauthenticated::UnauthenticatedConnections;
 use writ_proto::v1::admin_service_server::AdminServiceServer;
 use writ_proto::v1::cluster_service_server::ClusterServiceServer;
 use writ_proto::v1::replication_service_server::ReplicationServiceServer;
@@ -122,7 +122,7 @@ pub(crate) fn of_nodes(edges: Edges, relay: Arc<Relay>) -> Limited<EdgeRoutes> {
 pub(crate) fn of_people(
     admin: Admin,
     leader: Arc<Leader>,
-    strangers: Arc<Guests>,
+    strangers: Arc<UnauthenticatedConnections>,
     relay: Arc<Relay>,
 ) -> Limited<AdminServiceServer<Admin>> {
     let keys = Arc::clone(&admin.keys);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint, Identity};
 use writ_proto::node::Clock;
-use writ_proto::peer::{self, Enrolled, Expected, Role};
+use writ_proto::peer::{self, EnrollmentCheck, ExpectedPeer, PeerRole};
 use writ_proto::v1;
 
 use crate::ca::Subject;
@@ -48,8 +48,8 @@ impl Nodes {
     /// Returns a channel to node `id`. The server's certificate must name exactly that node.
     pub(crate) fn channel(&self, id: u64, address: &str) -> Result<Channel, String> {
         let name = id.to_string();
-        let is_it: Enrolled = Arc::new(move |peer, _| peer.name == name);
-        let expected = Expected::enrolled(Role::ControlPlane, is_it);
+        let is_it: EnrollmentCheck = Arc::new(move |peer, _| peer.name == name);
+        let expected = ExpectedPeer::enrolled(PeerRole::ControlPlane, is_it);
         let endpoint = self.endpoint(self.own.id, address, expected)?;
         let endpoint = endpoint
             .initial_stream_window_size(ANSWER_WINDOW_BYTES)
@@ -63,14 +63,14 @@ impl Nodes {
     /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
     /// the log.
     pub(crate) fn lake(&self, address: &str) -> Result<Channel, String> {
-        Ok(self.endpoint(self.own.recorded_as, address, Role::Lake)?.connect_lazy())
+        Ok(self.endpoint(self.own.recorded_as, address, PeerRole::Lake)?.connect_lazy())
     }
 
     fn endpoint(
         &self,
         id: u64,
         address: &str,
-        expected: impl Into<Expected>,
+        expected: impl Into<ExpectedPeer>,
     ) -> Result<Endpoint, String> {
         let subject = Subject::ControlPlane(id);
         let own = self.keys.ca.own(&subject, &[], (self.clock)()).map_err(|e| e.to_string())?;

@@ -9,7 +9,8 @@ use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
 use writ_control_core::{ActorName, Command, Event, EventHash, identity, invitation_name};
 use writ_model::config::TokenKey;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
-use writ_proto::proof::{self, Purpose};
+use writ_proto::key_proof;
+use writ_proto::key_proof::ProofPurpose;
 use writ_proto::token::Audience;
 use writ_proto::v1;
 
@@ -34,8 +35,8 @@ pub fn machine_proof(
     now: Timestamp,
 ) -> Result<String, StartError> {
     let key = known_token_key(&data_dir.join("keys"))?;
-    let purpose = Purpose::ControlPlaneMachine;
-    Ok(proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
+    let purpose = ProofPurpose::ControlPlaneMachine;
+    Ok(key_proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
 }
 
 /// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
@@ -43,7 +44,7 @@ pub fn machine_proof(
 pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     let key = known_token_key(&data_dir.join("keys"))?;
     let backup: PrincipalId = BACKUP.parse()?;
-    Ok(proof::make(Purpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
+    Ok(key_proof::make(ProofPurpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
 }
 
 /// Returns a proof of access to the keys that authorizes inviting another node. That node receives
@@ -51,24 +52,24 @@ pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartErro
 pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
     let key = known_token_key(&data_dir.join("keys"))?;
     let nobody: PrincipalId = BACKUP.parse()?;
-    Ok(proof::make(Purpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
+    Ok(key_proof::make(ProofPurpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
 }
 
 /// Returns true if the request carries a valid [`node_proof`].
 pub(crate) fn invites_node(metadata: &MetadataMap, keys: &Keys, now: Timestamp) -> bool {
-    proves(metadata, Purpose::NodeInvitation, keys, now)
+    proves(metadata, ProofPurpose::NodeInvitation, keys, now)
 }
 
-fn proves(metadata: &MetadataMap, purpose: Purpose, keys: &Keys, now: Timestamp) -> bool {
+fn proves(metadata: &MetadataMap, purpose: ProofPurpose, keys: &Keys, now: Timestamp) -> bool {
     let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
     let keys = [keys.token.token_key()];
-    let is_proof = |text| proof::verify(text, purpose, &nobody, &keys, now).is_ok();
+    let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
     bearer(metadata).is_ok_and(is_proof)
 }
 
 /// Returns true if the request carries a valid [`backup_proof`].
 pub(crate) fn makes_backup(metadata: &MetadataMap, keys: &Keys, now: Timestamp) -> bool {
-    proves(metadata, Purpose::Backup, keys, now)
+    proves(metadata, ProofPurpose::Backup, keys, now)
 }
 
 impl Admin {
@@ -82,7 +83,7 @@ impl Admin {
     ) -> Result<ActorName, Status> {
         let text = bearer(metadata)?;
         let keys = [self.keys.token.token_key()];
-        if proof::verify(text, Purpose::ControlPlaneMachine, invited, &keys, now).is_ok() {
+        if key_proof::verify(text, ProofPurpose::ControlPlaneMachine, invited, &keys, now).is_ok() {
             return Ok(ActorName::System);
         }
         Ok(Caller::of(metadata, &self.leader.state(), &self.leader)?.name())
@@ -147,7 +148,7 @@ impl Admin {
         let keys = state.login_keys(&principal, log_time);
         let proven = keys.into_iter().find(|login| {
             let keys = [login.key.clone()];
-            proof::verify(&request.proof, Purpose::Login, &principal, &keys, now).is_ok()
+            key_proof::verify(&request.proof, ProofPurpose::Login, &principal, &keys, now).is_ok()
         });
         let ends = proven.map(|login| login.expires_at).ok_or_else(|| {
             Status::unauthenticated(format!(

@@ -25,7 +25,7 @@ use tonic::codegen::{Body as _, BoxFuture, Service, http};
 use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use writ_control_core::State;
-use writ_proto::again::{Fate, REQUEST_BYTES_MAX, REQUEST_HEADER, is_lost, no_answer, unknown};
+use writ_proto::idempotent_retry::{RetryOutcome, REQUEST_BYTES_MAX, REQUEST_HEADER, is_lost, no_answer, unknown};
 
 use crate::app::Ids;
 use crate::ca::Subject;
@@ -307,7 +307,7 @@ impl Relay {
     where
         S: Serves,
     {
-        let mut fate = Fate::default();
+        let mut fate = RetryOutcome::default();
         loop {
             let leader = match self.leader(give_up, client.relayed).await {
                 Ok(leader) => leader,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use writ_control_core::State;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
-use writ_proto::{grounds, v1};
+use writ_proto::{session_credentials, v1};
 
 use crate::fleet::Fleet;
 use crate::lines::Lines;
@@ -22,7 +22,7 @@ pub(crate) async fn tell(
         let now = Arc::clone(&state.borrow_and_update());
         let principals = now.ended_since(&before).map(ToString::to_string);
         for ground in principals.chain(now.revoked_since(&before).cloned()) {
-            for edge in fleet.resting_on(grounds::digest(&ground)) {
+            for edge in fleet.resting_on(session_credentials::digest(&ground)) {
                 let revocation = v1::Revocation { ground: ground.clone(), epoch: now.epoch.0 };
                 lines.tell(&edge, &ToEdge::Revocation(revocation));
             }

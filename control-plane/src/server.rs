@@ -13,9 +13,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use writ_proto::guests::{Guest, Guests, Since};
-use writ_proto::handshakes::Handshakes;
-use writ_proto::preface::Prefaced;
+use writ_proto::unauthenticated::{EvictableConnection, UnauthenticatedConnections, TimeoutStart};
+use writ_proto::handshake_limit::HandshakeLimiter;
+use writ_proto::preface_timeout::PrefaceTimeout;
 
 use crate::ca::{CaError, CertificateAuthority, Presented};
 
@@ -60,26 +60,26 @@ pub(crate) fn tls(
 }
 
 /// Creates the tracker of unauthenticated connections.
-pub(crate) fn strangers() -> Arc<Guests> {
-    Guests::new(STRANGERS_MAX, STRANGER_MAX, Since::Arrival)
+pub(crate) fn strangers() -> Arc<UnauthenticatedConnections> {
+    UnauthenticatedConnections::new(STRANGERS_MAX, STRANGER_MAX, TimeoutStart::Arrival)
 }
 
 /// An accepted TLS connection.
-pub(crate) type Accepted = Guest<Prefaced<TlsStream<TcpStream>>>;
+pub(crate) type Accepted = EvictableConnection<PrefaceTimeout<TlsStream<TcpStream>>>;
 
 /// Accepts connections until `stop`. Only connections that complete the TLS handshake reach the
 /// services. A connection that then stays silent or does not authenticate is closed.
 pub(crate) fn incoming(
     listener: TcpListener,
     config: ServerConfig,
-    strangers: Arc<Guests>,
+    strangers: Arc<UnauthenticatedConnections>,
     stop: CancellationToken,
 ) -> ReceiverStream<io::Result<Accepted>> {
     let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let room = (files / FILES_PER_HANDSHAKE).min(FLEET_HANDSHAKES_MAX);
-    let mut handshakes = Handshakes::with_room(usize::try_from(room).unwrap_or_default());
+    let mut handshakes = HandshakeLimiter::with_room(usize::try_from(room).unwrap_or_default());
     tokio::spawn(async move {
         loop {
             let socket = tokio::select! {
@@ -102,9 +102,9 @@ pub(crate) fn incoming(
                 match handshake.await {
                     Some(Ok(stream)) => {
                         let is_certified = stream.get_ref().1.peer_certificates().is_some();
-                        let stream = Prefaced::new(stream);
+                        let stream = PrefaceTimeout::new(stream);
                         let stream = match is_certified {
-                            true => Guest::known(stream),
+                            true => EvictableConnection::known(stream),
                             false => strangers.enter(stream, address),
                         };
                         let _ = sender.send(Ok(stream)).await;

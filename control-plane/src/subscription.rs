@@ -16,7 +16,7 @@ use writ_control_core::{
 };
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
-use writ_proto::store::{ConfigStore, Proven};
+use writ_proto::config_store::{ConfigStore, VerifiedEpoch};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::edge_to_control::Message as FromEdge;
@@ -191,8 +191,8 @@ impl Subscription {
 
     /// Returns the node's position if it holds a set that this control plane signed but the log
     /// lacks. That means that the log was restored from an older copy.
-    fn ahead(&self, proven: &Proven) -> Option<Held> {
-        let &Proven { epoch, event, .. } = proven;
+    fn ahead(&self, proven: &VerifiedEpoch) -> Option<Held> {
+        let &VerifiedEpoch { epoch, event, .. } = proven;
         let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.hash(*event) {
             Ok(known) => known != Some(EventHash(*hash)),
             Err(error) => {

@@ -7,7 +7,7 @@ use writ_control_core::identity::tokens::GivenToken;
 use writ_control_core::{ActorName, Command, Event, IssuedToken, State, identity};
 use writ_model::ids::PrincipalKind;
 use writ_model::{Actor, DurationMs, PrincipalId, Timestamp};
-use writ_proto::token::{self, Audience, Claims, TokenError, TokenVerifier, VerifiedToken};
+use writ_proto::token::{self, Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
 use writ_proto::v1;
 
 use crate::admin::{Admin, READERS};
@@ -77,11 +77,11 @@ pub(crate) fn sign(
     audience: Audience,
     (now, expires_at): (Timestamp, Timestamp),
 ) -> Result<String, TokenError> {
-    let claims = Claims::new(actor, None, audience, (now, expires_at), ids.fresh("tok", now));
+    let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.fresh("tok", now));
     signed(keys, &claims)
 }
 
-fn signed(keys: &Keys, claims: &Claims) -> Result<String, TokenError> {
+fn signed(keys: &Keys, claims: &TokenClaims) -> Result<String, TokenError> {
     token::issue(claims, &keys.token.id, keys.token.pkcs8.expose())
 }
 
@@ -166,7 +166,7 @@ impl Admin {
         let audience: Audience = audience.parse().map_err(invalid)?;
         let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
         let by = (!own).then(|| caller.actor());
-        let claims = Claims::new(&actor, by, audience, (now, expires_at), token_id);
+        let claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
         let token = signed(&self.keys, &claims).map_err(|e| Status::internal(e.to_string()))?;
         Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
     }

@@ -9,7 +9,7 @@ use writ_control_core::{Event, EventEnvelope, GROUP_ADMINS, State};
 use writ_model::config::{Database, PolicyFile};
 use writ_model::{Actor, Timestamp, Usage, Verdict};
 use writ_policy::{Policies, RequestContext, PolicySubject};
-use writ_proto::places;
+use writ_proto::redaction;
 use writ_proto::v1;
 
 /// Filters databases by policy, and caches the most recently compiled policy set.
@@ -66,7 +66,7 @@ impl Visible {
 pub(crate) fn payload(envelope: &EventEnvelope) -> String {
     let stored = envelope.payload_json();
     match envelope.event {
-        Event::DatabaseSet { .. } => places::without_place(stored),
+        Event::DatabaseSet { .. } => redaction::without_place(stored),
         _ => stored.to_owned(),
     }
 }

@@ -15,9 +15,7 @@ use writ_audit::LONE_ID_BYTES;
 use writ_audit::record::RECORD_VERSION;
 use writ_model::config::ColumnClassification;
 use writ_model::{DatabaseName, EdgeId, EnvironmentName, SessionId};
-use writ_proto::node::{
-    Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, follow,
-};
+use writ_proto::node::{Clock, FollowPorts, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
 use writ_proto::usage::process_name;
 use writ_proto::{metrics_port, peer, v1};
 
@@ -587,7 +585,7 @@ fn report_port(
     identity: watch::Receiver<Arc<NodeIdentity>>,
 ) -> crate::states::ReportPort {
     Arc::new(move |database: DatabaseName, columns: Vec<ColumnClassification>| {
-        let channel = identity.borrow().channel(&control_plane, peer::Role::ControlPlane);
+        let channel = identity.borrow().channel(&control_plane, peer::PeerRole::ControlPlane);
         Box::pin(async move {
             let channel = channel.map_err(|e| e.to_string())?;
             let classification = v1::DatabaseClassification {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use writ_model::sqlstate;
-use writ_proto::node::{NodeError, Removal, read_file, remove_file, write_file};
+use writ_proto::node::{NodeError, NodeRemoval, read_file, remove_file, write_file};
 use writ_proto::v1;
 
 use crate::client::Refused;
@@ -120,7 +120,7 @@ impl Drain {
 
     /// Handles removal from the fleet. Terminates all sessions, and refuses new ones until the edge
     /// restarts with a new join token.
-    pub fn leave(&self, removal: Removal) {
+    pub fn leave(&self, removal: NodeRemoval) {
         let killed = Arc::new(Killed {
             by: "the control plane".to_owned(),
             reason: format!("this edge is out of service: {removal}"),
@@ -231,7 +231,7 @@ mod tests {
         let (drain, sessions) = drain(dir.path());
         let (_place, mut events) = enter(&sessions, "user:dana", "s");
         assert!(drain.missed().is_none() && drain.removed().is_none(), "control");
-        drain.leave(Removal { event: 57, replaced: false });
+        drain.leave(NodeRemoval { event: 57, replaced: false });
         let Some(SessionEvent::Killed(killed)) = events.try_recv() else { panic!("not told") };
         assert_eq!(killed.event, Some(57));
         assert!(killed.reason.contains("removed from the fleet"), "{}", killed.reason);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use writ_proto::node::{Followed, NodeCommand, NodeIdentity};
+use writ_proto::node::{FollowerHandle, NodeCommand, NodeIdentity};
 
 use crate::drain::Drain;
 use crate::live;
@@ -17,7 +17,7 @@ use crate::states::Databases;
 /// Dispatches messages from the control plane, and periodically reports budget usage, until the
 /// edge stops.
 pub(crate) async fn keep_following(
-    mut followed: Followed,
+    mut followed: FollowerHandle,
     identity: watch::Sender<Arc<NodeIdentity>>,
     databases: Arc<Databases>,
     sessions: Arc<Sessions>,

@@ -15,7 +15,7 @@ use writ_edge_core::{Activity, ApprovalNews, EndReason, FIRST_PROCESS_ID, Stop};
 use writ_model::config::EdgeConfig;
 use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
-use writ_proto::{grounds, v1};
+use writ_proto::{session_credentials, v1};
 
 use crate::limits::cancel_rate;
 use crate::login::{Newest, Proven, client_cas};
@@ -253,7 +253,7 @@ impl Sessions {
     pub fn grounds(&self) -> Vec<u32> {
         let all = self.all();
         let all = all.iter().flat_map(|(proven, _)| proven.grounds());
-        grounds::bounded(all.map(|ground| grounds::digest(&ground)).collect())
+        session_credentials::bounded(all.map(|ground| session_credentials::digest(&ground)).collect())
     }
 
     /// Returns a snapshot of the sessions, so that the caller can iterate without holding the lock.
@@ -503,7 +503,7 @@ mod tests {
             |epoch| sessions.enter(reach("user:dana", "new", &[0; 4]).0, &|| at(epoch)).is_some();
         let (_ada, mut of_ada) = enter(&sessions, "user:ada", "a");
         let (_dana, mut of_dana) = enter(&sessions, "user:dana", "d");
-        assert!(sessions.grounds().contains(&grounds::digest("user:dana")));
+        assert!(sessions.grounds().contains(&session_credentials::digest("user:dana")));
         let revocation = v1::Revocation { ground: "user:dana".to_owned(), epoch: 8 };
         sessions.revoke_ahead(revocation.clone(), &|| at(8));
         assert!(

@@ -22,7 +22,7 @@ use writ_model::pre_approval::DigestList;
 use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
 use writ_policy::Policies;
-use writ_proto::node::{Clock, Heard};
+use writ_proto::node::{Clock, LastContact};
 use writ_proto::v1;
 
 use crate::database::{CensusPorts, Classifier, DatabaseView, DatabaseWatch, end_census};
@@ -63,7 +63,7 @@ struct Applied {
 pub struct Databases {
     served: Mutex<HashMap<DatabaseName, Arc<Served>>>,
     applied: Arc<Mutex<Option<Applied>>>,
-    last_heard: Arc<ArcSwap<Heard>>,
+    last_heard: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     ledger: Arc<Ledger>,
     classify: Classifier,
@@ -86,7 +86,7 @@ pub struct Served {
     state: ArcSwapOption<DatabaseState>,
     watch: DatabaseWatch,
     applied: Arc<Mutex<Option<Applied>>>,
-    last_heard: Arc<ArcSwap<Heard>>,
+    last_heard: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
     ledger: Arc<Ledger>,
     detect: Arc<dyn Detect>,
@@ -128,7 +128,7 @@ impl Databases {
             clock,
             served: Mutex::default(),
             applied: Arc::default(),
-            last_heard: Arc::new(ArcSwap::from_pointee(Heard::never())),
+            last_heard: Arc::new(ArcSwap::from_pointee(LastContact::never())),
             changes: Arc::default(),
             ledger: Arc::default(),
             classify,
@@ -249,7 +249,7 @@ impl Databases {
     }
 
     /// Records contact with the control plane.
-    pub fn heard(&self, heard: Heard) {
+    pub fn heard(&self, heard: LastContact) {
         self.last_heard.store(Arc::new(heard));
     }
 

@@ -1,22 +1,22 @@
 //! The interfaces between planes: generated gRPC messages and services, fail-closed conversions to
 //! the model, the configuration store of edges and lakes, and tokens.
 
-pub mod again;
+pub mod idempotent_retry;
 pub mod convert;
-pub mod grounds;
-pub mod guests;
-pub mod handshakes;
+pub mod session_credentials;
+pub mod unauthenticated;
+pub mod handshake_limit;
 pub mod logins;
 pub mod metrics_port;
 pub mod node;
-pub mod parts;
+pub mod chunking;
 pub mod passwords;
 pub mod peer;
-pub mod places;
-pub mod preface;
-pub mod proof;
-pub mod reach;
-pub mod store;
+pub mod redaction;
+pub mod preface_timeout;
+pub mod key_proof;
+pub mod endpoints;
+pub mod config_store;
 pub mod token;
 pub mod usage;
 

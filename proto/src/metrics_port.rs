@@ -11,7 +11,7 @@ use axum::serve::Listener;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::guests::{Guest, Guests, Since};
+use crate::unauthenticated::{EvictableConnection, UnauthenticatedConnections, TimeoutStart};
 
 /// The maximum number of concurrent connections. A further connection evicts the oldest.
 const CONNECTIONS_MAX: usize = 64;
@@ -21,13 +21,13 @@ const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`, such as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-struct Bounded {
+struct BoundedListener {
     listener: TcpListener,
-    guests: Arc<Guests>,
+    guests: Arc<UnauthenticatedConnections>,
 }
 
-impl Listener for Bounded {
-    type Io = Guest<TcpStream>;
+impl Listener for BoundedListener {
+    type Io = EvictableConnection<TcpStream>;
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
@@ -57,7 +57,7 @@ pub async fn serve(
         let _ = stopped.wait_for(|stopped| *stopped).await;
     };
     let bounded =
-        Bounded { listener, guests: Guests::new(CONNECTIONS_MAX, REQUEST_MAX, Since::LastAnswer) };
+        BoundedListener { listener, guests: UnauthenticatedConnections::new(CONNECTIONS_MAX, REQUEST_MAX, TimeoutStart::LastAnswer) };
     if let Err(error) = axum::serve(bounded, router).with_graceful_shutdown(until).await {
         tracing::error!(%error, "the metrics server failed");
     }

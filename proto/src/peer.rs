@@ -26,7 +26,7 @@ const HANDSHAKE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The plane that a certificate is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum PeerRole {
     /// A node of the control plane.
     ControlPlane,
     /// An edge.
@@ -35,7 +35,7 @@ pub enum Role {
     Lake,
 }
 
-impl Role {
+impl PeerRole {
     /// Returns the role's name in certificate URIs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -49,14 +49,14 @@ impl Role {
 
 /// The identity of a certificate's holder. It displays as the certificate's URI.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerIdentity {
     /// The peer's plane.
-    pub role: Role,
+    pub role: PeerRole,
     /// The peer's name within its plane. Never empty.
     pub name: String,
 }
 
-impl fmt::Display for Peer {
+impl fmt::Display for PeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{SCHEME}{}/{}", self.role.as_str(), self.name)
     }
@@ -76,13 +76,13 @@ pub enum PeerError {
     Unknown(String),
 }
 
-impl Peer {
+impl PeerIdentity {
     /// Parses an identity from a URI.
     pub fn parse(uri: &str) -> Result<Self, PeerError> {
         let unknown = || PeerError::Unknown(uri.to_owned());
         let rest = uri.strip_prefix(SCHEME).ok_or_else(unknown)?;
         let (role, name) = rest.split_once('/').ok_or_else(unknown)?;
-        let roles = [Role::ControlPlane, Role::Edge, Role::Lake];
+        let roles = [PeerRole::ControlPlane, PeerRole::Edge, PeerRole::Lake];
         let role = roles.into_iter().find(|known| known.as_str() == role).ok_or_else(unknown)?;
         if name.is_empty() { Err(unknown()) } else { Ok(Self { role, name: name.to_owned() }) }
     }
@@ -125,33 +125,33 @@ pub enum PeerTlsError {
 }
 
 /// A function that returns true if a peer is enrolled with the key that has this SHA-256.
-pub type Enrolled = Arc<dyn Fn(&Peer, &[u8; 32]) -> bool + Send + Sync>;
+pub type EnrollmentCheck = Arc<dyn Fn(&PeerIdentity, &[u8; 32]) -> bool + Send + Sync>;
 
 /// The requirements that a server's certificate must meet.
 #[derive(Clone)]
-pub struct Expected {
-    role: Role,
-    enrolled: Option<Enrolled>,
+pub struct ExpectedPeer {
+    role: PeerRole,
+    enrolled: Option<EnrollmentCheck>,
     /// Other host names that the certificate may be valid for. If empty, only the endpoint's host
     /// is accepted.
     hosts: Vec<ServerName<'static>>,
 }
 
-impl From<Role> for Expected {
-    fn from(role: Role) -> Self {
+impl From<PeerRole> for ExpectedPeer {
+    fn from(role: PeerRole) -> Self {
         Self { role, enrolled: None, hosts: Vec::new() }
     }
 }
 
-impl Expected {
+impl ExpectedPeer {
     /// Requires a peer that is still enrolled, because a certificate can outlive its node's
     /// enrolment.
     #[must_use]
-    pub fn enrolled(role: Role, enrolled: Enrolled) -> Self {
+    pub fn enrolled(role: PeerRole, enrolled: EnrollmentCheck) -> Self {
         Self { role, enrolled: Some(enrolled), hosts: Vec::new() }
     }
 
-    pub(crate) fn role(&self) -> Role {
+    pub(crate) fn role(&self) -> PeerRole {
         self.role
     }
 
@@ -167,24 +167,24 @@ impl Expected {
         self
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Refused> {
+    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), PeerRejection> {
         let wanted = self.role.as_str();
-        let peer = Peer::of(certificate)
-            .map_err(|_| Refused::Role { found: "an unknown identity".to_owned(), wanted })?;
+        let peer = PeerIdentity::of(certificate)
+            .map_err(|_| PeerRejection::Role { found: "an unknown identity".to_owned(), wanted })?;
         if peer.role != self.role {
-            return Err(Refused::Role { found: peer.to_string(), wanted });
+            return Err(PeerRejection::Role { found: peer.to_string(), wanted });
         }
         let Some(enrolled) = &self.enrolled else { return Ok(()) };
         match key_digest(certificate) {
             Ok(key) if enrolled(&peer, &key) => Ok(()),
-            _ => Err(Refused::NotEnrolled(peer)),
+            _ => Err(PeerRejection::NotEnrolled(peer)),
         }
     }
 }
 
-impl fmt::Debug for Expected {
+impl fmt::Debug for ExpectedPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Expected").field("role", &self.role).finish_non_exhaustive()
+        f.debug_struct("ExpectedPeer").field("role", &self.role).finish_non_exhaustive()
     }
 }
 
@@ -193,7 +193,7 @@ impl fmt::Debug for Expected {
 pub fn tls(
     endpoint: Endpoint,
     ca_pem: &[u8],
-    expected: impl Into<Expected>,
+    expected: impl Into<ExpectedPeer>,
     own: Option<Identity>,
 ) -> Result<Endpoint, PeerTlsError> {
     let config = ClientTlsConfig::new().timeout(HANDSHAKE_WITHIN);
@@ -208,7 +208,7 @@ pub fn tls(
 /// the host name, and it matches `expected`.
 pub fn verifier(
     ca_pem: &[u8],
-    expected: impl Into<Expected>,
+    expected: impl Into<ExpectedPeer>,
 ) -> Result<Arc<dyn ServerCertVerifier>, PeerTlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem).flatten());
@@ -223,18 +223,18 @@ pub fn verifier(
 #[derive(Debug)]
 struct PeerVerifier {
     chain: Arc<WebPkiServerVerifier>,
-    expected: Expected,
+    expected: ExpectedPeer,
 }
 
 /// The reason for rejecting a certificate that Writ's CA signed.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum PeerRejection {
     #[error(
         "the server's certificate is for {found}, but the role {wanted} is required; a different service is listening at this address"
     )]
     Role { found: String, wanted: &'static str },
     #[error("{0} is not enrolled with this key, or was removed; see `writ edges list`")]
-    NotEnrolled(Peer),
+    NotEnrolled(PeerIdentity),
 }
 
 impl ServerCertVerifier for PeerVerifier {
@@ -313,7 +313,7 @@ mod tests {
 
         fn takes(
             &self,
-            expected: impl Into<Expected>,
+            expected: impl Into<ExpectedPeer>,
             certificate: &CertificateDer<'_>,
         ) -> Result<(), String> {
             let verifier = verifier(self.pem.as_bytes(), expected).expect("a CA");
@@ -328,9 +328,9 @@ mod tests {
     fn a_certificate_serves_for_its_own_role_alone() {
         let ca = Ca::new();
         let all = [
-            (Role::ControlPlane, "writ://control-plane/1"),
-            (Role::Edge, "writ://edge/e"),
-            (Role::Lake, "writ://lake/l"),
+            (PeerRole::ControlPlane, "writ://control-plane/1"),
+            (PeerRole::Edge, "writ://edge/e"),
+            (PeerRole::Lake, "writ://lake/l"),
         ];
         for (role, uri) in all {
             // TLS compares host names case-insensitively, so this name matches.
@@ -341,7 +341,7 @@ mod tests {
             }
         }
         let edge = ca.sign("cp.example", &["writ://edge/e"]);
-        let refused = ca.takes(Role::ControlPlane, &edge).expect_err("an edge");
+        let refused = ca.takes(PeerRole::ControlPlane, &edge).expect_err("an edge");
         assert!(refused.contains("writ://edge/e"), "{refused}");
     }
 
@@ -350,8 +350,8 @@ mod tests {
         let ca = Ca::new();
         let [first, second] = ["a", "b"].map(|_| ca.sign("cp.example", &["writ://lake/l"]));
         let own = key_digest(&first).expect("a key");
-        let enrolled: Enrolled = Arc::new(move |peer, key| peer.name == "l" && *key == own);
-        let lake = Expected::enrolled(Role::Lake, enrolled);
+        let enrolled: EnrollmentCheck = Arc::new(move |peer, key| peer.name == "l" && *key == own);
+        let lake = ExpectedPeer::enrolled(PeerRole::Lake, enrolled);
         ca.takes(lake.clone(), &first).expect("control");
         let refused = ca.takes(lake.clone(), &second).expect_err("its name is another key's now");
         assert!(refused.contains("not enrolled"), "{refused}");
@@ -362,21 +362,21 @@ mod tests {
     fn the_usual_checks_stay() {
         let ca = Ca::new();
         let uri = "writ://lake/l";
-        ca.takes(Role::Lake, &ca.sign("cp.example", &[uri])).expect("control");
-        ca.takes(Role::Lake, &ca.sign("other.example", &[uri])).expect_err("another host's");
-        ca.takes(Role::Lake, &Ca::new().sign("cp.example", &[uri])).expect_err("another CA's");
-        ca.takes(Role::Lake, &ca.sign("cp.example", &[])).expect_err("nobody's");
-        ca.takes(Role::Lake, &ca.sign("cp.example", &[uri, "writ://edge/e"])).expect_err("two");
-        assert!(verifier(b"hello", Role::Lake).is_err());
+        ca.takes(PeerRole::Lake, &ca.sign("cp.example", &[uri])).expect("control");
+        ca.takes(PeerRole::Lake, &ca.sign("other.example", &[uri])).expect_err("another host's");
+        ca.takes(PeerRole::Lake, &Ca::new().sign("cp.example", &[uri])).expect_err("another CA's");
+        ca.takes(PeerRole::Lake, &ca.sign("cp.example", &[])).expect_err("nobody's");
+        ca.takes(PeerRole::Lake, &ca.sign("cp.example", &[uri, "writ://edge/e"])).expect_err("two");
+        assert!(verifier(b"hello", PeerRole::Lake).is_err());
     }
 
     #[test]
     fn identities_round_trip() {
         for text in ["writ://edge/a", "writ://lake/b", "writ://control-plane/3"] {
-            assert_eq!(Peer::parse(text).expect("an identity").to_string(), text);
+            assert_eq!(PeerIdentity::parse(text).expect("an identity").to_string(), text);
         }
         for text in ["", "writ://edge/", "writ://edge", "https://edge/a", "writ://x/a"] {
-            assert_eq!(Peer::parse(text), Err(PeerError::Unknown(text.to_owned())));
+            assert_eq!(PeerIdentity::parse(text), Err(PeerError::Unknown(text.to_owned())));
         }
     }
 }

@@ -75,7 +75,7 @@ impl From<Audience> for String {
 
 /// The claims in a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claims {
+pub struct TokenClaims {
     /// The issuer, which is always `writ`.
     pub iss: String,
     /// The principal.
@@ -97,7 +97,7 @@ pub struct Claims {
     pub generation: u64,
 }
 
-impl Claims {
+impl TokenClaims {
     /// Creates the claims of a token for `actor`. `by` is the requester, if that is a different
     /// principal.
     #[must_use]
@@ -187,7 +187,7 @@ pub enum TokenError {
 /// A verified token and its actor. Only [`TokenVerifier::verify`] creates one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedToken {
-    claims: Claims,
+    claims: TokenClaims,
     actor: Actor,
 }
 
@@ -236,7 +236,7 @@ impl VerifiedToken {
 }
 
 /// Signs `claims` with a PKCS#8 Ed25519 key; for the control plane.
-pub fn issue(claims: &Claims, key_id: &str, pkcs8: &[u8]) -> Result<String, TokenError> {
+pub fn issue(claims: &TokenClaims, key_id: &str, pkcs8: &[u8]) -> Result<String, TokenError> {
     let mut header = Header::new(Algorithm::EdDSA);
     header.kid = Some(key_id.to_owned());
     jsonwebtoken::encode(&header, claims, &EncodingKey::from_ed_der(pkcs8))
@@ -277,14 +277,14 @@ impl TokenVerifier<'_> {
         token: &str,
         asked: &Audience,
         now: Timestamp,
-        known: &Signatures,
+        known: &SignatureCache,
     ) -> Result<VerifiedToken, TokenError> {
         self.admit(known.claims(token, self.keys)?, asked, now)
     }
 
     fn admit(
         &self,
-        claims: Claims,
+        claims: TokenClaims,
         asked: &Audience,
         now: Timestamp,
     ) -> Result<VerifiedToken, TokenError> {
@@ -299,10 +299,10 @@ impl TokenVerifier<'_> {
 /// A cache of tokens with verified signatures. It maps a token's SHA-256 to its signing key and
 /// claims.
 #[derive(Debug, Default)]
-pub struct Signatures(Mutex<HashMap<[u8; 32], (TokenKey, Claims)>>);
+pub struct SignatureCache(Mutex<HashMap<[u8; 32], (TokenKey, TokenClaims)>>);
 
-impl Signatures {
-    fn claims(&self, token: &str, keys: &[TokenKey]) -> Result<Claims, TokenError> {
+impl SignatureCache {
+    fn claims(&self, token: &str, keys: &[TokenKey]) -> Result<TokenClaims, TokenError> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         // C6: ignore a cached entry if its key is no longer trusted.
         if let Some((_, claims)) = self.0.lock().get(&digest).filter(|(key, _)| keys.contains(key))
@@ -322,7 +322,7 @@ impl Signatures {
 fn signed_claims<'k>(
     token: &str,
     keys: &'k [TokenKey],
-) -> Result<(&'k TokenKey, Claims), TokenError> {
+) -> Result<(&'k TokenKey, TokenClaims), TokenError> {
     if token.len() > TOKEN_BYTES_MAX {
         return Err(TokenError::Malformed);
     }
@@ -336,7 +336,7 @@ fn signed_claims<'k>(
     rules.validate_aud = false;
     rules.set_issuer(&[ISSUER]);
     let public = DecodingKey::from_ed_der(&key.ed25519_public);
-    let decoded = jsonwebtoken::decode::<Claims>(token, &public, &rules);
+    let decoded = jsonwebtoken::decode::<TokenClaims>(token, &public, &rules);
     Ok((key, decoded.map_err(|_| TokenError::Signature)?.claims))
 }
 
@@ -353,7 +353,7 @@ mod tests {
     struct World {
         pkcs8: Vec<u8>,
         config: EdgeConfig,
-        known: Signatures,
+        known: SignatureCache,
     }
 
     fn id(text: &str) -> PrincipalId {
@@ -381,14 +381,14 @@ mod tests {
             let principals = people.map(|p| (p.id.clone(), p)).into();
             let config = EdgeConfig { token_keys: vec![key], principals, ..EdgeConfig::default() };
             let pkcs8 = pair.to_pkcs8().expect("pkcs8").as_ref().to_vec();
-            Self { pkcs8, config, known: Signatures::default() }
+            Self { pkcs8, config, known: SignatureCache::default() }
         }
 
         fn token(&self, who: &str, by: Option<&str>, lasts_seconds: i64) -> String {
             let actor = |who: &str| self.config.actor(&id(who)).expect("an actor");
             let times = (NOW, Timestamp(NOW.0 + lasts_seconds * 1_000_000));
             let by = by.map(actor);
-            let claims = Claims::new(&actor(who), by.as_ref(), edge("prod"), times, "j".into());
+            let claims = TokenClaims::new(&actor(who), by.as_ref(), edge("prod"), times, "j".into());
             issue(&claims, "t1", &self.pkcs8).expect("issued")
         }
 

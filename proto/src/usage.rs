@@ -30,17 +30,17 @@ const BITS_MAX: u64 = u32::MAX as u64;
 const PROCESS_BYTES_MAX: usize = 128;
 
 /// Usage by time bucket, keyed by the bucket's first minute.
-type Steps = BTreeMap<i64, Usage>;
+type UsageBuckets = BTreeMap<i64, Usage>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Count {
+struct UsageKey {
     process: String,
     principal: PrincipalId,
     of: UsageCounter,
     minute: i64,
 }
 
-impl Count {
+impl UsageKey {
     /// Returns the quota that this count uses. Rolled-back changes, which are counted without
     /// configuration, have a quota separate from budgets.
     fn room(&self) -> (bool, &str) {
@@ -56,9 +56,9 @@ impl Count {
 #[derive(Debug, Default)]
 pub struct UsageTable {
     /// Each count with the sequence number of its last change.
-    counts: BTreeMap<Count, (Usage, u64)>,
+    counts: BTreeMap<UsageKey, (Usage, u64)>,
     /// An index of the counts by that sequence number.
-    changes: BTreeMap<u64, Count>,
+    changes: BTreeMap<u64, UsageKey>,
     /// The number of counts in each node's quotas.
     of_nodes: BTreeMap<(bool, String), usize>,
     last_change: u64,
@@ -98,7 +98,7 @@ pub fn wire_count(
 }
 
 /// Converts a count from protobuf. Returns `None` if it is invalid or zero.
-fn from_wire(count: &v1::UsageCount) -> Option<(Count, Usage)> {
+fn from_wire(count: &v1::UsageCount) -> Option<(UsageKey, Usage)> {
     let v1::UsageCount { process, principal, minute, bits, rule, hours, rows, bytes } = count;
     let budget = |span| {
         let rule: RuleId = rule.parse().ok()?;
@@ -112,7 +112,7 @@ fn from_wire(count: &v1::UsageCount) -> Option<(Count, Usage)> {
     };
     let principal = principal.parse().ok()?;
     let is_count = usage != Usage::default() && process.len() <= PROCESS_BYTES_MAX;
-    is_count.then(|| (Count { process: process.clone(), principal, of, minute: *minute }, usage))
+    is_count.then(|| (UsageKey { process: process.clone(), principal, of, minute: *minute }, usage))
 }
 
 fn larger(a: Usage, b: Usage) -> Usage {
@@ -148,7 +148,7 @@ impl UsageTable {
         self.last_change != before
     }
 
-    fn put(&mut self, count: Count, usage: Usage) {
+    fn put(&mut self, count: UsageKey, usage: Usage) {
         let known = self.counts.get(&count).copied();
         let (is_bits, node) = count.room();
         match known {
@@ -206,7 +206,7 @@ impl UsageTable {
         let mut last = after;
         let counts = wanted.take(COUNTS_TOLD_MAX).filter_map(|(change, count)| {
             last = *change;
-            let Count { process, principal, of, minute } = count;
+            let UsageKey { process, principal, of, minute } = count;
             let (usage, _) = self.counts.get(count)?;
             Some(wire_count(process, principal, of, (*minute, *usage)))
         });
@@ -225,8 +225,8 @@ impl UsageTable {
 
     /// Returns the summed usage of all processes except `process`.
     #[must_use]
-    pub fn elsewhere(&self, process: &str) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, Steps>> {
-        let mut all: BTreeMap<PrincipalId, BTreeMap<UsageCounter, Steps>> = BTreeMap::new();
+    pub fn elsewhere(&self, process: &str) -> BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> {
+        let mut all: BTreeMap<PrincipalId, BTreeMap<UsageCounter, UsageBuckets>> = BTreeMap::new();
         for (count, (usage, _)) in self.counts.iter().filter(|(count, _)| count.process != process)
         {
             let of_principal = all.entry(count.principal.clone()).or_default();
@@ -272,7 +272,7 @@ mod tests {
 
     fn elsewhere(table: &UsageTable, process: &str) -> Vec<(String, u64)> {
         let all = table.elsewhere(process).into_iter();
-        let sum = |counts: BTreeMap<UsageCounter, Steps>| {
+        let sum = |counts: BTreeMap<UsageCounter, UsageBuckets>| {
             counts.values().flat_map(BTreeMap::values).map(|usage| usage.bits + usage.rows).sum()
         };
         all.map(|(who, counts)| (who.to_string(), sum(counts))).collect()

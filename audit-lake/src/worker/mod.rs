@@ -18,8 +18,8 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Status};
-use writ_proto::node::{Clock, Followed, NodeConfig, enroll_or_load, follow, private_directory};
-use writ_proto::peer::Role;
+use writ_proto::node::{Clock, FollowerHandle, NodeConfig, enroll_or_load, config_follower, private_directory};
+use writ_proto::peer::PeerRole;
 
 use self::ending::{Ending, UntilEnded};
 use crate::workers::plans::Settings;
@@ -55,7 +55,7 @@ pub struct Config {
 pub struct Running {
     address: SocketAddr,
     leftovers: Leftovers,
-    _followed: Followed,
+    _followed: FollowerHandle,
     _stop: DropGuard,
 }
 
@@ -151,7 +151,7 @@ fn admit(
 ) -> Result<Request<()>, Status> {
     let (peer, key) = grpc::peer_of(&request)?;
     let config = known.current(clock()).map_err(|why| Status::unavailable(why.to_string()))?;
-    if peer.role != Role::Lake || super::keys(&config).get(&peer.name) != Some(&key) {
+    if peer.role != PeerRole::Lake || super::keys(&config).get(&peer.name) != Some(&key) {
         return Err(Status::permission_denied(format!("{peer} is not an enrolled lake")));
     }
     Ok(request)

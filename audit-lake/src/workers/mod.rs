@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint, Identity};
 use url::Url;
 use writ_model::config::EdgeConfig;
-use writ_proto::node::{Followed, NodeIdentity};
-use writ_proto::peer::{self, Expected, Peer, Role};
+use writ_proto::node::{FollowerHandle, NodeIdentity};
+use writ_proto::peer::{self, ExpectedPeer, PeerIdentity, PeerRole};
 
 use crate::lake_error::LakeError;
 pub(crate) use spread::Spread;
@@ -93,7 +93,7 @@ impl Roster {
     /// is renewed or a node is enrolled or removed (C6).
     pub(crate) fn follow<F: Fn(Self) + Send + 'static>(
         team: Team,
-        followed: &Followed,
+        followed: &FollowerHandle,
         tell: F,
     ) -> impl Future<Output = ()> + Send + use<F> {
         let (mut identity, mut config) = (followed.identity.clone(), followed.config.clone());
@@ -121,8 +121,8 @@ impl Roster {
     /// C6: opens a channel that accepts only a lake certificate with the key enrolled for its name.
     fn channel(&self, url: &Url) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
         let keys = self.keys.clone();
-        let enrolled = move |peer: &Peer, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
-        let expected = Expected::enrolled(Role::Lake, Arc::new(enrolled));
+        let enrolled = move |peer: &PeerIdentity, key: &[u8; 32]| keys.get(&peer.name) == Some(key);
+        let expected = ExpectedPeer::enrolled(PeerRole::Lake, Arc::new(enrolled));
         let own = Identity::from_pem(&self.certificate_pem, &self.key_pem);
         let endpoint = Endpoint::from_shared(url.to_string())?
             .connect_timeout(ANSWERS_WITHIN)

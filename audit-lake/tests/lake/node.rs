@@ -9,8 +9,8 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use writ_model::{Actor, Epoch, Principal, Timestamp};
-use writ_proto::token::{Audience, Claims};
-use writ_proto::{store, token, v1};
+use writ_proto::token::{Audience, TokenClaims};
+use writ_proto::{config_store, token, v1};
 
 use crate::files::NOW;
 
@@ -131,7 +131,7 @@ impl Authority {
             .enumerate()
             .map(|(n, kind)| (format!("r/{n}"), v1::Resource { kind: Some(kind) }.encode_to_vec()))
             .collect();
-        let signed = store::sign("", Epoch(3), NOW.0, &resources, "k1", &self.config_key);
+        let signed = config_store::sign("", Epoch(3), NOW.0, &resources, "k1", &self.config_key);
         let resources =
             resources.into_iter().map(|(key, resource)| v1::KeyedResource { key, resource });
         v1::Snapshot { signed: Some(signed), resources: resources.collect() }
@@ -156,7 +156,7 @@ impl Authority {
         let pkcs8 = self.token_key.to_pkcs8().expect("pkcs8");
         let issued = Timestamp(NOW.0 - HOUR_US);
         let ends = Timestamp(NOW.0 + lasts_s * 1_000_000);
-        let claims = Claims::new(&actor, None, audience, (issued, ends), "j1".into());
+        let claims = TokenClaims::new(&actor, None, audience, (issued, ends), "j1".into());
         token::issue(&claims, "t1", pkcs8.as_ref()).expect("token")
     }
 }

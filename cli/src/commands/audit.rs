@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio_postgres::SimpleQueryMessage;
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 
 use super::questions::{self, Asked};
 use crate::args::{Audit, LakeAddress};
@@ -141,7 +141,7 @@ pub(super) async fn connect(
     settings: &Settings,
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
-    lake_client::connect(&target(settings, lake).await?, Role::Lake).await
+    lake_client::connect(&target(settings, lake).await?, PeerRole::Lake).await
 }
 
 /// Returns the scope of the records that the session may read, such as `of user:dana`, or `None` if
@@ -158,7 +158,7 @@ pub(super) async fn connect_and_tell(
     lake: &LakeAddress,
 ) -> Result<tokio_postgres::Client> {
     let target = target(settings, lake).await?;
-    let client = lake_client::connect(&target, Role::Lake).await?;
+    let client = lake_client::connect(&target, PeerRole::Lake).await?;
     let whose = |token: &str| claims(token).map(|claimed| claimed.sub);
     if let (Some(given), Some(asks)) =
         (settings.given_token().and_then(whose), whose(&target.password))

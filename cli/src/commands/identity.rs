@@ -143,7 +143,7 @@ pub(super) async fn connect_to_edge(
         dbname: database.to_owned(),
         ca: Some(settings.ca()?.into()),
     };
-    crate::lake_client::connect(&target, writ_proto::peer::Role::Edge).await
+    crate::lake_client::connect(&target, writ_proto::peer::PeerRole::Edge).await
 }
 
 /// Splits an edge's address into host and port.

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 
 use super::files::Choices;
@@ -70,7 +70,7 @@ pub(super) async fn classified(mut admin: Admin, database: String) -> Result<()>
 }
 
 /// Succeeds if `target` executes a statement.
-pub(super) async fn answers(target: &Target, role: Role) -> Result<()> {
+pub(super) async fn answers(target: &Target, role: PeerRole) -> Result<()> {
     let client = lake_client::connect(target, role).await?;
     client.simple_query("SELECT 1").await.map_err(|e| Failure::no(lake_client::explain(&e)))?;
     Ok(())
@@ -80,7 +80,7 @@ pub(super) async fn answers(target: &Target, role: Role) -> Result<()> {
 /// for that role, even keys.
 pub(super) async fn reads_keys(analyst: &Target) -> Result<()> {
     // If the sample was modified and this fails, there is nothing to wait for.
-    let Ok(client) = lake_client::connect(analyst, Role::Edge).await else { return Ok(()) };
+    let Ok(client) = lake_client::connect(analyst, PeerRole::Edge).await else { return Ok(()) };
     let masked = "SELECT 1 FROM products HAVING count(DISTINCT id) < count(*)";
     match client.query(masked, &[]).await {
         Ok(rows) if !rows.is_empty() => {

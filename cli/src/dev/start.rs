@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 
 use super::bootstrap::{self, ENVIRONMENT, SAMPLES, Sample};
@@ -145,12 +145,12 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
 
     let targets = Targets { dir, choices, database: &database, tokens: &tokens };
     let (developer, auditor) = (targets.edge("DEVELOPER")?, targets.lake("AUDITOR")?);
-    let edge = || ready::answers(&developer, Role::Edge);
+    let edge = || ready::answers(&developer, PeerRole::Edge);
     ready::until("the edge", || planes.check(dir), edge).await?;
     if choices.database_url.is_none() {
         harden(&Postgres::new(dir, choices), &developer, &targets.edge("ANALYST")?).await?;
     }
-    let lake = || ready::answers(&auditor, Role::Lake);
+    let lake = || ready::answers(&auditor, PeerRole::Lake);
     ready::until("the lake's SQL", || planes.check(dir), lake).await?;
     let run = planes.run_file(detach);
     run.save(dir)?;
@@ -161,7 +161,7 @@ async fn bring_up(planes: &mut Planes, dir: &Path, choices: &Choices, detach: bo
 /// Sets up the restricted role of the sample shop.
 async fn harden(postgres: &Postgres<'_>, developer: &Target, analyst: &Target) -> Result<()> {
     progress("PostgreSQL: granting the unmasked columns to the restricted role");
-    let session = lake_client::connect(developer, Role::Edge).await?;
+    let session = lake_client::connect(developer, PeerRole::Edge).await?;
     postgres.harden(&commands::harden::script(&session, RESTRICTED_ROLE).await?).await?;
     ready::until("the restricted role", || Ok(()), || ready::reads_keys(analyst)).await
 }

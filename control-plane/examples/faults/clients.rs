@@ -8,9 +8,10 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 use tonic::{Request, Status};
-use writ_proto::again::Again;
-use writ_proto::peer::{self, Expected, Role};
-use writ_proto::reach::{self, Places};
+use writ_proto::idempotent_retry::RetryingChannel;
+use writ_proto::peer::{self, ExpectedPeer, PeerRole};
+use writ_proto::endpoints;
+use writ_proto::endpoints::KnownEndpoints;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command;
@@ -33,7 +34,7 @@ impl tonic::service::Interceptor for Bearer {
     }
 }
 
-pub(crate) type Admin = AdminServiceClient<InterceptedService<Again, Bearer>>;
+pub(crate) type Admin = AdminServiceClient<InterceptedService<RetryingChannel, Bearer>>;
 
 /// The credentials and node URLs from which clients are created.
 pub(crate) struct Clients {
@@ -74,7 +75,7 @@ impl Clients {
     }
 
     /// Returns a channel that tries the node at index `first` before the others.
-    fn channel(&self, first: usize) -> Result<Again> {
+    fn channel(&self, first: usize) -> Result<RetryingChannel> {
         let mut urls = self.urls.clone();
         let first = first % urls.len();
         urls.rotate_left(first);
@@ -83,13 +84,13 @@ impl Clients {
             .connect_timeout(KEEP_ALIVE)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        let expected = Expected::from(Role::ControlPlane).at(reach::urls(&list));
+        let expected = ExpectedPeer::from(PeerRole::ControlPlane).at(endpoints::urls(&list));
         let endpoint = peer::tls(endpoint, &std::fs::read(&self.ca)?, expected, None)?;
-        let places = Places::default();
-        let channel = reach::connect_lazily(&endpoint, &list, &places);
-        Ok(Again::new(channel, move || {
+        let places = KnownEndpoints::default();
+        let channel = endpoints::connect_lazily(&endpoint, &list, &places);
+        Ok(RetryingChannel::new(channel, move || {
             places.ask_another();
-            Some(reach::connect_lazily(&endpoint, &list, &places))
+            Some(endpoints::connect_lazily(&endpoint, &list, &places))
         }))
     }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tonic::Request;
 use writ_control_plane::app::Ports;
 use writ_control_plane::{Joining, node_proof};
-use writ_proto::again::Again;
+use writ_proto::idempotent_retry::RetryingChannel;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
 
@@ -23,7 +23,7 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Result<Request<T>> {
 
 /// Initializes `dir` for a new node at `address`, and returns the node's id. `first` is the data
 /// directory of an existing node.
-pub(crate) async fn join(channel: Again, first: &Path, dir: &Path, address: String) -> Result<u64> {
+pub(crate) async fn join(channel: RetryingChannel, first: &Path, dir: &Path, address: String) -> Result<u64> {
     let mut cluster = ClusterServiceClient::new(channel);
     let proof = node_proof(first, (Ports::standard().clock)())?;
     let invited =
@@ -35,7 +35,7 @@ pub(crate) async fn join(channel: Again, first: &Path, dir: &Path, address: Stri
 }
 
 /// Promotes node `id` to a voter once it has caught up.
-pub(crate) async fn promote(channel: Again, token: &str, id: u64) -> Result<()> {
+pub(crate) async fn promote(channel: RetryingChannel, token: &str, id: u64) -> Result<()> {
     let (mut cluster, begun) = (ClusterServiceClient::new(channel), Instant::now());
     while let Err(status) = cluster.promote_node(with_token(token, v1::NodeRequest { id })?).await {
         if begun.elapsed() > READY_WITHIN {

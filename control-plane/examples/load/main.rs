@@ -18,7 +18,7 @@ use writ_control_plane::app::{Config, Ports, start};
 use writ_control_plane::raft::{Batch, Durability, LogStore, Machine, Raft, Store};
 use writ_model::Timestamp;
 use writ_proto::node::{NodeConfig, enroll_or_load};
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command as Order;
@@ -211,7 +211,7 @@ async fn fill_edge(
         join_token: Some(join_token),
         data_dir: dir.join("edge-1"),
     };
-    let channel = enroll_or_load(&node).await?.channel(url, Role::ControlPlane)?;
+    let channel = enroll_or_load(&node).await?.channel(url, PeerRole::ControlPlane)?;
     let mut edge = EdgeServiceClient::new(channel).max_encoding_message_size(usize::MAX);
     let column = |number: u64| v1::ColumnClassification {
         schema: "public".into(),

@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
-use writ_proto::{parts, v1};
+use writ_proto::{chunking, v1};
 
 /// Size of the gRPC message header, in bytes: the compression flag and the length.
 pub(crate) const MESSAGE_HEADER_BYTES: usize = 5;
@@ -32,7 +32,7 @@ pub(crate) fn of(message: ToEdge) -> Vec<Bytes> {
         let _ = part.encode(&mut frame);
         Bytes::from(frame)
     };
-    parts::split(v1::ControlToEdge { message: Some(message) }).into_iter().map(frame).collect()
+    chunking::split(v1::ControlToEdge { message: Some(message) }).into_iter().map(frame).collect()
 }
 
 /// Returns a response that streams `frames` until an error or the end of the channel.

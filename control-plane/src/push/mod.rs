@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use writ_control_core::{Approval, Departures, Node, State, Table};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName};
-use writ_proto::store::{Proven, StoreError, proven};
+use writ_proto::config_store::{VerifiedEpoch, StoreError, proven};
 use writ_proto::v1;
 
 use crate::convert;
@@ -115,7 +115,7 @@ impl Publisher {
 
     /// Verifies a node's claim to hold a configuration set. Only a signature by this control plane
     /// is accepted.
-    pub(crate) fn proven(&self, held: &v1::SignedEpoch) -> Result<Proven, StoreError> {
+    pub(crate) fn proven(&self, held: &v1::SignedEpoch) -> Result<VerifiedEpoch, StoreError> {
         let signer = &self.keys.config;
         proven(held, &signer.id, &signer.public())
     }

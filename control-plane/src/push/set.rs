@@ -10,7 +10,7 @@ use writ_control_core::identity::password::ServicePasswords;
 use writ_control_core::{EventHash, State};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
-use writ_proto::store::{Proven, sign_statement, summary};
+use writ_proto::config_store::{VerifiedEpoch, sign_statement, summary};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::v1::resource::Kind;
@@ -39,8 +39,8 @@ pub(crate) struct Mark {
     pub(crate) root: [u8; 32],
 }
 
-impl From<Proven> for Mark {
-    fn from(Proven { epoch, root, event: _ }: Proven) -> Self {
+impl From<VerifiedEpoch> for Mark {
+    fn from(VerifiedEpoch { epoch, root, event: _ }: VerifiedEpoch) -> Self {
         Self { epoch, root }
     }
 }

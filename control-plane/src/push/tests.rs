@@ -8,8 +8,8 @@ use writ_control_core::{
 };
 use writ_model::config::{EdgeConfig, Environment, StaleConfigAction};
 use writ_model::{DurationMs, Principal, Timestamp};
-use writ_proto::parts::Joined;
-use writ_proto::store::ConfigStore;
+use writ_proto::chunking::ChunkAssembler;
+use writ_proto::config_store::ConfigStore;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 use super::*;
@@ -118,7 +118,7 @@ impl World {
 /// Applies `frames` as a node would. Returns the configuration, and true if it came as a full
 /// snapshot.
 fn take(store: &mut ConfigStore, frames: &[bytes::Bytes]) -> (EdgeConfig, bool) {
-    let mut joined = Joined::default();
+    let mut joined = ChunkAssembler::default();
     for frame in frames {
         let message: v1::ControlToEdge =
             prost::Message::decode(&frame[frames::MESSAGE_HEADER_BYTES..]).expect("a message");

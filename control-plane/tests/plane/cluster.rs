@@ -12,7 +12,7 @@ use writ_control_plane::app::{Config, Ports, Running, StartError, start};
 use writ_control_plane::backup::restore;
 use writ_control_plane::{Joining, node_proof};
 use writ_model::Timestamp;
-use writ_proto::again::REQUEST_HEADER;
+use writ_proto::idempotent_retry::REQUEST_HEADER;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -434,7 +434,7 @@ async fn edges_that_read_nothing_hold_up_no_other() {
     let mut stalled = Vec::new();
     for number in 0..6 {
         let (_, identity) = join(&format!("stalled-{number}")).await;
-        let channel = identity.channel(&urls[1], writ_proto::peer::Role::ControlPlane);
+        let channel = identity.channel(&urls[1], writ_proto::peer::PeerRole::ControlPlane);
         let hello = v1::edge_to_control::Message::Hello(v1::EdgeHello::default());
         let said = tokio_stream::once(v1::EdgeToControl { message: Some(hello) });
         let said = tokio_stream::StreamExt::chain(said, tokio_stream::pending());

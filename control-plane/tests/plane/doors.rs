@@ -9,9 +9,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
 use writ_control_plane::app::{Config, StartError, start};
-use writ_proto::handshakes::HANDSHAKE_MAX;
-use writ_proto::peer::{self, Role};
-use writ_proto::preface::PREFACE_MAX;
+use writ_proto::handshake_limit::HANDSHAKE_MAX;
+use writ_proto::peer::{self, PeerRole};
+use writ_proto::preface_timeout::PREFACE_MAX;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
@@ -60,7 +60,7 @@ async fn nodes_need_their_certificate() {
     let mut edge = foreign.edge("edge-1").await;
     edge.identity.ca_pem = std::fs::read_to_string(&world.running.ca_file).expect("the CA");
     let url = world.running.url("localhost");
-    let channel = edge.identity.channel(&url, Role::ControlPlane).expect("a channel");
+    let channel = edge.identity.channel(&url, PeerRole::ControlPlane).expect("a channel");
     let refused = EdgeServiceClient::new(channel).renew(renew).await.expect_err("foreign");
     assert_ne!(refused.code(), Code::PermissionDenied, "{refused}");
     assert_ne!(refused.code(), Code::InvalidArgument, "{refused}");
@@ -140,7 +140,7 @@ async fn who_says_nothing_keeps_nobody_waiting() {
 /// A connection without a certificate.
 async fn stranger(world: &World) -> TlsStream<TcpStream> {
     let ca = std::fs::read(&world.running.ca_file).expect("the CA");
-    let verifier = peer::verifier(&ca, Role::ControlPlane).expect("a CA");
+    let verifier = peer::verifier(&ca, PeerRole::ControlPlane).expect("a CA");
     let mut tls = rustls::ClientConfig::builder()
         .dangerous()
         .with_custom_certificate_verifier(verifier)

@@ -6,11 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use prost::Message;
 use tokio_stream::wrappers::ReceiverStream;
 use writ_model::{DurationMs, Timestamp};
-use writ_proto::node::{
-    Clock, FollowPorts, Followed, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load,
-    follow,
-};
-use writ_proto::parts::PART_BYTES_MAX;
+use writ_proto::node::{Clock, FollowPorts, FollowerHandle, NodeCommand, NodeConfig, NodeError, NodeIdentity, enroll_or_load, config_follower};
+use writ_proto::chunking::PART_BYTES_MAX;
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
@@ -141,8 +138,8 @@ async fn a_revocation_goes_to_the_edges_where_somebody_works_by_that_right() {
         world.person(who, &["developers"], "").await;
         let config = world.node(name, v1::NodeKind::Edge).await;
         let identity = writ_proto::node::enroll_or_load(&config).await.expect("enrolled");
-        let channel = identity.channel(&config.control_plane, writ_proto::peer::Role::ControlPlane);
-        let grounds = vec![writ_proto::grounds::digest(who)];
+        let channel = identity.channel(&config.control_plane, writ_proto::peer::PeerRole::ControlPlane);
+        let grounds = vec![writ_proto::session_credentials::digest(who)];
         let said = [
             Said::Heartbeat(v1::EdgeHeartbeat { grounds, ..v1::EdgeHeartbeat::default() }),
             Said::Hello(v1::EdgeHello::default()),
@@ -245,7 +242,7 @@ async fn a_removed_edge_is_shut_out_and_a_renewed_one_stays() {
 
 /// An edge that counts the configurations that it was sent.
 struct Counted {
-    followed: Followed,
+    followed: FollowerHandle,
     applied: Arc<AtomicUsize>,
 }
 

@@ -9,8 +9,8 @@ use writ_control_plane::ca::{
     CertificateAuthority, EDGE_CERTIFICATE_VALID, SigningRequest, Subject,
 };
 use writ_model::{DurationMs, Timestamp};
-use writ_proto::node::{Clock, Heard, NodeCommand, NodeIdentity, Removal, enroll_or_load};
-use writ_proto::peer::{Role, verifier};
+use writ_proto::node::{Clock, LastContact, NodeCommand, NodeIdentity, NodeRemoval, enroll_or_load};
+use writ_proto::peer::{PeerRole, verifier};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
@@ -54,7 +54,7 @@ async fn a_certificate_is_good_for_weeks_without_a_control_plane() {
     let Edge { config, mut identity, followed, .. } = world.edge("edge-1").await;
     drop(followed);
     let serves = |identity: &NodeIdentity| {
-        let channel = identity.channel(&config.control_plane, Role::ControlPlane);
+        let channel = identity.channel(&config.control_plane, PeerRole::ControlPlane);
         let mut client = EdgeServiceClient::new(channel.expect("a channel"));
         let key = KeyPair::from_pem(&identity.key_pem).expect("a key");
         async move { client.renew(renew(&key, "")).await }
@@ -216,7 +216,7 @@ async fn a_node_reports_what_is_its_own_to_report() {
 }
 
 /// What the node hears of its end.
-async fn told(edge: &mut Edge) -> Removal {
+async fn told(edge: &mut Edge) -> NodeRemoval {
     let removed = edge.followed.removed.wait_for(Option::is_some);
     let removed = tokio::time::timeout(PATIENCE, removed).await.expect("in time").expect("told");
     removed.expect("removed")
@@ -239,7 +239,7 @@ async fn a_removed_node_is_out_until_it_has_a_new_join_token() {
     })
     .await;
     let removed = world.run(Command::RemoveEdge(v1::RemoveEdge { id: "edge-1".into() })).await;
-    assert_eq!(told(&mut edge).await, Removal { event: removed.last_event, replaced: false });
+    assert_eq!(told(&mut edge).await, NodeRemoval { event: removed.last_event, replaced: false });
     assert!(!holds_configuration(&edge));
     // A restart serves nobody either, and does not ask for that.
     let Edge { mut config, identity, followed, .. } = edge;
@@ -355,7 +355,7 @@ async fn what_a_node_finds_under_its_name_in_the_lake_is_an_event() {
 /// Whether the certificate that a node shows its clients is good at this time, for the name that they connect to.
 fn is_good(identity: &NodeIdentity, at: Timestamp) -> bool {
     let certificate = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes());
-    let verifier = verifier(identity.ca_pem.as_bytes(), Role::Edge).expect("a CA");
+    let verifier = verifier(identity.ca_pem.as_bytes(), PeerRole::Edge).expect("a CA");
     let host = ServerName::try_from("localhost").expect("a name");
     let at = u64::try_from(at.seconds()).expect("after 1970");
     let at = UnixTime::since_unix_epoch(std::time::Duration::from_secs(at));
@@ -395,7 +395,7 @@ async fn two_days_without_a_control_plane_need_no_hand() {
     let world = World { dir, running };
     world.run(policies("permit(principal, action, resource);")).await;
     edge.until(|c| c.policies.len() == 1).await;
-    let is_young = |heard: &Heard| later().since(heard.by(later())) < DurationMs(60_000);
+    let is_young = |heard: &LastContact| later().since(heard.by(later())) < DurationMs(60_000);
     let heard = edge.followed.last_heard.wait_for(is_young);
     tokio::time::timeout(PATIENCE, heard).await.expect("in time").expect("heard again");
 }

@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 use writ_audit::RecordBody;
 use writ_control_plane::ca::Subject;
 use writ_control_plane::raft::{Durability, Store};
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
@@ -84,11 +84,11 @@ async fn an_edge_passes_for_no_other_plane() {
         let resume = v1::ResumeRequest { source: "edge-1".to_owned() };
         IngestServiceClient::new(channel).resume(resume).await
     };
-    for role in [Role::Lake, Role::ControlPlane] {
+    for role in [PeerRole::Lake, PeerRole::ControlPlane] {
         let refused = ask(role).await.expect_err("an edge");
         assert!(format!("{refused:?}").contains("a different service is listening"), "{refused:?}");
     }
-    ask(Role::Edge).await.expect("it is reached as what it is");
+    ask(PeerRole::Edge).await.expect("it is reached as what it is");
 }
 
 fn copy(from: &Path, to: &Path) {

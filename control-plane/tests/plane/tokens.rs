@@ -1,8 +1,8 @@
 //! Who acts is who proved it (C6): what tokens open, who gets them, and when they end.
 
 use tonic::Code;
-use writ_proto::again::REQUEST_HEADER;
-use writ_proto::proof::Purpose;
+use writ_proto::idempotent_retry::REQUEST_HEADER;
+use writ_proto::key_proof::ProofPurpose;
 use writ_proto::token::{TokenError, TokenVerifier};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
@@ -297,11 +297,11 @@ async fn an_invitation_lets_one_machine_in() {
     let log_in = async |machine: &Machine, who: &str, purpose| {
         world.nobody().log_in(machine.proof(who, purpose)).await.map_err(|s| s.code())
     };
-    log_in(&hers, "user:dana", Purpose::Login).await.expect("a new session");
+    log_in(&hers, "user:dana", ProofPurpose::Login).await.expect("a new session");
     let refused = Some(Code::Unauthenticated);
-    assert_eq!(log_in(&another, "user:dana", Purpose::Login).await.err(), refused);
-    assert_eq!(log_in(&hers, "user:admin", Purpose::Login).await.err(), refused);
-    let other = Purpose::ControlPlaneMachine;
+    assert_eq!(log_in(&another, "user:dana", ProofPurpose::Login).await.err(), refused);
+    assert_eq!(log_in(&hers, "user:admin", ProofPurpose::Login).await.err(), refused);
+    let other = ProofPurpose::ControlPlaneMachine;
     assert_eq!(log_in(&hers, "user:dana", other).await.err(), refused);
     let kinds: Vec<String> = events(&mut world.admin()).await.into_iter().map(|e| e.kind).collect();
     assert!(kinds.ends_with(&["invitation_issued".into(), "invitation_used".into()]), "{kinds:?}");
@@ -312,7 +312,7 @@ async fn an_invitation_lets_one_machine_in() {
     ] {
         world.run(command).await;
     }
-    assert_eq!(log_in(&hers, "user:dana", Purpose::Login).await.err(), refused);
+    assert_eq!(log_in(&hers, "user:dana", ProofPurpose::Login).await.err(), refused);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,7 +332,7 @@ async fn the_way_back_is_on_the_control_planes_machine_and_in_the_log() {
     assert!(machine.who_am_i(v1::Empty {}).await.is_err());
     world.add("user:dana", &[], "").await;
     assert!(machine.invite(invite("user:dana")).await.is_err(), "made for somebody else");
-    let elsewhere = Machine::new().proof("user:admin", Purpose::ControlPlaneMachine).proof;
+    let elsewhere = Machine::new().proof("user:admin", ProofPurpose::ControlPlaneMachine).proof;
     assert!(world.with_token(&elsewhere).invite(invite("user:admin")).await.is_err());
     let nowhere = tempfile::tempdir().expect("a directory");
     let none = writ_control_plane::machine_proof(nowhere.path(), &admin, (ports().clock)());

@@ -11,11 +11,10 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
 use writ_control_plane::app::{Config, Ports, Running, StartError, start};
 use writ_model::config::{EdgeConfig, PolicyFile};
-use writ_proto::node::{
-    Clock, FollowPorts, Followed, NodeConfig, NodeIdentity, enroll_or_load, follow,
-};
-use writ_proto::peer::Role;
-use writ_proto::proof::{self, Purpose};
+use writ_proto::node::{Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, config_follower};
+use writ_proto::peer::PeerRole;
+use writ_proto::key_proof;
+use writ_proto::key_proof::ProofPurpose;
 use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command;
@@ -221,10 +220,10 @@ impl Machine {
         self.0.public_key().as_ref().to_vec()
     }
 
-    pub(crate) fn proof(&self, principal: &str, purpose: Purpose) -> v1::LogInRequest {
+    pub(crate) fn proof(&self, principal: &str, purpose: ProofPurpose) -> v1::LogInRequest {
         let id = principal.parse().expect("an id");
         let pkcs8 = self.0.to_pkcs8().expect("pkcs8");
-        let proof = proof::make(purpose, &id, (ports().clock)(), "login", pkcs8.as_ref());
+        let proof = key_proof::make(purpose, &id, (ports().clock)(), "login", pkcs8.as_ref());
         v1::LogInRequest { principal: principal.to_owned(), proof: proof.expect("made") }
     }
 }
@@ -246,7 +245,7 @@ pub(crate) async fn submit(
 pub(crate) struct Edge {
     pub(crate) config: NodeConfig,
     pub(crate) identity: NodeIdentity,
-    pub(crate) followed: Followed,
+    pub(crate) followed: FollowerHandle,
     /// Set to reject configurations, with this reason.
     pub(crate) reject: Arc<Mutex<Option<String>>>,
     /// Why the lake cannot take its records any more.
@@ -295,7 +294,7 @@ impl Edge {
     }
 
     pub(crate) fn client(&self) -> EdgeServiceClient<Channel> {
-        let channel = self.identity.channel(&self.config.control_plane, Role::ControlPlane);
+        let channel = self.identity.channel(&self.config.control_plane, PeerRole::ControlPlane);
         EdgeServiceClient::new(channel.expect("channel"))
     }
 }

@@ -10,9 +10,9 @@ use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
 use writ_edge_core::{ApprovalAsk, ApprovalNews, Purpose};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
-use writ_proto::again::Again;
+use writ_proto::idempotent_retry::RetryingChannel;
 use writ_proto::node::{Clock, NodeIdentity};
-use writ_proto::peer::Role;
+use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
@@ -148,9 +148,9 @@ impl Approvals {
         Self { control_plane, identity, clock, background, estimates, begun }
     }
 
-    fn client(&self) -> Result<EdgeServiceClient<Again>, String> {
+    fn client(&self) -> Result<EdgeServiceClient<RetryingChannel>, String> {
         let identity = Arc::clone(&self.identity.borrow());
-        let channel = identity.channel_again(&self.control_plane, Role::ControlPlane);
+        let channel = identity.channel_again(&self.control_plane, PeerRole::ControlPlane);
         channel.map(EdgeServiceClient::new).map_err(|e| e.to_string())
     }
 
@@ -308,7 +308,7 @@ impl Approvals {
     /// Reports that all approved statements of this edge's previous process have finished. This
     /// happens once, before the first approval request, so it cannot affect this process's own
     /// grants.
-    async fn begin(&self, client: &mut EdgeServiceClient<Again>) -> Result<(), String> {
+    async fn begin(&self, client: &mut EdgeServiceClient<RetryingChannel>) -> Result<(), String> {
         let say = || async move {
             let all = v1::FinishApprovalRequest::default();
             match answer(client.finish_approval(all)).await {

@@ -117,7 +117,7 @@ mod tests {
     use writ_model::DurationMs;
     use writ_model::config::{Environment, TokenKey, StaleConfigAction};
     use writ_model::login::{CertificateNames, CertificateLogin, LoginOptions};
-    use writ_proto::token::{Audience, Claims, TokenVerifier, issue};
+    use writ_proto::token::{Audience, TokenClaims, TokenVerifier, issue};
 
     use super::*;
     use crate::certificates::tests::{Issuer, ca, issued, params};
@@ -146,7 +146,7 @@ mod tests {
         let times = (NOW, Timestamp(NOW.0 + 1_000_000));
         let actor = |id: &str| config.actor(&id.parse().expect("an id")).expect("an actor");
         let (actor, by) = (actor("service:robot"), actor("user:ada"));
-        let claims = Claims::new(&actor, Some(&by), asked.clone(), times, "j".into());
+        let claims = TokenClaims::new(&actor, Some(&by), asked.clone(), times, "j".into());
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let token = issue(&claims, "t1", pkcs8.as_ref()).expect("issued");
         TokenVerifier::from(&*config).verify(&token, &asked, NOW).expect("verified")

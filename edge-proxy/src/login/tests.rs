@@ -12,7 +12,7 @@ use writ_edge_core::scram::{SCRAM, SCRAM_PLUS};
 use writ_model::config::{Environment, TokenKey, StaleConfigAction};
 use writ_model::password::{PasswordKeys, PasswordVerifiers};
 use writ_model::{DurationMs, Timestamp};
-use writ_proto::token::{Claims, issue};
+use writ_proto::token::{TokenClaims, issue};
 
 use super::*;
 use crate::startup::{Opening, open};
@@ -273,7 +273,7 @@ async fn what_ended_while_the_client_was_asked_opens_nothing() {
     let actor = edge.config.lock().actor(&robot).expect("an actor");
     let asked = Audience::Edge("prod".parse().expect("a name"));
     let times = (NOW, Timestamp(NOW.0 + 60_000_000));
-    let token = issue(&Claims::new(&actor, None, asked, times, "j".into()), "t1", &signer().0);
+    let token = issue(&TokenClaims::new(&actor, None, asked, times, "j".into()), "t1", &signer().0);
     let token = [token.expect("issued").as_bytes(), &[0]].concat();
     let disable_and_enable = |config: &mut EdgeConfig| {
         config.principals.values_mut().for_each(|principal| principal.token_generation += 1);

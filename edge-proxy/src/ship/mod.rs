@@ -26,7 +26,7 @@ use writ_model::EdgeId;
 use writ_model::config::EdgeConfig;
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_proto::node::NodeIdentity;
-use writ_proto::peer::{Enrolled, Expected, Peer, Role};
+use writ_proto::peer::{EnrollmentCheck, ExpectedPeer, PeerIdentity, PeerRole};
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
 
@@ -74,7 +74,7 @@ pub struct ShipPorts {
 
 /// Returns true if `lake` is enrolled with the key that has this SHA-256 digest, or if the
 /// configuration does not list lakes.
-fn is_enrolled(config: &EdgeConfig, lake: &Peer, key: &[u8; 32]) -> bool {
+fn is_enrolled(config: &EdgeConfig, lake: &PeerIdentity, key: &[u8; 32]) -> bool {
     let known = lake.name.parse::<EdgeId>().ok().and_then(|name| config.nodes.get(&name));
     !config.names_lakes || known.is_some_and(|known| known.key.is_none_or(|known| known == *key))
 }
@@ -88,9 +88,9 @@ pub fn lake_route(
     lake_url: String,
 ) -> Route {
     let seen = config.clone();
-    let enrolled: Enrolled = Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
+    let enrolled: EnrollmentCheck = Arc::new(move |lake, key| is_enrolled(&seen.borrow(), lake, key));
     let connect = move || {
-        let lake = Expected::enrolled(Role::Lake, Arc::clone(&enrolled));
+        let lake = ExpectedPeer::enrolled(PeerRole::Lake, Arc::clone(&enrolled));
         identity.borrow().channel(&lake_url, lake).map_err(|error| error.to_string())
     };
     Route { connect: Arc::new(connect), config }

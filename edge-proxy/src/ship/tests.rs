@@ -431,7 +431,7 @@ async fn a_connection_to_a_lake_that_may_be_out_ends() {
 
 #[test]
 fn records_go_to_enrolled_lakes() {
-    let lake = |name: &str| Peer { role: Role::Lake, name: name.to_owned() };
+    let lake = |name: &str| PeerIdentity { role: PeerRole::Lake, name: name.to_owned() };
     let mut config = EdgeConfig::default();
     assert!(is_enrolled(&config, &lake("l"), &[1; 32]), "an earlier control plane names none");
     config.names_lakes = true;

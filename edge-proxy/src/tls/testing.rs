@@ -25,7 +25,7 @@ pub(crate) fn listener() -> (Listener, CertificateDer<'static>) {
     let certificate = params.self_signed(&key).expect("a certificate");
     let (_, identity) = watch::channel(Arc::new(NodeIdentity {
         event: 0,
-        places: writ_proto::reach::Places::default(),
+        places: writ_proto::endpoints::KnownEndpoints::default(),
         certificate_pem: certificate.pem(),
         key_pem: key.serialize_pem(),
         ca_pem: certificate.pem(),

@@ -11,10 +11,11 @@ use sha2::{Digest, Sha256};
 use tonic::transport::{Channel, Endpoint, Identity};
 use writ_model::Timestamp;
 
-use super::{NodeConfig, NodeError, Removal, files};
-use crate::again::Again;
-use crate::peer::{self, Expected, PeerTlsError, Role};
-use crate::reach::{self, Places};
+use super::{NodeConfig, NodeError, NodeRemoval, files};
+use crate::idempotent_retry::RetryingChannel;
+use crate::peer::{self, ExpectedPeer, PeerTlsError, PeerRole};
+use crate::endpoints;
+use crate::endpoints::KnownEndpoints;
 use crate::v1;
 use crate::v1::edge_service_client::EdgeServiceClient;
 
@@ -41,7 +42,7 @@ pub struct NodeIdentity {
     /// The control plane event that issued this certificate, or 0 if an earlier version issued it.
     pub event: u64,
     /// The known addresses of the control plane's nodes.
-    pub places: Places,
+    pub places: KnownEndpoints,
 }
 
 impl std::fmt::Debug for NodeIdentity {
@@ -96,7 +97,7 @@ impl NodeIdentity {
             config_key_id,
             config_key,
             event,
-            places: Places::default(),
+            places: KnownEndpoints::default(),
         }
     }
 
@@ -131,10 +132,10 @@ impl NodeIdentity {
     }
 
     /// Returns a lazily connecting mTLS channel to `url`. The peer must match `expected`.
-    pub fn channel(&self, url: &str, expected: impl Into<Expected>) -> Result<Channel, NodeError> {
+    pub fn channel(&self, url: &str, expected: impl Into<ExpectedPeer>) -> Result<Channel, NodeError> {
         let (expected, places) = (expected.into(), &self.places);
         let urls = match expected.role() {
-            Role::ControlPlane => places.beside(url),
+            PeerRole::ControlPlane => places.beside(url),
             _ => url.to_owned(),
         };
         connect((&urls, places), self.ca_pem.as_bytes(), expected, Some(self.own()))
@@ -144,15 +145,15 @@ impl NodeIdentity {
     pub fn channel_again(
         self: &Arc<Self>,
         urls: &str,
-        expected: impl Into<Expected>,
-    ) -> Result<Again, NodeError> {
+        expected: impl Into<ExpectedPeer>,
+    ) -> Result<RetryingChannel, NodeError> {
         let expected = expected.into();
         let channel = self.channel(urls, expected.clone())?;
-        if reach::urls(&self.places.beside(urls)).nth(1).is_none() {
+        if endpoints::urls(&self.places.beside(urls)).nth(1).is_none() {
             return Ok(channel.into());
         }
         let (identity, urls) = (Arc::clone(self), urls.to_owned());
-        Ok(Again::new(channel, move || {
+        Ok(RetryingChannel::new(channel, move || {
             identity.places.ask_another();
             identity.channel(&urls, expected.clone()).ok()
         }))
@@ -171,22 +172,22 @@ impl NodeIdentity {
 
 /// Returns a lazily connecting channel to one URL, or to any URL in a comma-separated list.
 fn connect(
-    (list, places): (&str, &Places),
+    (list, places): (&str, &KnownEndpoints),
     ca_pem: &[u8],
-    expected: impl Into<Expected>,
+    expected: impl Into<ExpectedPeer>,
     own: Option<Identity>,
 ) -> Result<Channel, NodeError> {
     let unreachable = |reason: String| NodeError::Unreachable { url: list.to_owned(), reason };
-    let first = reach::urls(list).next().unwrap_or_default().to_owned();
+    let first = endpoints::urls(list).next().unwrap_or_default().to_owned();
     let endpoint = Endpoint::from_shared(first).map_err(|e| unreachable(e.to_string()))?;
     let failed = |error: PeerTlsError| NodeError::Certificate(chain(&error));
-    let endpoint = peer::tls(endpoint, ca_pem, expected.into().at(reach::urls(list)), own)
+    let endpoint = peer::tls(endpoint, ca_pem, expected.into().at(endpoints::urls(list)), own)
         .map_err(failed)?
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE)
         .keep_alive_while_idle(true);
-    Ok(reach::connect_lazily(&endpoint, list, places))
+    Ok(endpoints::connect_lazily(&endpoint, list, places))
 }
 
 /// Formats an error and its causes on one line. A transport error alone has no useful detail.
@@ -208,7 +209,7 @@ fn signing_request(config: &NodeConfig, key: &KeyPair) -> Result<String, NodeErr
 }
 
 fn refused(config: &NodeConfig, status: &tonic::Status) -> NodeError {
-    if let Some(removal) = Removal::told_by(status) {
+    if let Some(removal) = NodeRemoval::told_by(status) {
         return NodeError::Removed(removal);
     }
     if status.code() == tonic::Code::Unavailable {
@@ -255,7 +256,7 @@ async fn enroll(config: &NodeConfig, key: &KeyPair) -> Result<NodeIdentity, Node
     let ca_pem = std::fs::read(&config.ca_file)
         .map_err(|source| NodeError::File { path: config.ca_file.clone(), source })?;
     let channel =
-        connect((&config.control_plane, &Places::default()), &ca_pem, Role::ControlPlane, None)?;
+        connect((&config.control_plane, &KnownEndpoints::default()), &ca_pem, PeerRole::ControlPlane, None)?;
     let request = v1::EnrollRequest {
         join_token,
         csr_pem: signing_request(config, key)?,
@@ -285,7 +286,7 @@ pub(super) async fn renew(
     let ca_pem = identity.ca_pem.as_bytes();
     let urls = identity.places.beside(&config.control_plane);
     let place = (urls.as_str(), &identity.places);
-    let channel = connect(place, ca_pem, Role::ControlPlane, own)?;
+    let channel = connect(place, ca_pem, PeerRole::ControlPlane, own)?;
     let certificate = EdgeServiceClient::new(channel)
         .renew(v1::RenewRequest { csr_pem, name: config.name.clone() })
         .await

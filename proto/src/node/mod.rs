@@ -7,18 +7,18 @@
 mod backoff;
 mod directory;
 pub mod files;
-mod follow;
-mod heard;
+mod config_follower;
+mod last_contact;
 mod identity;
 mod removal;
 
 pub use backoff::Backoff;
 pub use directory::private_directory;
 pub use files::{read as read_file, remove as remove_file, write as write_file};
-pub use follow::{Answers, FollowPorts, Followed, NodeCommand, follow};
-pub use heard::Heard;
+pub use config_follower::{CommandReplies, FollowPorts, FollowerHandle, NodeCommand, follow};
+pub use last_contact::LastContact;
 pub use identity::{NodeIdentity, enroll_or_load};
-pub use removal::Removal;
+pub use removal::NodeRemoval;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ pub enum NodeError {
     Refused(String),
     /// The control plane reported that this node was removed.
     #[error("{0}")]
-    Removed(Removal),
+    Removed(NodeRemoval),
     /// A key or certificate could not be generated or parsed.
     #[error("certificate: {0}")]
     Certificate(String),

@@ -22,14 +22,14 @@ const FILE: &str = "removed.pb";
 
 /// A notice that a node was removed from the fleet, or that its name was given to another key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Removal {
+pub struct NodeRemoval {
     /// The event in the control plane's log.
     pub event: u64,
     /// True if another node now has the name.
     pub replaced: bool,
 }
 
-impl fmt::Display for Removal {
+impl fmt::Display for NodeRemoval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.replaced {
             true => "its name was given to another machine",
@@ -38,7 +38,7 @@ impl fmt::Display for Removal {
     }
 }
 
-impl Removal {
+impl NodeRemoval {
     /// Returns the gRPC status that notifies the node.
     #[must_use]
     pub fn status(self, text: impl Into<String>) -> Status {
@@ -112,29 +112,29 @@ mod tests {
 
     #[test]
     fn only_the_event_says_that_a_node_is_out() {
-        let removal = Removal { event: 57, replaced: true };
+        let removal = NodeRemoval { event: 57, replaced: true };
         let status = removal.status("edge-1 is out");
         assert_eq!((status.code(), status.message()), (Code::PermissionDenied, "edge-1 is out"));
-        assert_eq!(Removal::told_by(&status), Some(removal));
+        assert_eq!(NodeRemoval::told_by(&status), Some(removal));
         for other in [
             Status::permission_denied("edge-1 was removed from the fleet"),
             Status::unauthenticated("the certificate has expired"),
             Status::unavailable("starting"),
         ] {
-            assert_eq!(Removal::told_by(&other), None, "{other}");
+            assert_eq!(NodeRemoval::told_by(&other), None, "{other}");
         }
     }
 
     #[test]
     fn it_is_kept_until_it_is_forgotten() {
         let dir = std::env::temp_dir().join(format!("writ-removal-{}", std::process::id()));
-        assert_eq!(Removal::load(&dir).expect("read"), None);
-        let removal = Removal { event: 3, replaced: false };
+        assert_eq!(NodeRemoval::load(&dir).expect("read"), None);
+        let removal = NodeRemoval { event: 3, replaced: false };
         removal.keep(&dir).expect("kept");
-        assert_eq!(Removal::load(&dir).expect("read"), Some(removal));
-        Removal::forget(&dir).expect("forgotten");
-        Removal::forget(&dir).expect("nothing is there any more");
-        assert_eq!(Removal::load(&dir).expect("read"), None);
+        assert_eq!(NodeRemoval::load(&dir).expect("read"), Some(removal));
+        NodeRemoval::forget(&dir).expect("forgotten");
+        NodeRemoval::forget(&dir).expect("nothing is there any more");
+        assert_eq!(NodeRemoval::load(&dir).expect("read"), None);
         std::fs::remove_dir_all(&dir).expect("gone");
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use writ_proto::node::{Backoff, NodeConfig, enroll_or_load};
 use writ_proto::v1::control_to_edge::Message as Told;
 use writ_proto::v1::edge_to_control::Message as Said;
-use writ_proto::{grounds, v1};
+use writ_proto::{session_credentials, v1};
 
 use crate::admin::Admin;
 use crate::line::Dialer;
@@ -103,8 +103,8 @@ impl Edge {
         let (epoch, held) = (self.epoch, self.held.clone());
         let hello = v1::EdgeHello { epoch, held, ..v1::EdgeHello::default() };
         let mut line = self.dialer.subscribe(hello).await?;
-        let people = (0..PEOPLE).map(|n| grounds::digest(&format!("user:p{}", self.number + n)));
-        let grounds = grounds::bounded(people.collect());
+        let people = (0..PEOPLE).map(|n| session_credentials::digest(&format!("user:p{}", self.number + n)));
+        let grounds = session_credentials::bounded(people.collect());
         let heartbeat =
             v1::EdgeHeartbeat { sessions: PEOPLE as u64, grounds, ..Default::default() };
         let (mut beat, mut is_served) = (tokio::time::interval(HEARTBEAT), false);

@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::{Request, Uri, header};
 use writ_proto::node::NodeIdentity;
-use writ_proto::peer::{self, Role};
+use writ_proto::peer::{self, PeerRole};
 use writ_proto::v1;
 
 /// The size of a gRPC frame header, in bytes: the compression flag and the length.
@@ -53,7 +53,7 @@ fn frame(said: v1::edge_to_control::Message) -> Bytes {
 
 impl Dialer {
     pub(crate) fn new(url: &str, identity: &NodeIdentity) -> Result<Self> {
-        let verifier = peer::verifier(identity.ca_pem.as_bytes(), Role::ControlPlane)?;
+        let verifier = peer::verifier(identity.ca_pem.as_bytes(), PeerRole::ControlPlane)?;
         let chain = CertificateDer::pem_slice_iter(identity.certificate_pem.as_bytes());
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
         let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier);

@@ -20,7 +20,7 @@ use tonic::transport::server::Connected;
 
 /// The point from which an unauthenticated connection's timeout is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Since {
+pub enum TimeoutStart {
     /// From when the connection was accepted.
     Arrival,
     /// From the last write to the client. For ports without authentication, where a client may send
@@ -30,36 +30,36 @@ pub enum Since {
 
 /// The unauthenticated connections of one port.
 #[derive(Debug)]
-pub struct Guests {
+pub struct UnauthenticatedConnections {
     max: usize,
     lasts: Duration,
-    since: Since,
-    open: Mutex<Open>,
+    since: TimeoutStart,
+    open: Mutex<ConnectionRegistry>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct ConnectionRegistry {
     last: u64,
     /// The connections, oldest first.
-    guests: BTreeMap<u64, Entry>,
+    guests: BTreeMap<u64, RegisteredConnection>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct RegisteredConnection {
     address: SocketAddr,
     /// Sending evicts the connection. Dropping the sender lifts its limits.
     gives_way: oneshot::Sender<()>,
 }
 
-impl Guests {
+impl UnauthenticatedConnections {
     /// Allows at most `max` connections at a time, each with the timeout `lasts`.
     #[must_use]
-    pub fn new(max: usize, lasts: Duration, since: Since) -> Arc<Self> {
+    pub fn new(max: usize, lasts: Duration, since: TimeoutStart) -> Arc<Self> {
         Arc::new(Self { max, lasts, since, open: Mutex::default() })
     }
 
     /// Registers a new connection. Evicts the oldest one if the limit is reached.
-    pub fn enter<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> Guest<S> {
+    pub fn enter<S>(self: &Arc<Self>, stream: S, address: SocketAddr) -> EvictableConnection<S> {
         let (gives_way, told) = oneshot::channel();
         let mut open = self.open.lock();
         if open.guests.len() >= self.max
@@ -70,12 +70,12 @@ impl Guests {
         }
         open.last = open.last.wrapping_add(1);
         let number = open.last;
-        open.guests.insert(number, Entry { address, gives_way });
+        open.guests.insert(number, RegisteredConnection { address, gives_way });
         drop(open);
         let until = Box::pin(tokio::time::sleep(self.lasts));
-        let renewed = (self.since == Since::LastAnswer).then_some(self.lasts);
-        let place = Place { guests: Arc::clone(self), number };
-        Guest { stream, stay: Stay::Until { until, told, renewed }, _place: Some(place) }
+        let renewed = (self.since == TimeoutStart::LastAnswer).then_some(self.lasts);
+        let place = RegistrationGuard { guests: Arc::clone(self), number };
+        EvictableConnection { stream, stay: ConnectionDeadline::Until { until, told, renewed }, _place: Some(place) }
     }
 
     /// Returns true if the connection from `address` is registered as unauthenticated.
@@ -93,12 +93,12 @@ impl Guests {
 
 /// A guard that unregisters a connection when dropped.
 #[derive(Debug)]
-struct Place {
-    guests: Arc<Guests>,
+struct RegistrationGuard {
+    guests: Arc<UnauthenticatedConnections>,
     number: u64,
 }
 
-impl Drop for Place {
+impl Drop for RegistrationGuard {
     fn drop(&mut self) {
         self.guests.open.lock().guests.remove(&self.number);
     }
@@ -106,7 +106,7 @@ impl Drop for Place {
 
 /// The remaining lifetime of a connection.
 #[derive(Debug)]
-enum Stay {
+enum ConnectionDeadline {
     Always,
     Until {
         until: Pin<Box<Sleep>>,
@@ -117,7 +117,7 @@ enum Stay {
     Over,
 }
 
-impl Stay {
+impl ConnectionDeadline {
     fn poll(&mut self, cx: &mut Context<'_>) {
         let Self::Until { until, told, .. } = self else { return };
         match Pin::new(told).poll(cx) {
@@ -137,27 +137,27 @@ impl Stay {
 
 /// A connection whose reads fail if it times out or is evicted while unauthenticated.
 #[derive(Debug)]
-pub struct Guest<S> {
+pub struct EvictableConnection<S> {
     stream: S,
-    stay: Stay,
-    _place: Option<Place>,
+    stay: ConnectionDeadline,
+    _place: Option<RegistrationGuard>,
 }
 
-impl<S> Guest<S> {
+impl<S> EvictableConnection<S> {
     /// Wraps a connection that is already authenticated.
     pub fn known(stream: S) -> Self {
-        Self { stream, stay: Stay::Always, _place: None }
+        Self { stream, stay: ConnectionDeadline::Always, _place: None }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Guest<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for EvictableConnection<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.stay.poll(cx);
-        if matches!(self.stay, Stay::Over) {
+        if matches!(self.stay, ConnectionDeadline::Over) {
             let text = "the client did not authenticate in time";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         }
@@ -165,7 +165,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guest<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Guest<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for EvictableConnection<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -199,7 +199,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guest<S> {
     }
 }
 
-impl<S: Connected> Connected for Guest<S> {
+impl<S: Connected> Connected for EvictableConnection<S> {
     type ConnectInfo = S::ConnectInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {
@@ -219,7 +219,7 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    fn came(guests: &Arc<Guests>, port: u16) -> (Guest<DuplexStream>, DuplexStream) {
+    fn came(guests: &Arc<UnauthenticatedConnections>, port: u16) -> (EvictableConnection<DuplexStream>, DuplexStream) {
         let (ours, theirs) = duplex(8);
         (guests.enter(ours, address(port)), theirs)
     }
@@ -227,7 +227,7 @@ mod tests {
     #[tokio::test]
     async fn a_guest_goes_when_its_time_is_up_whatever_it_says() {
         let begun = Instant::now();
-        let guests = Guests::new(4, LASTS, Since::Arrival);
+        let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::Arrival);
         let ((mut guest, mut client), (mut friend, mut known)) =
             (came(&guests, 1), came(&guests, 2));
         guests.knows(address(2));
@@ -247,7 +247,7 @@ mod tests {
 
     #[tokio::test]
     async fn where_everybody_is_a_guest_each_answer_gives_time_for_another_question() {
-        let guests = Guests::new(4, LASTS, Since::LastAnswer);
+        let guests = UnauthenticatedConnections::new(4, LASTS, TimeoutStart::LastAnswer);
         let (mut guest, mut client) = came(&guests, 1);
         let begun = Instant::now();
         while begun.elapsed() < 2 * LASTS {
@@ -261,7 +261,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_gives_way_and_who_left_takes_no_place() {
-        let guests = Guests::new(2, Duration::from_secs(3_600), Since::Arrival);
+        let guests = UnauthenticatedConnections::new(2, Duration::from_secs(3_600), TimeoutStart::Arrival);
         let (mut first, _one) = came(&guests, 1);
         drop(came(&guests, 2));
         let (mut third, mut three) = came(&guests, 3);

@@ -26,21 +26,21 @@ pub fn urls(list: &str) -> impl Iterator<Item = &str> {
 /// The node to try first, which is the last one that accepted a connection, and the node URLs
 /// learned at run time.
 #[derive(Debug, Clone, Default)]
-pub struct Places {
+pub struct KnownEndpoints {
     first: Arc<AtomicUsize>,
     learned: Arc<Mutex<Vec<String>>>,
 }
 
-impl PartialEq for Places {
+impl PartialEq for KnownEndpoints {
     /// Always returns true, because endpoints are not part of a node's identity.
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Places {}
+impl Eq for KnownEndpoints {}
 
-impl Places {
+impl KnownEndpoints {
     /// Prefers the next node, after the current one failed.
     pub fn ask_another(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
@@ -65,11 +65,11 @@ impl Places {
 
 /// Returns a channel to `endpoint`, or to any of `urls` if there are several.
 #[must_use]
-pub fn connect_lazily(endpoint: &Endpoint, urls: &str, preferred: &Places) -> Channel {
+pub fn connect_lazily(endpoint: &Endpoint, urls: &str, preferred: &KnownEndpoints) -> Channel {
     let places: Vec<String> = self::urls(urls).filter_map(authority).collect();
     match places.len() {
         0 | 1 => endpoint.connect_lazy(),
-        _ => endpoint.connect_with_connector_lazy(AnyOf {
+        _ => endpoint.connect_with_connector_lazy(FailoverConnector {
             places: places.into(),
             preferred: preferred.clone(),
         }),
@@ -84,12 +84,12 @@ fn authority(url: &str) -> Option<String> {
 
 /// A connector that tries each address in turn until one accepts.
 #[derive(Debug, Clone)]
-struct AnyOf {
+struct FailoverConnector {
     places: Arc<[String]>,
-    preferred: Places,
+    preferred: KnownEndpoints,
 }
 
-impl AnyOf {
+impl FailoverConnector {
     async fn connect(self) -> io::Result<TokioIo<TcpStream>> {
         let first = self.preferred.first.load(Ordering::Relaxed);
         let mut failure = io::Error::from(io::ErrorKind::NotFound);
@@ -110,7 +110,7 @@ impl AnyOf {
     }
 }
 
-impl Service<http::Uri> for AnyOf {
+impl Service<http::Uri> for FailoverConnector {
     type Response = TokioIo<TcpStream>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<TcpStream>>> + Send>>;
@@ -140,7 +140,7 @@ mod tests {
         let list = ports.map(|port| format!("https://127.0.0.1:{port}")).join(" , ");
         let places: Vec<String> = urls(&list).filter_map(authority).collect();
         assert_eq!(places.len(), 3);
-        let any = AnyOf { places: places.into(), preferred: Places::default() };
+        let any = FailoverConnector { places: places.into(), preferred: KnownEndpoints::default() };
         let reached = async || {
             let stream = any.clone().connect().await.expect("somebody is there").into_inner();
             stream.peer_addr().expect("connected").port()
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn what_is_learned_comes_after_what_is_configured() {
-        let places = Places::default();
+        let places = KnownEndpoints::default();
         assert_eq!(places.beside("https://a:1"), "https://a:1");
         let all = ["https://b:2", "https://a:1"].map(str::to_owned).to_vec();
         assert!(places.learn(all.clone()) && !places.learn(all));

@@ -26,25 +26,25 @@ const AGAIN_WITHIN: Duration = Duration::from_secs(12);
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// A function that opens a channel to a different node than the last one.
-type Others = Arc<dyn Fn() -> Option<Channel> + Send + Sync>;
+type ChannelFactory = Arc<dyn Fn() -> Option<Channel> + Send + Sync>;
 
 /// A channel that retries on other nodes. It buffers the request body, so it does not suit
 /// streaming requests.
 #[derive(Clone)]
-pub struct Again {
+pub struct RetryingChannel {
     /// The channel to the node that responded last, so that a partitioned node is not always tried
     /// first.
     channel: Arc<Mutex<Channel>>,
-    others: Option<Others>,
+    others: Option<ChannelFactory>,
 }
 
-impl std::fmt::Debug for Again {
+impl std::fmt::Debug for RetryingChannel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Again").field("has_others", &self.others.is_some()).finish_non_exhaustive()
+        f.debug_struct("RetryingChannel").field("has_others", &self.others.is_some()).finish_non_exhaustive()
     }
 }
 
-impl From<Channel> for Again {
+impl From<Channel> for RetryingChannel {
     /// Wraps a channel to a single node, without retries. If a request gets no response, the caller
     /// must check its outcome.
     fn from(channel: Channel) -> Self {
@@ -52,7 +52,7 @@ impl From<Channel> for Again {
     }
 }
 
-impl Again {
+impl RetryingChannel {
     /// Creates a channel that tries `channel` first, and then the channels returned by `others`.
     pub fn new(
         channel: Channel,
@@ -69,7 +69,7 @@ impl Again {
         let body = body.collect().await?.to_bytes();
         parts.headers.insert(REQUEST_HEADER, http::HeaderValue::from_str(&id()?)?);
         let give_up = Instant::now() + AGAIN_WITHIN;
-        let mut fate = Fate::default();
+        let mut fate = RetryOutcome::default();
         loop {
             let body = Body::new(Full::new(body.clone()));
             let answer = ask(&mut channel, http::Request::from_parts(parts.clone(), body)).await;
@@ -91,11 +91,11 @@ impl Again {
 /// Tracks whether any attempt of a retried request may have taken effect. The last error alone does
 /// not show that.
 #[derive(Debug, Default)]
-pub struct Fate {
+pub struct RetryOutcome {
     is_unknown: bool,
 }
 
-impl Fate {
+impl RetryOutcome {
     /// Records a failed attempt.
     pub fn note(&mut self, answer: &http::Response<Body>) {
         let status = Status::from_header_map(answer.headers());
@@ -152,7 +152,7 @@ pub fn is_lost(response: &http::Response<Body>) -> bool {
     status.is_some_and(|status| matches!(status.code(), Code::Unavailable | Code::Unknown))
 }
 
-impl Service<http::Request<Body>> for Again {
+impl Service<http::Request<Body>> for RetryingChannel {
     type Response = http::Response<Body>;
     type Error = StdError;
     type Future = BoxFuture<http::Response<Body>, StdError>;

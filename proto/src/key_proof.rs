@@ -16,7 +16,7 @@ const VALID_SECONDS: i64 = 60;
 /// The operation that a proof authorizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Purpose {
+pub enum ProofPurpose {
     /// Logging in from a user's machine.
     Login,
     /// Creating an invitation from a control plane host.
@@ -28,16 +28,16 @@ pub enum Purpose {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Claims {
+struct ProofClaims {
     /// The purpose. This claim distinguishes proofs from tokens.
-    proves: Purpose,
+    proves: ProofPurpose,
     sub: PrincipalId,
     iat: i64,
 }
 
 /// Signs a proof for `principal` with a PKCS#8 Ed25519 key.
 pub fn make(
-    purpose: Purpose,
+    purpose: ProofPurpose,
     principal: &PrincipalId,
     now: Timestamp,
     key_id: &str,
@@ -45,7 +45,7 @@ pub fn make(
 ) -> Result<String, TokenError> {
     let mut header = Header::new(Algorithm::EdDSA);
     header.kid = Some(key_id.to_owned());
-    let claims = Claims { proves: purpose, sub: principal.clone(), iat: now.seconds() };
+    let claims = ProofClaims { proves: purpose, sub: principal.clone(), iat: now.seconds() };
     jsonwebtoken::encode(&header, &claims, &EncodingKey::from_ed_der(pkcs8))
         .map_err(|_| TokenError::Malformed)
 }
@@ -54,7 +54,7 @@ pub fn make(
 /// `purpose`.
 pub fn verify(
     proof: &str,
-    purpose: Purpose,
+    purpose: ProofPurpose,
     principal: &PrincipalId,
     keys: &[TokenKey],
     now: Timestamp,
@@ -70,7 +70,7 @@ pub fn verify(
     rules.validate_aud = false;
     rules.required_spec_claims.clear();
     let key = DecodingKey::from_ed_der(&key.ed25519_public);
-    let claims = jsonwebtoken::decode::<Claims>(proof, &key, &rules);
+    let claims = jsonwebtoken::decode::<ProofClaims>(proof, &key, &rules);
     let claims = claims.map_err(|_| TokenError::Signature)?.claims;
     if claims.proves != purpose || claims.sub != *principal {
         return Err(TokenError::Signature);
@@ -99,17 +99,17 @@ mod tests {
         let key = TokenKey { id: "k".into(), ed25519_public: pair.public_key().as_ref().to_vec() };
         let pkcs8 = pair.to_pkcs8().expect("pkcs8");
         let [dana, eve] = ["user:dana", "user:eve"].map(|id| id.parse().expect("an id"));
-        let proof = make(Purpose::Login, &dana, NOW, "k", pkcs8.as_ref()).expect("made");
+        let proof = make(ProofPurpose::Login, &dana, NOW, "k", pkcs8.as_ref()).expect("made");
         let keys = [key];
         let check = |purpose, who, seconds: i64| {
             verify(&proof, purpose, who, &keys, Timestamp(NOW.0 + seconds * 1_000_000))
         };
-        assert_eq!(check(Purpose::Login, &dana, 59), Ok(()));
-        assert_eq!(check(Purpose::Login, &dana, 61), Err(TokenError::Expired(1)));
-        assert_eq!(check(Purpose::Login, &dana, -61), Err(TokenError::NotYet));
-        assert_eq!(check(Purpose::Login, &eve, 0), Err(TokenError::Signature));
-        assert_eq!(check(Purpose::ControlPlaneMachine, &dana, 0), Err(TokenError::Signature));
-        let nobodys = verify(&proof, Purpose::Login, &dana, &[], NOW);
+        assert_eq!(check(ProofPurpose::Login, &dana, 59), Ok(()));
+        assert_eq!(check(ProofPurpose::Login, &dana, 61), Err(TokenError::Expired(1)));
+        assert_eq!(check(ProofPurpose::Login, &dana, -61), Err(TokenError::NotYet));
+        assert_eq!(check(ProofPurpose::Login, &eve, 0), Err(TokenError::Signature));
+        assert_eq!(check(ProofPurpose::ControlPlaneMachine, &dana, 0), Err(TokenError::Signature));
+        let nobodys = verify(&proof, ProofPurpose::Login, &dana, &[], NOW);
         assert_eq!(nobodys, Err(TokenError::Signature));
     }
 }

@@ -17,18 +17,18 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
 /// The handshakes in progress on one port, oldest first.
 #[derive(Debug)]
-pub struct Handshakes {
+pub struct HandshakeLimiter {
     under_way: VecDeque<Weak<Notify>>,
     room: usize,
 }
 
-impl Default for Handshakes {
+impl Default for HandshakeLimiter {
     fn default() -> Self {
         Self::with_room(HANDSHAKES_MAX)
     }
 }
 
-impl Handshakes {
+impl HandshakeLimiter {
     /// Allows `room` concurrent handshakes, but at least [`HANDSHAKES_MAX`]. For ports that a whole
     /// fleet connects to at once, where legitimate clients must not evict each other.
     #[must_use]
@@ -71,7 +71,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_says_nothing_keeps_nobody_out() {
-        let mut handshakes = Handshakes::default();
+        let mut handshakes = HandshakeLimiter::default();
         let silent: Vec<_> =
             (0..HANDSHAKES_MAX).map(|_| tokio::spawn(handshakes.begin(pending::<()>()))).collect();
         for _ in 0..3 {
@@ -87,7 +87,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_has_ended_takes_no_place() {
-        let mut handshakes = Handshakes::default();
+        let mut handshakes = HandshakeLimiter::default();
         let first = tokio::spawn(handshakes.begin(pending::<()>()));
         for _ in 0..3 * HANDSHAKES_MAX {
             assert_eq!(handshakes.begin(ready(())).await, Some(()));

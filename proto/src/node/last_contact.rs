@@ -15,7 +15,7 @@ const KEPT_EVERY: Duration = Duration::from_secs(30);
 
 /// The last time that the control plane confirmed that this node's configuration is current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Heard {
+pub struct LastContact {
     /// The wall-clock time of the contact.
     pub at: Timestamp,
     /// The monotonic time of the contact. Without it, a wall clock that was briefly ahead would
@@ -23,7 +23,7 @@ pub struct Heard {
     since: Instant,
 }
 
-impl Heard {
+impl LastContact {
     /// Returns the value for no contact yet, which exceeds any staleness limit.
     #[must_use]
     pub fn never() -> Self {
@@ -54,7 +54,7 @@ impl Heard {
 
 /// The on-disk form of the last contact.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-struct Row {
+struct StoredContact {
     /// The epoch that the control plane confirmed as the latest.
     #[prost(uint64, tag = "1")]
     epoch: u64,
@@ -65,24 +65,24 @@ struct Row {
 /// Persists the last contact across restarts. The signature only shows when a configuration was
 /// created, which may be days ago (E5).
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(super) struct LastContactFile {
     path: PathBuf,
     kept: Option<(Epoch, Instant)>,
 }
 
-impl Keeper {
+impl LastContactFile {
     pub(super) fn new(path: PathBuf) -> Self {
         Self { path, kept: None }
     }
 
     /// Writes the contact to disk, unless this epoch was written recently. A failed write only
     /// makes the configuration appear older after a restart.
-    pub(super) fn keep(&mut self, epoch: Epoch, heard: Heard) {
+    pub(super) fn keep(&mut self, epoch: Epoch, heard: LastContact) {
         let lately = |(of, at): &(Epoch, Instant)| *of == epoch && at.elapsed() < KEPT_EVERY;
         if self.kept.as_ref().is_some_and(lately) {
             return;
         }
-        let row = Row { epoch: epoch.0, at_micros: heard.at.0 };
+        let row = StoredContact { epoch: epoch.0, at_micros: heard.at.0 };
         // No fsync: a partial file is treated as missing.
         if let Err(error) = std::fs::write(&self.path, row.encode_to_vec()) {
             tracing::debug!(%error, "could not save the time of the last control plane contact");
@@ -92,13 +92,13 @@ impl Keeper {
 
     /// Returns the last time that `epoch` was confirmed as the latest. Falls back to `signed`, its
     /// signing time.
-    pub(super) fn since(&self, epoch: Epoch, signed: Timestamp, now: Timestamp) -> Heard {
-        let signed = Heard::signed(signed, now);
+    pub(super) fn since(&self, epoch: Epoch, signed: Timestamp, now: Timestamp) -> LastContact {
+        let signed = LastContact::signed(signed, now);
         let row = std::fs::read(&self.path).ok();
-        let row = row.and_then(|bytes| Row::decode(bytes.as_slice()).ok());
+        let row = row.and_then(|bytes| StoredContact::decode(bytes.as_slice()).ok());
         match row.filter(|row| row.epoch == epoch.0) {
             Some(row) => {
-                let kept = Heard::signed(Timestamp(row.at_micros), now);
+                let kept = LastContact::signed(Timestamp(row.at_micros), now);
                 if kept.at > signed.at { kept } else { signed }
             }
             None => signed,
@@ -115,26 +115,26 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_does_not_make_the_configuration_young() {
-        let heard = Heard::at(NOW.plus(HOUR));
+        let heard = LastContact::at(NOW.plus(HOUR));
         assert!(heard.by(NOW) <= NOW, "it was right again afterwards");
-        assert_eq!(Heard::at(NOW).by(NOW.plus(HOUR)), NOW, "it grows old by the clock too");
+        assert_eq!(LastContact::at(NOW).by(NOW.plus(HOUR)), NOW, "it grows old by the clock too");
     }
 
     #[test]
     fn a_configuration_from_the_future_is_as_good_as_none() {
-        assert_eq!(Heard::signed(NOW.plus(HOUR), NOW).at, Timestamp::default());
+        assert_eq!(LastContact::signed(NOW.plus(HOUR), NOW).at, Timestamp::default());
         let ahead = NOW.plus(DurationMs::from_seconds(10));
-        assert_eq!(Heard::signed(ahead, NOW).at, ahead, "clocks differ a little");
+        assert_eq!(LastContact::signed(ahead, NOW).at, ahead, "clocks differ a little");
     }
 
     #[test]
     fn what_was_heard_outlives_the_process() {
         let dir = tempfile::tempdir().expect("a directory");
-        let keeper = || Keeper::new(dir.path().join("heard.pb"));
+        let keeper = || LastContactFile::new(dir.path().join("heard.pb"));
         let (signed, epoch) = (Timestamp(NOW.0 - 48 * 3_600_000_000), Epoch(7));
         let since = |epoch, now| keeper().since(epoch, signed, now).at;
         assert_eq!(since(epoch, NOW), signed, "control: nothing was kept");
-        keeper().keep(epoch, Heard::at(NOW));
+        keeper().keep(epoch, LastContact::at(NOW));
         assert_eq!(since(epoch, NOW.plus(HOUR)), NOW);
         assert_eq!(since(Epoch(6), NOW), signed, "it was said of another configuration");
         assert_eq!(since(epoch, Timestamp(NOW.0 - 3_600_000_000)), signed, "it is from the future");
@@ -145,12 +145,12 @@ mod tests {
     #[test]
     fn it_is_written_down_now_and_then() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut keeper = Keeper::new(dir.path().join("heard.pb"));
-        let heard = |keeper: &Keeper, epoch| keeper.since(epoch, Timestamp(0), NOW.plus(HOUR)).at;
-        keeper.keep(Epoch(1), Heard::at(NOW));
-        keeper.keep(Epoch(1), Heard::at(NOW.plus(HOUR)));
+        let mut keeper = LastContactFile::new(dir.path().join("heard.pb"));
+        let heard = |keeper: &LastContactFile, epoch| keeper.since(epoch, Timestamp(0), NOW.plus(HOUR)).at;
+        keeper.keep(Epoch(1), LastContact::at(NOW));
+        keeper.keep(Epoch(1), LastContact::at(NOW.plus(HOUR)));
         assert_eq!(heard(&keeper, Epoch(1)), NOW, "a moment ago");
-        keeper.keep(Epoch(2), Heard::at(NOW.plus(HOUR)));
+        keeper.keep(Epoch(2), LastContact::at(NOW.plus(HOUR)));
         assert_eq!(heard(&keeper, Epoch(2)), NOW.plus(HOUR), "of another one at once");
     }
 }

@@ -133,7 +133,7 @@ fn statement(
 
 /// The configuration version that a node has proved it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Proven {
+pub struct VerifiedEpoch {
     /// The epoch.
     pub epoch: Epoch,
     /// The [`root`] of the resource set.
@@ -145,7 +145,7 @@ pub struct Proven {
 
 /// Verifies `signed` and returns the version that it proves. The control plane uses this to check
 /// its own signatures.
-pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<Proven, StoreError> {
+pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<VerifiedEpoch, StoreError> {
     let v1::EpochStatement { epoch, root, event, event_hash, .. } = statement(signed, key_id, key)?;
     let hash = |bytes: Vec<u8>| {
         bytes.try_into().map_err(|_| StoreError::Decode("a hash has the wrong length".to_owned()))
@@ -154,21 +154,21 @@ pub fn proven(signed: &v1::SignedEpoch, key_id: &str, key: &[u8]) -> Result<Prov
         0 => None,
         event => Some((EventSeq(event), hash(event_hash)?)),
     };
-    Ok(Proven { epoch: Epoch(epoch), root: hash(root)?, event })
+    Ok(VerifiedEpoch { epoch: Epoch(epoch), root: hash(root)?, event })
 }
 
 /// An encoded resource with its SHA-256, so that a delta only hashes and copies the resources that
 /// it changes.
 #[derive(Debug)]
-struct Resource {
+struct HashedResource {
     bytes: Vec<u8>,
     digest: [u8; 32],
 }
 
-type Resources = BTreeMap<Arc<str>, Arc<Resource>>;
+type ResourceMap = BTreeMap<Arc<str>, Arc<HashedResource>>;
 
-fn hashed(v1::KeyedResource { key, resource }: v1::KeyedResource) -> (Arc<str>, Arc<Resource>) {
-    (key.into(), Arc::new(Resource { digest: Sha256::digest(&resource).into(), bytes: resource }))
+fn hashed(v1::KeyedResource { key, resource }: v1::KeyedResource) -> (Arc<str>, Arc<HashedResource>) {
+    (key.into(), Arc::new(HashedResource { digest: Sha256::digest(&resource).into(), bytes: resource }))
 }
 
 /// A verified configuration. Its content comes only from [`ConfigStore::accept_snapshot`] and
@@ -180,7 +180,7 @@ pub struct ConfigStore {
     key: Vec<u8>,
     signed: Option<v1::SignedEpoch>,
     epoch: Epoch,
-    resources: Arc<Resources>,
+    resources: Arc<ResourceMap>,
 }
 
 impl ConfigStore {
@@ -244,7 +244,7 @@ impl ConfigStore {
         if from_epoch != self.epoch.0 {
             return Err(StoreError::Gap { from: from_epoch, held: self.epoch.0 });
         }
-        let mut resources = Resources::clone(&self.resources);
+        let mut resources = ResourceMap::clone(&self.resources);
         for key in &removes {
             resources.remove(key.as_str());
         }
@@ -272,7 +272,7 @@ impl ConfigStore {
     fn accept(
         &mut self,
         signed: Option<v1::SignedEpoch>,
-        resources: Resources,
+        resources: ResourceMap,
     ) -> Result<EdgeConfig, StoreError> {
         let signed = signed.ok_or_else(|| StoreError::Signature("none".to_owned()))?;
         let statement = self.verify(&signed)?;
@@ -303,7 +303,7 @@ impl ConfigStore {
     }
 }
 
-fn to_config(epoch: Epoch, resources: &Resources) -> Result<EdgeConfig, StoreError> {
+fn to_config(epoch: Epoch, resources: &ResourceMap) -> Result<EdgeConfig, StoreError> {
     let mut config = EdgeConfig { epoch, ..EdgeConfig::default() };
     for (key, resource) in resources {
         let resource = v1::Resource::decode(resource.bytes.as_slice())
@@ -464,7 +464,7 @@ mod tests {
         let proven =
             |signed: &v1::SignedEpoch| self::proven(signed, "k1", key.public_key().as_ref()).ok();
         let held = store.signed().expect("held");
-        let set = Proven { epoch: Epoch(26), root: root(&resources(&["a"])), event: None };
+        let set = VerifiedEpoch { epoch: Epoch(26), root: root(&resources(&["a"])), event: None };
         assert_eq!(proven(held), Some(set));
         let mut higher = held.clone();
         let statement = v1::EpochStatement { epoch: u64::MAX, ..v1::EpochStatement::default() };

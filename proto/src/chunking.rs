@@ -39,9 +39,9 @@ pub fn split(message: v1::ControlToEdge) -> Vec<v1::ControlToEdge> {
 
 /// The chunks of a message received so far on one connection.
 #[derive(Debug, Default)]
-pub struct Joined(Vec<u8>);
+pub struct ChunkAssembler(Vec<u8>);
 
-impl Joined {
+impl ChunkAssembler {
     /// Adds a chunk. Returns the complete message after its last chunk.
     pub fn add(&mut self, part: &v1::Part) -> Result<Option<v1::ControlToEdge>, String> {
         let bytes = self.0.len().saturating_add(part.bytes.len());
@@ -85,7 +85,7 @@ mod tests {
     fn arrives(large: &v1::ControlToEdge) {
         let parts = split(large.clone());
         assert!(parts.iter().all(|part| part.encoded_len() < PART_BYTES_MAX + 100));
-        let mut joined = Joined::default();
+        let mut joined = ChunkAssembler::default();
         let mut whole = Vec::new();
         for part in parts {
             let Some(Said::Part(part)) = part.message else { panic!("a large one is in parts") };
@@ -98,6 +98,6 @@ mod tests {
     fn parts_are_not_nested() {
         let inner = v1::ControlToEdge { message: Some(Said::Part(v1::Part::default())) };
         let part = v1::Part { bytes: inner.encode_to_vec().into(), is_last: true };
-        assert!(Joined::default().add(&part).is_err());
+        assert!(ChunkAssembler::default().add(&part).is_err());
     }
 }

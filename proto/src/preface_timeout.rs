@@ -23,7 +23,7 @@ const PREFACE_BYTES: usize = 24;
 
 /// A connection that fails if the client does not send the HTTP/2 preface in time.
 #[derive(Debug)]
-pub struct Prefaced<S> {
+pub struct PrefaceTimeout<S> {
     stream: S,
     /// The deadline and the number of preface bytes still missing, or `None` once the preface is
     /// complete.
@@ -33,7 +33,7 @@ pub struct Prefaced<S> {
     is_cut: bool,
 }
 
-impl<S> Prefaced<S> {
+impl<S> PrefaceTimeout<S> {
     /// Wraps `stream`, and gives the client [`PREFACE_MAX`] from now.
     pub fn new(stream: S) -> Self {
         let deadline = Box::pin(tokio::time::sleep(PREFACE_MAX));
@@ -54,7 +54,7 @@ impl<S> Prefaced<S> {
     }
 }
 
-impl<S: Unpin> Prefaced<S> {
+impl<S: Unpin> PrefaceTimeout<S> {
     /// Returns the stream, or an error if the server has stopped.
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         let is_over = |served| Future::poll(Pin::new(served), cx).is_ready();
@@ -66,7 +66,7 @@ impl<S: Unpin> Prefaced<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Prefaced<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -93,7 +93,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Prefaced<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Prefaced<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PrefaceTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -123,7 +123,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Prefaced<S> {
     }
 }
 
-impl<S: Connected> Connected for Prefaced<S> {
+impl<S: Connected> Connected for PrefaceTimeout<S> {
     type ConnectInfo = S::ConnectInfo;
 
     fn connect_info(&self) -> Self::ConnectInfo {

@@ -13,13 +13,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EnvironmentName, PrincipalId, Timestamp};
 
-use super::heard::Keeper;
+use super::last_contact::LastContactFile;
 use super::identity::{chain, learn, renew};
-use super::{Backoff, Clock, Heard, NodeConfig, NodeError, NodeIdentity, Removal, files};
+use super::{Backoff, Clock, LastContact, NodeConfig, NodeError, NodeIdentity, NodeRemoval, files};
 use crate::GRPC_MESSAGE_BYTES_MAX;
-use crate::parts::Joined;
-use crate::peer::Role;
-use crate::store::{ConfigStore, StoreError};
+use crate::chunking::ChunkAssembler;
+use crate::peer::PeerRole;
+use crate::config_store::{ConfigStore, StoreError};
 use crate::v1;
 use crate::v1::edge_service_client::EdgeServiceClient;
 use v1::control_to_edge::Message as FromControl;
@@ -53,9 +53,9 @@ pub enum NodeCommand {
     /// End the sessions that depend on a principal or token, before the configuration with that
     /// revocation arrives.
     Revoke(v1::Revocation),
-    /// List the open sessions, and reply through [`Answers`].
+    /// List the open sessions, and reply through [`CommandReplies`].
     ListSessions(v1::ListSessions),
-    /// End one session, and reply through [`Answers`] whether it existed.
+    /// End one session, and reply through [`CommandReplies`] whether it existed.
     EndSession(v1::EndSession),
     /// Stop or resume accepting new sessions. Sent on every connection.
     Drain(v1::Drain),
@@ -79,9 +79,9 @@ pub struct FollowPorts {
 
 /// A sender for replies to [`NodeCommand`]s.
 #[derive(Debug, Clone)]
-pub struct Answers(mpsc::Sender<ToControl>);
+pub struct CommandReplies(mpsc::Sender<ToControl>);
 
-impl Answers {
+impl CommandReplies {
     /// Sends the list of open sessions.
     pub fn sessions(&self, sessions: v1::LiveSessions) {
         self.give(ToControl::LiveSessions(sessions));
@@ -105,31 +105,31 @@ impl Answers {
 }
 
 /// A handle to the running follower. Dropping it aborts the task.
-pub struct Followed {
+pub struct FollowerHandle {
     /// The configuration in effect. Its epoch is 0 until one is loaded, and after the node is
     /// removed.
     pub config: watch::Receiver<Arc<EdgeConfig>>,
     /// The current certificate.
     pub identity: watch::Receiver<Arc<NodeIdentity>>,
     /// The last time that the control plane confirmed that this node's configuration is current.
-    pub last_heard: watch::Receiver<Heard>,
+    pub last_heard: watch::Receiver<LastContact>,
     /// Set when the node is removed from the fleet. It then serves no clients until it restarts
     /// with a new join token.
-    pub removed: watch::Receiver<Option<Removal>>,
+    pub removed: watch::Receiver<Option<NodeRemoval>>,
     /// Commands, each to be executed once.
     pub commands: mpsc::Receiver<NodeCommand>,
     /// The sender for replies to commands.
-    pub answers: Answers,
+    pub answers: CommandReplies,
     task: JoinHandle<()>,
 }
 
-impl Drop for Followed {
+impl Drop for FollowerHandle {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-struct Follower {
+struct ConfigFollower {
     node: NodeConfig,
     ports: FollowPorts,
     store: ConfigStore,
@@ -138,11 +138,11 @@ struct Follower {
     unkept: Option<u64>,
     /// True if this node has sent its configuration to the control plane on the current connection.
     said_all: bool,
-    heard: Keeper,
+    heard: LastContactFile,
     config: watch::Sender<Arc<EdgeConfig>>,
     identity: watch::Sender<Arc<NodeIdentity>>,
-    last_heard: watch::Sender<Heard>,
-    removed: watch::Sender<Option<Removal>>,
+    last_heard: watch::Sender<LastContact>,
+    removed: watch::Sender<Option<NodeRemoval>>,
     commands: mpsc::Sender<NodeCommand>,
     answers: mpsc::Receiver<ToControl>,
     renew_at: Timestamp,
@@ -157,19 +157,19 @@ pub fn follow(
     node: NodeConfig,
     identity: NodeIdentity,
     ports: FollowPorts,
-) -> Result<Followed, NodeError> {
+) -> Result<FollowerHandle, NodeError> {
     let environment: Option<&EnvironmentName> = node.environment.as_ref();
     let store = ConfigStore::new(environment, &identity.config_key_id, &identity.config_key);
     let last_known_good = node.data_dir.join("last-known-good.pb");
-    let heard = Keeper::new(node.data_dir.join("heard.pb"));
+    let heard = LastContactFile::new(node.data_dir.join("heard.pb"));
     let renew_at = identity.renew_at((ports.clock)());
     let (config, config_seen) = watch::channel(Arc::new(EdgeConfig::default()));
     let (identity, identity_seen) = watch::channel(Arc::new(identity));
-    let (last_heard, last_heard_seen) = watch::channel(Heard::never());
+    let (last_heard, last_heard_seen) = watch::channel(LastContact::never());
     let (removed, removed_seen) = watch::channel(None);
     let (commands, commands_seen) = mpsc::channel(COMMANDS_MAX);
     let (give, answers) = mpsc::channel(ANSWERS_MAX);
-    let mut follower = Follower {
+    let mut follower = ConfigFollower {
         node,
         ports,
         store,
@@ -187,25 +187,25 @@ pub fn follow(
     };
     follower.start_from_disk()?;
     let task = tokio::spawn(async move { follower.run().await });
-    Ok(Followed {
+    Ok(FollowerHandle {
         config: config_seen,
         identity: identity_seen,
         last_heard: last_heard_seen,
         removed: removed_seen,
         commands: commands_seen,
-        answers: Answers(give),
+        answers: CommandReplies(give),
         task,
     })
 }
 
-impl Follower {
+impl ConfigFollower {
     fn start_from_disk(&mut self) -> Result<(), NodeError> {
-        match Removal::load(&self.node.data_dir)? {
+        match NodeRemoval::load(&self.node.data_dir)? {
             Some(removal) if self.is_certain(removal) => {
                 self.announce(removal);
                 return Ok(());
             }
-            Some(_) => Removal::forget(&self.node.data_dir)?,
+            Some(_) => NodeRemoval::forget(&self.node.data_dir)?,
             None => {}
         }
         let Some(bytes) = files::read(&self.last_known_good)? else { return Ok(()) };
@@ -233,20 +233,20 @@ impl Follower {
 
     /// Returns true if the removal is newer than this node's certificate, so the node was not
     /// readmitted since.
-    fn is_certain(&self, removal: Removal) -> bool {
+    fn is_certain(&self, removal: NodeRemoval) -> bool {
         removal.event > self.identity.borrow().event
     }
 
     /// Handles the removal notice in `status`, if it has one.
     fn hear_refusal(&self, status: &tonic::Status) {
-        if let Some(removal) = Removal::told_by(status) {
+        if let Some(removal) = NodeRemoval::told_by(status) {
             self.leave(removal);
         }
     }
 
     /// Takes the node out of service. The removal is persisted before it is announced, so that it
     /// survives a restart.
-    fn leave(&self, removal: Removal) {
+    fn leave(&self, removal: NodeRemoval) {
         if !self.is_certain(removal) {
             let event = removal.event;
             tracing::warn!(
@@ -264,7 +264,7 @@ impl Follower {
         self.announce(removal);
     }
 
-    fn announce(&self, removal: Removal) {
+    fn announce(&self, removal: NodeRemoval) {
         let (name, event, next_step) =
             (&self.node.name, removal.event, removal.next_step(&self.node));
         tracing::error!(%name, event, "this node has stopped serving clients: {removal}; {next_step}");
@@ -300,7 +300,7 @@ impl Follower {
         if self.is_out() {
             return Ok(());
         }
-        let channel = self.identity.borrow().channel(&self.node.control_plane, Role::ControlPlane);
+        let channel = self.identity.borrow().channel(&self.node.control_plane, PeerRole::ControlPlane);
         let channel = channel.map_err(|e| e.to_string())?;
         let (send, outgoing) = mpsc::channel(OUTGOING_MESSAGES_MAX);
         let hello = v1::EdgeHello {
@@ -319,7 +319,7 @@ impl Follower {
             .into_inner();
         self.said_all = false;
         let mut beat = tokio::time::interval(HEARTBEAT);
-        let mut joined = Joined::default();
+        let mut joined = ChunkAssembler::default();
         // Discard replies to requests from the previous connection.
         while self.answers.try_recv().is_ok() {}
         loop {
@@ -428,7 +428,7 @@ impl Follower {
         // E5: contact only counts if the node has the current configuration. A rejected or missing
         // update must not keep old permissions in effect beyond the environment's staleness limit.
         if is_newest || matches!(answer, Some((_, Ok(())))) {
-            let heard = Heard::at((self.ports.clock)());
+            let heard = LastContact::at((self.ports.clock)());
             self.last_heard.send_replace(heard);
             self.heard.keep(self.store.epoch(), heard);
         }
