@@ -12,8 +12,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 use writ_control_core::identity::password::ServicePassword;
 use writ_control_core::{
-    Approval, ApprovalStatus, Command, EventHash, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, State,
-    WaitingLogins, databases, fleet, identity,
+    Approval, ApprovalStatus, Command, EventHash, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, ControlState,
+    PendingLoginChange, databases, fleet, identity,
 };
 use writ_model::config::Environment;
 use writ_model::{Actor, ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId};
@@ -62,7 +62,7 @@ pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> 
 
 /// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
 /// approver, the requester, or involved in the request.
-fn may_see(state: &State, actor: &Actor, approval: &Approval) -> bool {
+fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
     let id = &actor.principal.id;
     let request = &approval.request;
     let approvers = || request.approvers.iter().map(|g| g.as_str()).collect::<Vec<_>>();
@@ -72,7 +72,7 @@ fn may_see(state: &State, actor: &Actor, approval: &Approval) -> bool {
         || state.is_member(id, &approvers())
 }
 
-fn is_member(state: &State, id: &PrincipalId, groups: &[&str]) -> Result<(), Status> {
+fn is_member(state: &ControlState, id: &PrincipalId, groups: &[&str]) -> Result<(), Status> {
     if state.is_member(id, groups) {
         return Ok(());
     }
@@ -97,7 +97,7 @@ impl Admin {
         let now = self.leader.now();
         let lasts = Duration::from_millis(caller.token_expires_at().since(now).0);
         let leader = Arc::clone(&self.leader);
-        let holds = move |state: &State| {
+        let holds = move |state: &ControlState| {
             caller.still(state, leader.now())?;
             if groups.is_empty() { Ok(()) } else { is_member(state, caller.id(), groups) }
         };
@@ -108,7 +108,7 @@ impl Admin {
         &self,
         metadata: &MetadataMap,
         text: &str,
-    ) -> Result<(Arc<State>, ApprovalId), Status> {
+    ) -> Result<(Arc<ControlState>, ApprovalId), Status> {
         let caller = self.caller(metadata)?;
         let id: ApprovalId = id("id", text)?;
         let state = self.leader.state();
@@ -121,7 +121,7 @@ impl Admin {
 
 /// Returns a reminder to rotate each service password that the disabled principal `id` set and may
 /// still know.
-fn passwords_left(state: &State, id: &PrincipalId) -> Vec<String> {
+fn passwords_left(state: &ControlState, id: &PrincipalId) -> Vec<String> {
     let known = state.passwords_set_by(id).into_iter();
     let left = known.map(|(service, number)| {
         format!(
@@ -146,10 +146,10 @@ impl AdminService for Admin {
         let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
         let command = convert::command(request.into_inner(), fresh, &seal)?;
         let (environment, disabled) = match &command {
-            Command::Databases(databases::Command::SetEnvironment { environment }) => {
+            Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }) => {
                 (Some(environment.name.clone()), None)
             }
-            Command::Identity(identity::Command::DisablePrincipal { id }) => {
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id }) => {
                 (None, Some(id.clone()))
             }
             _ => (None, None),
@@ -232,7 +232,7 @@ impl AdminService for Admin {
         let valid = if valid_ms == 0 { JOIN_TOKEN_VALID } else { DurationMs(valid_ms) };
         let join_token = self.keys.secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
-        let command = Command::Fleet(fleet::Command::IssueJoinToken {
+        let command = Command::Fleet(fleet::FleetCommand::IssueJoinToken {
             hash: EventHash::of(join_token.as_bytes()),
             kind: convert::node_kind(kind)?,
             environment: convert::environment(&environment)?,
@@ -280,7 +280,7 @@ impl AdminService for Admin {
         let caller = self.caller(request.metadata())?;
         let id = caller.id().clone();
         // Checked on every change, because permissions can be revoked while the stream is open.
-        let visible = move |state: &State, approval: &Approval| {
+        let visible = move |state: &ControlState, approval: &Approval| {
             state.actor(&id).is_ok_and(|actor| may_see(state, &actor, approval))
         };
         let right = self.right(caller, &[]);
@@ -359,7 +359,7 @@ impl AdminService for Admin {
         let environments = state.environments.values().filter(seen).map(Into::into).collect();
         let administers = state.is_member(caller.id(), &[GROUP_ADMINS]);
         let now = self.leader.log_time();
-        let waits = |waiting: &WaitingLogins| administers && waiting.expires_at > now;
+        let waits = |waiting: &PendingLoginChange| administers && waiting.expires_at > now;
         let waiting = state.logins_waiting.iter().filter(|(_, waiting)| waits(waiting));
         let waiting = waiting.map(|(name, waiting)| wire_logins(name, waiting)).collect();
         Ok(Response::new(v1::ListEnvironmentsReply { environments, waiting }))

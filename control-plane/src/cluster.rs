@@ -133,7 +133,7 @@ impl ClusterService for Cluster {
         let join_token = self.keys.secret("writ-join", &self.ids);
         let expires_at = self.leader.log_time().plus(valid);
         let hash = EventHash::of(join_token.as_bytes());
-        let command = Command::Cluster(cluster::Command::InviteNode { hash, expires_at });
+        let command = Command::Cluster(cluster::ClusterCommand::InviteNode { hash, expires_at });
         self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?;
         let expires_at_micros = expires_at.0;
         Ok(Response::new(v1::InviteNodeReply { join_token, expires_at_micros }))
@@ -148,7 +148,7 @@ impl ClusterService for Cluster {
         let nodes = self.leader.standing().borrow().nodes.clone();
         let above = nodes.keys().last().copied().unwrap_or(self.own.id);
         let join = || {
-            let join = cluster::Command::JoinNode { hash, address: address.clone(), above };
+            let join = cluster::ClusterCommand::JoinNode { hash, address: address.clone(), above };
             self.leader.submit(ActorName::System, Command::Cluster(join))
         };
         // Without a valid token only a retry can succeed, so find that out before doing any work.
@@ -222,7 +222,7 @@ impl ClusterService for Cluster {
             changed(self.leader.raft().change_membership(gone, false).await)?;
         }
         // Last, because the change of membership may need this node's vote.
-        let command = Command::Cluster(cluster::Command::RemoveNode { id });
+        let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });
         self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
         Ok(Response::new(v1::Empty {}))
     }
@@ -232,7 +232,7 @@ impl ClusterService for Cluster {
         request: Request<v1::Empty>,
     ) -> Result<Response<v1::Empty>, Status> {
         let caller = self.administrator(request.metadata(), "finalize upgrade").await?;
-        let command = Command::Cluster(cluster::Command::FinalizeUpgrade);
+        let command = Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade);
         self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
         Ok(Response::new(v1::Empty {}))
     }

@@ -9,7 +9,7 @@ use writ_control_core::identity::password::{Salt, SealedKeys};
 use writ_control_core::identity::review::ReviewedAccount;
 use writ_control_core::{
     Approval, ApprovalRequest, ApprovalStatus, ChainError, Command, EventEnvelope, NodeKind,
-    RefusalKind, Seat, TouchedColumn, Vote, WaitingLogins, approvals, databases, fleet, identity,
+    RefusalKind, Waiter, TouchedColumn, Vote, PendingLoginChange, approvals, databases, fleet, identity,
     policy,
 };
 use writ_model::pre_approval::{PreApproval, DigestList};
@@ -109,62 +109,62 @@ pub(crate) fn command(
     use v1::command::Command as Wire;
     Ok(match some("command", wire.command)? {
         Wire::AddPrincipal(v1::AddPrincipal { principal }) => {
-            Command::Identity(identity::Command::AddPrincipal {
+            Command::Identity(identity::IdentityCommand::AddPrincipal {
                 principal: model(some("principal", principal)?)?,
             })
         }
         Wire::DisablePrincipal(v1::DisablePrincipal { id: text }) => {
-            Command::Identity(identity::Command::DisablePrincipal { id: id("id", &text)? })
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("id", &text)? })
         }
         Wire::EnablePrincipal(v1::EnablePrincipal { id: text }) => {
-            Command::Identity(identity::Command::EnablePrincipal { id: id("id", &text)? })
+            Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("id", &text)? })
         }
         Wire::SetGroups(v1::SetGroups { id: text, groups }) => {
             let groups: BTreeSet<GroupName> = ids("groups", &groups)?;
-            Command::Identity(identity::Command::SetGroups { id: id("id", &text)?, groups })
+            Command::Identity(identity::IdentityCommand::SetGroups { id: id("id", &text)?, groups })
         }
         Wire::AddEnvironment(wire) => set_environment(wire)?,
         Wire::AddDatabase(v1::AddDatabase { database }) => {
-            Command::Databases(databases::Command::SetDatabase {
+            Command::Databases(databases::DatabaseCommand::SetDatabase {
                 database: model(some("database", database)?)?,
             })
         }
         Wire::RemoveDatabase(v1::RemoveDatabase { name }) => {
-            Command::Databases(databases::Command::RemoveDatabase { name: id("name", &name)? })
+            Command::Databases(databases::DatabaseCommand::RemoveDatabase { name: id("name", &name)? })
         }
         Wire::OverrideClassification(wire) => override_classification(wire)?,
         Wire::ResetClassification(wire) => reset_classification(wire)?,
         Wire::ApplyPolicies(wire) => apply_policies(wire)?,
         Wire::VoteApproval(wire) => vote(wire, fresh)?,
         Wire::RevokeApproval(v1::RevokeApproval { id: text, reason }) => {
-            Command::Approvals(approvals::Command::RevokeApproval { id: id("id", &text)?, reason })
+            Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: id("id", &text)?, reason })
         }
         Wire::DrainEdge(v1::DrainEdge { id: text, deadline_ms, reason }) => {
             let deadline = if deadline_ms == 0 { DRAIN_DEADLINE } else { DurationMs(deadline_ms) };
-            Command::Fleet(fleet::Command::DrainEdge { name: id("id", &text)?, deadline, reason })
+            Command::Fleet(fleet::FleetCommand::DrainEdge { name: id("id", &text)?, deadline, reason })
         }
         Wire::ConfirmInvitation(v1::ConfirmInvitation { invitation }) => {
-            Command::Identity(identity::Command::ConfirmInvitation { invitation })
+            Command::Identity(identity::IdentityCommand::ConfirmInvitation { invitation })
         }
         Wire::ConfirmLogins(v1::ConfirmLogins { change }) => {
-            Command::Databases(databases::Command::ConfirmLogins { change })
+            Command::Databases(databases::DatabaseCommand::ConfirmLogins { change })
         }
         Wire::RevokeToken(v1::RevokeToken { id }) => {
-            Command::Identity(identity::Command::RevokeToken { id })
+            Command::Identity(identity::IdentityCommand::RevokeToken { id })
         }
         Wire::EndTokens(v1::EndTokens { principal }) => {
-            Command::Identity(identity::Command::EndTokens { id: id("principal", &principal)? })
+            Command::Identity(identity::IdentityCommand::EndTokens { id: id("principal", &principal)? })
         }
         Wire::ReviewAccess(wire) => review(wire)?,
         Wire::ResumeEdge(v1::ResumeEdge { id: text }) => {
-            Command::Fleet(fleet::Command::ResumeEdge { name: id("id", &text)? })
+            Command::Fleet(fleet::FleetCommand::ResumeEdge { name: id("id", &text)? })
         }
         Wire::SetPassword(wire) => set_password(wire, seal)?,
         Wire::RemovePassword(v1::RemovePassword { id: text, number }) => {
-            Command::Identity(identity::Command::RemovePassword { id: id("id", &text)?, number })
+            Command::Identity(identity::IdentityCommand::RemovePassword { id: id("id", &text)?, number })
         }
         Wire::RemoveEdge(v1::RemoveEdge { id: text }) => {
-            Command::Fleet(fleet::Command::RemoveNode { name: id("id", &text)? })
+            Command::Fleet(fleet::FleetCommand::RemoveNode { name: id("id", &text)? })
         }
     })
 }
@@ -172,7 +172,7 @@ pub(crate) fn command(
 fn apply_policies(wire: v1::ApplyPolicies) -> Result<Command, Status> {
     let v1::PolicySet { files } = some("policies", wire.policies)?;
     let files = files.into_iter().map(Into::into).collect();
-    Ok(Command::Policy(policy::Command::ApplyPolicies { files }))
+    Ok(Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }))
 }
 
 fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
@@ -188,13 +188,13 @@ fn review(wire: v1::ReviewAccess) -> Result<Command, Status> {
         })
     };
     let accounts = wire.accounts.into_iter().map(account).collect::<Result<_, Status>>()?;
-    Ok(Command::Identity(identity::Command::Review { accounts }))
+    Ok(Command::Identity(identity::IdentityCommand::Review { accounts }))
 }
 
 fn vote(wire: v1::VoteApproval, follow_up: ApprovalId) -> Result<Command, Status> {
     let v1::VoteApproval { id: text, approve, reason, sessions } = wire;
     let (id, sessions) = (id("id", &text)?, (sessions > 0).then_some(sessions));
-    let vote = approvals::Command::Vote { id, approve, sessions, reason, follow_up };
+    let vote = approvals::ApprovalCommand::Vote { id, approve, sessions, reason, follow_up };
     Ok(Command::Approvals(vote))
 }
 
@@ -204,7 +204,7 @@ fn set_environment(wire: v1::AddEnvironment) -> Result<Command, Status> {
         client_ca::check(&certificates.ca_pem)
             .map_err(|reason| invalid(format!("invalid client CA: {reason}")))?;
     }
-    Ok(Command::Databases(databases::Command::SetEnvironment { environment }))
+    Ok(Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }))
 }
 
 /// A function that encrypts the keys derived from a principal's password and a salt.
@@ -218,7 +218,7 @@ fn set_password(wire: v1::SetPassword, seal: Seal<'_>) -> Result<Command, Status
     let salt = Salt(passwords::salt("salt", &salt).map_err(invalid)?);
     let keys = passwords::keys(some("keys", keys)?).map_err(invalid)?;
     let keys = seal(&id, salt, &keys)?;
-    Ok(Command::Identity(identity::Command::SetPassword { id, salt, keys, environments }))
+    Ok(Command::Identity(identity::IdentityCommand::SetPassword { id, salt, keys, environments }))
 }
 
 fn column_ref(schema: String, relation: String, column: String) -> Result<ColumnRef, Status> {
@@ -231,7 +231,7 @@ fn column_ref(schema: String, relation: String, column: String) -> Result<Column
 fn reset_classification(wire: v1::ResetClassification) -> Result<Command, Status> {
     let v1::ResetClassification { database, schema, relation, column } = wire;
     let column = column_ref(schema, relation, column)?;
-    Ok(Command::Databases(databases::Command::ResetClassification {
+    Ok(Command::Databases(databases::DatabaseCommand::ResetClassification {
         database: id("database", &database)?,
         column,
     }))
@@ -242,7 +242,7 @@ fn override_classification(wire: v1::OverrideClassification) -> Result<Command, 
         wire;
     let column = column_ref(schema, relation, column)?;
     let tag = if tag.is_empty() { None } else { Some(id("tag", &tag)?) };
-    Ok(Command::Databases(databases::Command::OverrideClassification {
+    Ok(Command::Databases(databases::DatabaseCommand::OverrideClassification {
         database: id("database", &database)?,
         column,
         tag,
@@ -270,7 +270,7 @@ pub(crate) fn report_classification(
     let v1::ReportClassificationRequest { classification } = wire;
     let v1::DatabaseClassification { database, columns } = some("classification", classification)?;
     let columns = columns.into_iter().map(model).collect::<Result<_, _>>()?;
-    Ok(Command::Databases(databases::Command::ReportClassification {
+    Ok(Command::Databases(databases::DatabaseCommand::ReportClassification {
         database: id("database", &database)?,
         columns,
     }))
@@ -488,7 +488,7 @@ pub(crate) fn wire_whole_approval(approval: &Approval) -> v1::Approval {
 }
 
 /// Converts an approval from the viewpoint of one of its sessions.
-pub(crate) fn wire_seat(approval: &Approval, seat: &Seat) -> v1::Approval {
+pub(crate) fn wire_seat(approval: &Approval, seat: &Waiter) -> v1::Approval {
     v1::Approval {
         request: Some(wire_request(&seat.who.request(&approval.request))),
         status: wire_status(seat.status).into(),
@@ -514,9 +514,9 @@ fn in_other_words(status: ApprovalStatus, reason: &str) -> &str {
 /// Converts a change of login methods that awaits confirmation by another administrator.
 pub(crate) fn wire_logins(
     environment: &EnvironmentName,
-    waiting: &WaitingLogins,
+    waiting: &PendingLoginChange,
 ) -> v1::WaitingLogins {
-    let WaitingLogins { event: _, by, logins, expires_at } = waiting;
+    let PendingLoginChange { event: _, by, logins, expires_at } = waiting;
     v1::WaitingLogins {
         change: waiting.name(environment),
         environment: environment.to_string(),

@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status, Streaming};
 use writ_control_core::{
-    ActorName, Command, EventHash, Node, NodeKind, State, approvals, fleet, host_names,
+    ActorName, Command, EventHash, FleetNode, NodeKind, ControlState, approvals, fleet, host_names,
 };
 use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
 use writ_proto::node::NodeRemoval;
@@ -60,7 +60,7 @@ fn certified<T>(request: &Request<T>) -> Result<(Subject, EventHash), Status> {
 
 /// Returns the error for a node that is not enrolled. It names the event that removed or replaced
 /// the node, if the log has one.
-pub(crate) fn not_enrolled(state: &State, name: &EdgeId, key: &EventHash) -> Status {
+pub(crate) fn not_enrolled(state: &ControlState, name: &EdgeId, key: &EventHash) -> Status {
     let replace = match state.nodes.contains_key(name) {
         true => format!("writ join-token … --replace {name}"),
         false => "writ join-token …".to_owned(),
@@ -83,7 +83,7 @@ fn certificate_error(error: &CaError) -> Status {
 
 impl Edges {
     /// Authenticates the calling node by its certificate, and checks that it is still enrolled.
-    fn node<T>(&self, request: &Request<T>) -> Result<(EdgeId, Node), Status> {
+    fn node<T>(&self, request: &Request<T>) -> Result<(EdgeId, FleetNode), Status> {
         let (subject, key) = certified(request)?;
         let Subject::Node(kind, name) = subject else {
             return Err(Status::unauthenticated("the certificate does not belong to an edge or a lake"));
@@ -105,7 +105,7 @@ impl Edges {
         let (name, node) = self.node(&request)?;
         let (_, key) = certified(&request)?;
         let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
-        let Node { kind, environment, .. } = node;
+        let FleetNode { kind, environment, .. } = node;
         let who = Subscriber { name, key, kind, environment };
         let subscription = Subscription::new(self, who, sender);
         let stop = self.stop.clone();
@@ -136,7 +136,7 @@ impl Edges {
     fn renewing(
         &self,
         request: &Request<v1::RenewRequest>,
-    ) -> Result<(EdgeId, Node, SigningRequest), Status> {
+    ) -> Result<(EdgeId, FleetNode, SigningRequest), Status> {
         let v1::RenewRequest { csr_pem, name } = request.get_ref();
         let read = || SigningRequest::read(csr_pem).map_err(|e| certificate_error(&e));
         if shown(request).is_some() || name.is_empty() {
@@ -231,7 +231,7 @@ impl EdgeService for Edges {
         let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_valid());
-        let command = Command::Fleet(fleet::Command::Enroll {
+        let command = Command::Fleet(fleet::FleetCommand::Enroll {
             token_hash,
             name: name.clone(),
             kind,
@@ -257,7 +257,7 @@ impl EdgeService for Edges {
         let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
         let signed = signed.map_err(|e| certificate_error(&e))?;
         let certificate_expires_at = now.plus(subject.certificate_valid());
-        let command = Command::Fleet(fleet::Command::RenewNode {
+        let command = Command::Fleet(fleet::FleetCommand::RenewNode {
             certificate_expires_at,
             key: signing.key(),
         });
@@ -295,10 +295,10 @@ impl EdgeService for Edges {
         let request = Box::new(convert::approval_request(wire)?);
         let command = if change.is_empty() {
             let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;
-            Command::Approvals(approvals::Command::RequestApproval { id, request: request.clone() })
+            Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: request.clone() })
         } else {
             let change = convert::id("change", &change)?;
-            Command::Approvals(approvals::Command::RunOfChange {
+            Command::Approvals(approvals::ApprovalCommand::RunOfChange {
                 change,
                 place,
                 places_after,
@@ -341,7 +341,7 @@ impl EdgeService for Edges {
             using;
         let id = self.own_approval(&name, &id, &key)?;
         let binding_digest = convert::digest(&binding_digest)?;
-        let command = Command::Approvals(approvals::Command::UseGrant {
+        let command = Command::Approvals(approvals::ApprovalCommand::UseGrant {
             id: id.clone(),
             key,
             binding_digest,
@@ -364,7 +364,7 @@ impl EdgeService for Edges {
         let id = self.own_approval(&name, &id, &key)?;
         self.submit(
             name,
-            Command::Approvals(approvals::Command::CancelApproval { id, key, reason }),
+            Command::Approvals(approvals::ApprovalCommand::CancelApproval { id, key, reason }),
         )
         .await?;
         Ok(Response::new(v1::CancelApprovalReply {}))
@@ -378,7 +378,7 @@ impl EdgeService for Edges {
         let v1::FinishApprovalRequest { id, idempotency_key: key } = request.into_inner();
         let one = (!id.is_empty()).then(|| self.own_approval(&name, &id, &key));
         let command =
-            Command::Approvals(approvals::Command::FinishApproval { id: one.transpose()?, key });
+            Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: one.transpose()?, key });
         self.submit(name, command).await?;
         Ok(Response::new(v1::FinishApprovalReply {}))
     }

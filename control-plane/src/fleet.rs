@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::Mutex;
-use writ_control_core::State;
+use writ_control_core::ControlState;
 use writ_model::{EdgeId, EnvironmentName, Timestamp};
 use writ_proto::usage::UsageTable;
 use writ_proto::{session_credentials, v1};
@@ -154,7 +154,7 @@ impl Fleet {
     }
 
     /// Returns the status of every enrolled node.
-    pub(crate) fn list(&self, state: &State) -> Vec<v1::EdgeStatus> {
+    pub(crate) fn list(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
         let mut all = self.live.lock();
         // Removed nodes are forgotten here too.
         all.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
-    ActorName, ChainError, Command, Event, Refusal, RefusalKind, State, Submission, decide, policy,
+    ActorName, ChainError, Command, Event, Refusal, RefusalKind, ControlState, Submission, decide, policy,
 };
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
@@ -130,7 +130,7 @@ pub struct Leader {
     raft: Raft,
     contact: Contact,
     standing: watch::Receiver<Standing>,
-    state: watch::Receiver<Arc<State>>,
+    state: watch::Receiver<Arc<ControlState>>,
     clock: Clock,
     log_clock: Arc<LogClock>,
     check_policies: PolicyPort,
@@ -211,13 +211,13 @@ impl Leader {
 
     /// Returns the current state.
     #[must_use]
-    pub fn state(&self) -> Arc<State> {
+    pub fn state(&self) -> Arc<ControlState> {
         Arc::clone(&self.state.borrow())
     }
 
     /// Returns a receiver of the current state and its changes.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Arc<State>> {
+    pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
         self.state.clone()
     }
 
@@ -293,7 +293,7 @@ impl Leader {
         &self,
         submission: &Submission,
     ) -> Result<Option<Result<(), String>>, SubmitError> {
-        let Command::Policy(policy::Command::ApplyPolicies { files }) = &submission.command else {
+        let Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }) = &submission.command else {
             return Ok(None);
         };
         // Authorize first, so that an unauthorized caller cannot trigger a compilation.

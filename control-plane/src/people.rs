@@ -102,7 +102,7 @@ impl Admin {
         let hash = EventHash::of(invitation.as_bytes());
         let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
         let expires_at = self.leader.log_time().plus(valid);
-        let command = Command::Identity(identity::Command::Invite {
+        let command = Command::Identity(identity::IdentityCommand::Invite {
             hash,
             principal: principal.clone(),
             expires_at,
@@ -135,7 +135,7 @@ impl Admin {
         })?;
         let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
         let by = ActorName::Principal(principal.clone());
-        let command = Command::Identity(identity::Command::UseInvitation { hash, key });
+        let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
         self.leader.submit(by, command).await.map_err(|e| status(&e))?;
         self.session(&principal, self.leader.now().plus(LOGIN_KEY_VALID))
     }

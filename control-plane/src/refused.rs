@@ -76,7 +76,7 @@ impl RefusedCommands {
         }
         lately.noted += 1;
         let unnamed = std::mem::take(&mut lately.unnamed);
-        Some(Command::Identity(identity::Command::NoteRefused { command, reason, unnamed }))
+        Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))
     }
 }
 
@@ -87,14 +87,14 @@ mod tests {
     #[test]
     fn who_tries_all_day_is_noted_a_few_times() {
         let dana: PrincipalId = "user:dana".parse().expect("id");
-        let groups = identity::Command::SetGroups { id: dana.clone(), groups: [].into() };
+        let groups = identity::IdentityCommand::SetGroups { id: dana.clone(), groups: [].into() };
         let name = name(&Command::Identity(groups));
         assert_eq!(name, "set groups");
         let refused = RefusedCommands::default();
         let note = |at: i64| refused.note(&dana, (name.clone(), "no".to_owned()), Timestamp(at));
         assert_eq!((0..100).filter_map(note).count(), 10);
         let later = note(3_600_000_001).expect("noted");
-        let Command::Identity(identity::Command::NoteRefused { unnamed, .. }) = later else {
+        let Command::Identity(identity::IdentityCommand::NoteRefused { unnamed, .. }) = later else {
             panic!("{later:?}")
         };
         assert_eq!(unnamed, 90);

@@ -24,7 +24,7 @@ use tonic::body::Body;
 use tonic::codegen::{Body as _, BoxFuture, Service, http};
 use tonic::transport::Channel;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
-use writ_control_core::State;
+use writ_control_core::ControlState;
 use writ_proto::idempotent_retry::{RetryOutcome, REQUEST_BYTES_MAX, REQUEST_HEADER, is_lost, no_answer, unknown};
 
 use crate::app::Ids;
@@ -164,7 +164,7 @@ pub(crate) struct Relay {
     pub(crate) nodes: Nodes,
     pub(crate) raft: Raft,
     pub(crate) standing: watch::Receiver<Standing>,
-    pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) state: watch::Receiver<Arc<ControlState>>,
     pub(crate) ids: Ids,
     pub(crate) open: Mutex<Vec<Open>>,
     /// The last term in which this node, as the leader, had applied all earlier acknowledged

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use writ_control_core::State;
+use writ_control_core::ControlState;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 use writ_proto::{session_credentials, v1};
 
@@ -13,7 +13,7 @@ use crate::lines::Lines;
 
 /// Sends revocations to the affected edges until the state channel closes.
 pub(crate) async fn tell(
-    mut state: watch::Receiver<Arc<State>>,
+    mut state: watch::Receiver<Arc<ControlState>>,
     fleet: Arc<Fleet>,
     lines: Arc<Lines>,
 ) {

@@ -3,7 +3,7 @@
 
 use futures::future::join_all;
 use tonic::Status;
-use writ_control_core::{Command, NodeKind, SessionToEnd, State, fleet};
+use writ_control_core::{Command, NodeKind, SessionToEnd, ControlState, fleet};
 use writ_model::{EdgeId, PrincipalId};
 use writ_proto::v1;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
@@ -22,14 +22,14 @@ struct Sight {
     own: Vec<String>,
 }
 
-fn sight(state: &State, who: &PrincipalId) -> Sight {
+fn sight(state: &ControlState, who: &PrincipalId) -> Sight {
     let own = state.databases.keys().filter(|name| state.answers_for(who, name));
     let own = own.map(ToString::to_string).collect();
     Sight { all: state.is_member(who, &APPROVAL_READERS), own }
 }
 
 /// Returns the edges to query: the named one, or all if `name` is empty.
-fn targets(state: &State, name: &str) -> Result<Vec<EdgeId>, Status> {
+fn targets(state: &ControlState, name: &str) -> Result<Vec<EdgeId>, Status> {
     let edges = state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge);
     if name.is_empty() {
         return Ok(edges.map(|(name, _)| name.clone()).collect());
@@ -41,14 +41,14 @@ fn targets(state: &State, name: &str) -> Result<Vec<EdgeId>, Status> {
 
 /// Returns true if `edge` could have this session. An edge serves only the databases of its own
 /// environment.
-fn is_possible(state: &State, edge: &EdgeId, session: &v1::LiveSession) -> bool {
+fn is_possible(state: &ControlState, edge: &EdgeId, session: &v1::LiveSession) -> bool {
     let database = session.database.parse().ok().and_then(|name| state.databases.get(&name));
     let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
     // A database that was just removed may still have sessions.
     database.is_none_or(|database| environment == Some(&database.environment))
 }
 
-fn gathered(state: &State, edge: &EdgeId, heard: Heard, sight: &Sight) -> v1::EdgeSessions {
+fn gathered(state: &ControlState, edge: &EdgeId, heard: Heard, sight: &Sight) -> v1::EdgeSessions {
     let Heard { answers, problem } = heard;
     let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
     for answer in answers {
@@ -137,7 +137,7 @@ impl Admin {
         };
         let at = target.edge.clone();
         let command =
-            Command::Fleet(fleet::Command::KillSession { target, reason: reason.to_owned() });
+            Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.to_owned() });
         let outcome = self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
         let event = outcome.last.0;
         let by = caller.id().to_string();

@@ -268,7 +268,7 @@ impl Shipper {
             );
             tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
             let source = own.parse().map_err(|e: IdError| e.to_string())?;
-            let command = Command::Fleet(fleet::Command::ReportLogDiverged { source, reason });
+            let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
             self.leader.submit(ActorName::System, command).await.map_err(|e| e.to_string())?;
         }
         if !found {

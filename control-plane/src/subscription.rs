@@ -10,9 +10,9 @@ use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
 use tonic::{Status, Streaming};
-use writ_control_core::fleet::known::missing;
+use writ_control_core::fleet::reconcile::missing;
 use writ_control_core::{
-    ActorName, Command, EventHash, Held, Node, NodeDrain, NodeKind, State, fleet,
+    ActorName, Command, EventHash, HeldConfigVersion, FleetNode, NodeDrain, NodeKind, ControlState, fleet,
 };
 use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
@@ -69,7 +69,7 @@ struct Told {
     oldest: Epoch,
     /// The node's proven position, if it is ahead of this control plane's log. No configuration is
     /// sent until the node has uploaded its own.
-    ahead: Option<Held>,
+    ahead: Option<HeldConfigVersion>,
     /// The time at which a rejected set is offered again.
     offer_again_at: Option<Timestamp>,
     /// The last drain order sent, or `None` if nothing has been sent yet.
@@ -191,7 +191,7 @@ impl Subscription {
 
     /// Returns the node's position if it holds a set that this control plane signed but the log
     /// lacks. That means that the log was restored from an older copy.
-    fn ahead(&self, proven: &VerifiedEpoch) -> Option<Held> {
+    fn ahead(&self, proven: &VerifiedEpoch) -> Option<HeldConfigVersion> {
         let &VerifiedEpoch { epoch, event, .. } = proven;
         let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.hash(*event) {
             Ok(known) => known != Some(EventHash(*hash)),
@@ -202,7 +202,7 @@ impl Subscription {
         };
         let event = event.filter(is_lost).map(|(event, _)| event);
         let is_ahead = event.is_some() || epoch > self.leader.state().epoch;
-        is_ahead.then_some(Held { epoch, event })
+        is_ahead.then_some(HeldConfigVersion { epoch, event })
     }
 
     /// Handles the configuration uploaded by a node that is ahead of the log.
@@ -235,7 +235,7 @@ impl Subscription {
         let reason =
             format!("{node} knows what this log lacks; add it again: {}", missing.join(", "));
         let (source, reason) = (node.clone(), shortened(&reason));
-        let command = Command::Fleet(fleet::Command::ReportLogDiverged { source, reason });
+        let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
         if let Err(error) = self.leader.submit(ActorName::System, command).await {
             tracing::warn!(%node, %error, ?missing, "could not record the items missing from the log");
         }
@@ -320,7 +320,7 @@ impl Subscription {
             return;
         }
         let state = self.leader.state();
-        let is_edge = |node: &&Node| node.kind == NodeKind::Edge;
+        let is_edge = |node: &&FleetNode| node.kind == NodeKind::Edge;
         let node = state.nodes.get(&self.who.name).filter(is_edge);
         if node.is_none_or(|node| node.diverged) {
             return;
@@ -329,7 +329,7 @@ impl Subscription {
         let actor = ActorName::Node(self.who.name.clone());
         let noted = self
             .leader
-            .submit(actor, Command::Fleet(fleet::Command::ReportDivergence { reason }))
+            .submit(actor, Command::Fleet(fleet::FleetCommand::ReportDivergence { reason }))
             .await;
         if let Err(error) = noted {
             tracing::warn!(node = %self.who.name, %error, "could not yet record that a node's records diverged from the lake");
@@ -341,9 +341,9 @@ impl Subscription {
     ///
     /// E5: a node never goes back, so it would reject every set until the log caught up with its
     /// epoch. C6: any access that `known` does not grant is revoked at the same time.
-    async fn pass_epoch(&self, held: Held, known: Option<Box<EdgeConfig>>) -> bool {
+    async fn pass_epoch(&self, held: HeldConfigVersion, known: Option<Box<EdgeConfig>>) -> bool {
         let actor = ActorName::Node(self.who.name.clone());
-        let command = Command::Fleet(fleet::Command::PassEpoch { held, known });
+        let command = Command::Fleet(fleet::FleetCommand::PassEpoch { held, known });
         let passed = self.leader.submit(actor, command).await;
         let (node, held) = (&self.who.name, held.epoch);
         match passed {
@@ -361,7 +361,7 @@ impl Subscription {
     /// Sends the node any updates that it does not have yet.
     async fn push(&mut self) -> Option<()> {
         let state = self.leader.state();
-        let held_by_it = |node: &Node| node.is_held_by(&self.who.key);
+        let held_by_it = |node: &FleetNode| node.is_held_by(&self.who.key);
         if !state.nodes.get(&self.who.name).is_some_and(held_by_it) {
             let refused = not_enrolled(&state, &self.who.name, &self.who.key);
             let _ = self.sender.send(Err(refused)).await;
@@ -392,7 +392,7 @@ impl Subscription {
     }
 
     /// Sends an edge its drain status, unless that is unchanged since it was last sent.
-    async fn push_drain(&mut self, state: &State) -> Option<()> {
+    async fn push_drain(&mut self, state: &ControlState) -> Option<()> {
         let edge = state.nodes.get(&self.who.name).filter(|node| node.kind == NodeKind::Edge);
         let Some(node) = edge else { return Some(()) };
         if self.told.drain.as_ref() == Some(&node.drain) {

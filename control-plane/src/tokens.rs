@@ -3,8 +3,8 @@
 
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-use writ_control_core::identity::tokens::GivenToken;
-use writ_control_core::{ActorName, Command, Event, IssuedToken, State, identity};
+use writ_control_core::identity::tokens::OutstandingToken;
+use writ_control_core::{ActorName, Command, Event, IssuedToken, ControlState, identity};
 use writ_model::ids::PrincipalKind;
 use writ_model::{Actor, DurationMs, PrincipalId, Timestamp};
 use writ_proto::token::{self, Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
@@ -36,7 +36,7 @@ impl Caller {
     /// Verifies the bearer token of a request.
     pub(crate) fn of(
         metadata: &MetadataMap,
-        state: &State,
+        state: &ControlState,
         leader: &Leader,
     ) -> Result<Self, Status> {
         let text = bearer(metadata)?;
@@ -64,7 +64,7 @@ impl Caller {
     }
 
     /// Checks that the caller's token is still valid in `state` at `now`.
-    pub(crate) fn still(&self, state: &State, now: Timestamp) -> Result<(), Status> {
+    pub(crate) fn still(&self, state: &ControlState, now: Timestamp) -> Result<(), Status> {
         let holds = self.token.holds(state, now);
         holds.map_err(|e| Status::unauthenticated(e.to_string()))
     }
@@ -90,11 +90,11 @@ impl Admin {
     pub(crate) fn given_tokens(&self, reader: &PrincipalId) -> Vec<v1::GivenToken> {
         let (state, now) = (self.leader.state(), self.leader.now());
         let all = state.is_member(reader, &READERS);
-        let is_seen = |given: &&GivenToken| {
+        let is_seen = |given: &&OutstandingToken| {
             given.token.expires_at > now && (all || state.answers_for_token(reader, given))
         };
-        let wire = |given: &GivenToken| {
-            let GivenToken { token, by, at } = given;
+        let wire = |given: &OutstandingToken| {
+            let OutstandingToken { token, by, at } = given;
             let IssuedToken { id, principal, audience, expires_at } = token;
             v1::GivenToken {
                 id: id.clone(),
@@ -146,7 +146,7 @@ impl Admin {
         };
         if !own {
             let command =
-                Command::Identity(identity::Command::IssueToken { token: issued.clone() });
+                Command::Identity(identity::IdentityCommand::IssueToken { token: issued.clone() });
             let outcome = self.leader.submit(caller.name(), command).await;
             // Sign the token as it was recorded in the log, which also holds for a retried request.
             let given = outcome.map_err(|e| status(&e))?.events.into_iter().find_map(|e| match e {
@@ -188,7 +188,7 @@ fn may_exchange(own: &PrincipalId, audience: &Audience) -> Result<(), Status> {
     Ok(())
 }
 
-fn audience_of(state: &State, text: &str) -> Result<Audience, Status> {
+fn audience_of(state: &ControlState, text: &str) -> Result<Audience, Status> {
     if !text.is_empty() {
         return text.parse().map_err(invalid);
     }

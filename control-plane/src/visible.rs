@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use writ_control_core::table::Shared;
-use writ_control_core::{Event, EventEnvelope, GROUP_ADMINS, State};
+use writ_control_core::persistent_map::CopyOnWrite;
+use writ_control_core::{Event, EventEnvelope, GROUP_ADMINS, ControlState};
 use writ_model::config::{Database, PolicyFile};
 use writ_model::{Actor, Timestamp, Usage, Verdict};
 use writ_policy::{Policies, RequestContext, PolicySubject};
@@ -15,14 +15,14 @@ use writ_proto::v1;
 /// Filters databases by policy, and caches the most recently compiled policy set.
 #[derive(Default)]
 pub(crate) struct Visible {
-    compiled: Mutex<Option<(Shared<Vec<PolicyFile>>, Arc<Policies>)>>,
+    compiled: Mutex<Option<(CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>)>>,
 }
 
 impl Visible {
     /// Returns the databases that `actor` may see.
     pub(crate) fn databases(
         &self,
-        state: &State,
+        state: &ControlState,
         actor: &Actor,
         now: Timestamp,
     ) -> Vec<v1::Database> {
@@ -47,7 +47,7 @@ impl Visible {
         all.filter(may_connect).map(without_place).collect()
     }
 
-    fn policies(&self, state: &State) -> Option<Arc<Policies>> {
+    fn policies(&self, state: &ControlState) -> Option<Arc<Policies>> {
         let mut compiled = self.compiled.lock();
         if let Some((files, policies)) = &*compiled
             && *files == state.policies

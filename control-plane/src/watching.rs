@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use writ_control_core::{Approval, ApprovalStatus, GROUP_ADMINS, State};
+use writ_control_core::{Approval, ApprovalStatus, GROUP_ADMINS, ControlState};
 use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
 use writ_proto::v1;
 
@@ -34,7 +34,7 @@ type Sender<T> = mpsc::Sender<Result<T, Status>>;
 /// permissions can be revoked while the stream is open (C6).
 pub(crate) struct Right {
     /// Checks that the authorization still holds in the given state.
-    pub(crate) holds: Box<dyn Fn(&State) -> Result<(), Status> + Send>,
+    pub(crate) holds: Box<dyn Fn(&ControlState) -> Result<(), Status> + Send>,
     /// The expiry of the user's token.
     pub(crate) ends: Instant,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Right {
 /// Waits for a state change. Returns false if the reader disconnected, the server is stopping, or
 /// the reader's token expired.
 async fn changed<T>(
-    state: &mut watch::Receiver<Arc<State>>,
+    state: &mut watch::Receiver<Arc<ControlState>>,
     sender: &Sender<T>,
     ends: Option<Instant>,
     stop: &CancellationToken,
@@ -80,7 +80,7 @@ pub(crate) struct Place {
 /// final. Other sessions joining or leaving do not count as changes.
 pub(crate) fn seat(
     mut place: Place,
-    mut state: watch::Receiver<Arc<State>>,
+    mut state: watch::Receiver<Arc<ControlState>>,
     stop: CancellationToken,
 ) -> Stream<v1::Approval> {
     let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
@@ -111,8 +111,8 @@ pub(crate) fn seat(
 
 /// Streams the approvals that `visible` accepts: first the pending ones, then each change.
 pub(crate) fn approvals(
-    mut state: watch::Receiver<Arc<State>>,
-    visible: impl Fn(&State, &Approval) -> bool + Send + 'static,
+    mut state: watch::Receiver<Arc<ControlState>>,
+    visible: impl Fn(&ControlState, &Approval) -> bool + Send + 'static,
     right: Right,
     stop: CancellationToken,
 ) -> Stream<v1::Approval> {
@@ -169,7 +169,7 @@ pub(crate) struct Log {
 /// Streams the event log for as long as the reader is authorized.
 pub(crate) fn events(
     Log { store, from, follow, reader, reading }: Log,
-    mut state: watch::Receiver<Arc<State>>,
+    mut state: watch::Receiver<Arc<ControlState>>,
     right: Right,
     stop: CancellationToken,
 ) -> Stream<v1::Event> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot, watch};
 use writ_control_core::{
-    ActorName, Command, Event, EventEnvelope, Refusal, State, Submission, decide, identity, seal,
+    ActorName, Command, Event, EventEnvelope, Refusal, ControlState, Submission, decide, identity, seal,
 };
 use writ_model::EventSeq;
 use writ_model::config::PolicyFile;
@@ -43,7 +43,7 @@ impl Waiting {
     /// Returns true if the command concerns a single principal. Deciding it inline is faster than
     /// waking another thread.
     fn is_quick(&self) -> bool {
-        use identity::Command::{AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups};
+        use identity::IdentityCommand::{AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups};
         let Command::Identity(command) = &self.submission.command else { return false };
         matches!(
             command,
@@ -59,7 +59,7 @@ impl Waiting {
 struct Decided {
     batch: Batch,
     /// The state after the whole batch.
-    head: Arc<State>,
+    head: Arc<ControlState>,
     commands: Vec<(Waiting, Reply)>,
     /// The number of leading commands that were decided on committed state. The rest depend on this
     /// batch's events.
@@ -97,7 +97,7 @@ impl Remembered {
 /// The single task that decides commands and proposes them to Raft.
 pub(crate) struct Writer {
     pub(crate) raft: Raft,
-    pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) state: watch::Receiver<Arc<ControlState>>,
     pub(crate) clock: Arc<LogClock>,
     pub(crate) prepared: Prepared,
     pub(crate) answered: Remembered,
@@ -106,10 +106,10 @@ pub(crate) struct Writer {
 
 /// Decides one command on `head`. Returns its outcome, its chained events and the resulting state.
 fn decide_one(
-    head: &Arc<State>,
+    head: &Arc<ControlState>,
     waiting: &Waiting,
     known_to_all: &KnownToAll,
-) -> Result<(Outcome, Vec<EventEnvelope>, Arc<State>), SubmitError> {
+) -> Result<(Outcome, Vec<EventEnvelope>, Arc<ControlState>), SubmitError> {
     let unknown = || Err("the policies were not compiled".to_owned());
     let check = |_: &[PolicyFile]| waiting.policies.clone().unwrap_or_else(unknown);
     let events = decide(head, &waiting.submission, &check)?;
@@ -132,7 +132,7 @@ fn decide_one(
 
 /// C6: checks that the sender of a retried request is still authorized. A change made by the
 /// request itself is no reason to refuse it.
-fn may_still_ask(head: &Arc<State>, waiting: &Waiting, known: &Reply) -> Result<(), SubmitError> {
+fn may_still_ask(head: &Arc<ControlState>, waiting: &Waiting, known: &Reply) -> Result<(), SubmitError> {
     let is_news = known.as_ref().is_ok_and(|outcome| outcome.last < head.last);
     let is_person = matches!(waiting.submission.actor, ActorName::Principal(_));
     match decide(head, &waiting.submission, &|_| Ok(())) {
@@ -145,7 +145,7 @@ fn may_still_ask(head: &Arc<State>, waiting: &Waiting, known: &Reply) -> Result<
 
 /// Decides commands from the front of `waiting` until the batch is full.
 fn decide_together(
-    state: Arc<State>,
+    state: Arc<ControlState>,
     (clock, remembered, known_to_all): (&LogClock, &Remembered, &KnownToAll),
     waiting: &mut VecDeque<Waiting>,
 ) -> Decided {

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{By, level_raised, needs, needs_system};
+use crate::decide::{CommandContext, level_raised, needs, needs_system};
 use crate::envelope::EventEnvelope;
 use crate::event::{Event, EventHash, LEVEL};
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// The maximum lifetime of a node's invitation.
 pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
@@ -24,7 +24,7 @@ const ADDRESS_BYTES_MAX: usize = 260;
 /// A command that acts on the control plane's own nodes.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum ClusterCommand {
     /// Invites a node. Only the system may submit this: the new node receives all keys, so the
     /// inviter must already hold them.
     InviteNode {
@@ -50,7 +50,7 @@ pub struct ControlNodes {
     /// The last node id assigned, or 0 if none was. The first node's id is not assigned here.
     pub last: u64,
     /// The expiry times of outstanding join tokens, by token hash.
-    pub invitations: Table<EventHash, Timestamp>,
+    pub invitations: PersistentMap<EventHash, Timestamp>,
     /// The ids of permanently removed nodes.
     pub removed: BTreeSet<u64>,
 }
@@ -70,13 +70,13 @@ impl ControlNodes {
 }
 
 pub(crate) fn decide(
-    state: &State,
-    (actor, at): By<'_>,
-    command: &Command,
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    command: &ClusterCommand,
 ) -> Result<Vec<Event>, Refusal> {
     let nodes = &state.log.nodes;
     match command {
-        Command::InviteNode { hash, expires_at } => {
+        ClusterCommand::InviteNode { hash, expires_at } => {
             needs_system(actor)?;
             if *expires_at > at.plus(INVITATION_VALID_MAX) {
                 return Err(Refusal::Invalid("a node's invitation is valid for at most 24 hours".to_owned()));
@@ -87,7 +87,7 @@ pub(crate) fn decide(
             let invited = Event::ControlNodeInvited { hash: *hash, expires_at: *expires_at };
             Ok(raised.into_iter().chain([invited]).collect())
         }
-        Command::JoinNode { hash, address, above } => {
+        ClusterCommand::JoinNode { hash, address, above } => {
             needs_system(actor)?;
             let ends = nodes.invitations.get(hash);
             let ends = ends.ok_or(Refusal::JoinToken("is unknown or was already used"))?;
@@ -101,30 +101,30 @@ pub(crate) fn decide(
             let id = nodes.last.max(*above).saturating_add(1);
             Ok(vec![Event::ControlNodeJoined { hash: *hash, id, address: address.clone() }])
         }
-        Command::RemoveNode { id } => {
+        ClusterCommand::RemoveNode { id } => {
             needs(state, actor, &[GROUP_ADMINS])?;
             let is_news = !nodes.removed.contains(id);
             Ok(is_news.then_some(Event::ControlNodeRemoved { id: *id }).into_iter().collect())
         }
-        Command::FinalizeUpgrade => {
+        ClusterCommand::FinalizeUpgrade => {
             needs(state, actor, &[GROUP_ADMINS])?;
             Ok(raised(state).into_iter().collect())
         }
     }
 }
 
-fn raised(state: &State) -> Option<Event> {
+fn raised(state: &ControlState) -> Option<Event> {
     (state.log.level < LEVEL).then(|| level_raised(LEVEL))
 }
 
-pub(crate) fn invited(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn invited(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ControlNodeInvited { hash, expires_at } = &envelope.event else { return };
     let invitations = &mut state.log.nodes.invitations;
     invitations.retain(|_, ends| *ends > envelope.at);
     invitations.insert(*hash, *expires_at);
 }
 
-pub(crate) fn joined(state: &mut State, hash: &EventHash, id: u64) {
+pub(crate) fn joined(state: &mut ControlState, hash: &EventHash, id: u64) {
     state.log.nodes.invitations.remove(hash);
     state.log.nodes.last = state.log.nodes.last.max(id);
 }

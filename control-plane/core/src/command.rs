@@ -27,46 +27,46 @@ pub enum Command {
         admin: Principal,
         token_key: TokenKey,
     },
-    Identity(identity::Command),
-    Policy(policy::Command),
-    Databases(databases::Command),
-    Fleet(fleet::Command),
-    Approvals(approvals::Command),
-    Cluster(cluster::Command),
+    Identity(identity::IdentityCommand),
+    Policy(policy::PolicySetCommand),
+    Databases(databases::DatabaseCommand),
+    Fleet(fleet::FleetCommand),
+    Approvals(approvals::ApprovalCommand),
+    Cluster(cluster::ClusterCommand),
 }
 
-impl From<identity::Command> for Command {
-    fn from(command: identity::Command) -> Self {
+impl From<identity::IdentityCommand> for Command {
+    fn from(command: identity::IdentityCommand) -> Self {
         Self::Identity(command)
     }
 }
 
-impl From<policy::Command> for Command {
-    fn from(command: policy::Command) -> Self {
+impl From<policy::PolicySetCommand> for Command {
+    fn from(command: policy::PolicySetCommand) -> Self {
         Self::Policy(command)
     }
 }
 
-impl From<databases::Command> for Command {
-    fn from(command: databases::Command) -> Self {
+impl From<databases::DatabaseCommand> for Command {
+    fn from(command: databases::DatabaseCommand) -> Self {
         Self::Databases(command)
     }
 }
 
-impl From<fleet::Command> for Command {
-    fn from(command: fleet::Command) -> Self {
+impl From<fleet::FleetCommand> for Command {
+    fn from(command: fleet::FleetCommand) -> Self {
         Self::Fleet(command)
     }
 }
 
-impl From<cluster::Command> for Command {
-    fn from(command: cluster::Command) -> Self {
+impl From<cluster::ClusterCommand> for Command {
+    fn from(command: cluster::ClusterCommand) -> Self {
         Self::Cluster(command)
     }
 }
 
-impl From<approvals::Command> for Command {
-    fn from(command: approvals::Command) -> Self {
+impl From<approvals::ApprovalCommand> for Command {
+    fn from(command: approvals::ApprovalCommand) -> Self {
         Self::Approvals(command)
     }
 }

@@ -7,15 +7,15 @@ use writ_model::{DatabaseName, EdgeId, EnvironmentName, PrincipalId};
 
 use crate::databases::classifications::ClassifiedColumns;
 use crate::event::NodeKind;
-use crate::fleet::Node;
-use crate::fleet::departure::Departures;
-use crate::state::State;
-use crate::table::Table;
+use crate::fleet::FleetNode;
+use crate::fleet::departure::DepartedNodes;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// The maximum number of departed nodes listed in a configuration.
 const DEPARTURES_TOLD_MAX: usize = 256;
 
-impl State {
+impl ControlState {
     /// Returns the configuration for the edges of `environment`, or for lakes if it is `None`.
     #[must_use]
     pub fn edge_config(&self, environment: Option<&EnvironmentName>) -> EdgeConfig {
@@ -87,7 +87,7 @@ impl State {
     /// Returns the most recently departed nodes. Every node receives this list, and reports it back
     /// if the log is restored from an older backup.
     #[must_use]
-    pub fn told_departures(departures: &Departures) -> BTreeSet<(EdgeId, [u8; 32])> {
+    pub fn told_departures(departures: &DepartedNodes) -> BTreeSet<(EdgeId, [u8; 32])> {
         let newest = departures.values().rev().take(DEPARTURES_TOLD_MAX);
         newest.map(|gone| (gone.name.clone(), gone.key.0)).collect()
     }
@@ -97,15 +97,15 @@ impl State {
     ///
     /// The list is needed because a certificate can outlive its node's enrolment (C6).
     pub fn peers<'n>(
-        nodes: &'n Table<EdgeId, Node>,
+        nodes: &'n PersistentMap<EdgeId, FleetNode>,
         environment: Option<&EnvironmentName>,
     ) -> impl Iterator<Item = (&'n EdgeId, EnrolledNode)> {
         let all = environment.is_none();
-        let known = |node: &Node| EnrolledNode {
+        let known = |node: &FleetNode| EnrolledNode {
             key: node.key.map(|key| key.0),
             environment: node.environment.clone(),
         };
-        let heard = move |(_, node): &(&EdgeId, &Node)| all || node.kind == NodeKind::Lake;
+        let heard = move |(_, node): &(&EdgeId, &FleetNode)| all || node.kind == NodeKind::Lake;
         nodes.iter().filter(heard).map(move |(name, node)| (name, known(node)))
     }
 }

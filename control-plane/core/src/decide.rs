@@ -6,22 +6,22 @@ use writ_model::{EdgeId, Epoch, EventSeq, PrincipalId, Timestamp};
 use crate::command::{Command, Submission};
 use crate::envelope::{ChainError, EventBody, EventEnvelope};
 use crate::event::{ActorName, Event, NodeKind};
-use crate::fleet::Node;
-use crate::identity::people;
+use crate::fleet::FleetNode;
+use crate::identity::principals;
 use crate::policy::PolicyCheck;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 use crate::{approvals, cluster, databases, fleet, identity, policy};
 
 /// The maximum length of free text in a command, such as a reason or a display name, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4_096;
 
 /// The actor and the time of a command.
-pub(crate) type By<'a> = (&'a ActorName, Timestamp);
+pub(crate) type CommandContext<'a> = (&'a ActorName, Timestamp);
 
 /// Returns the events that a command causes. The list is empty if the command would change nothing.
 pub fn decide(
-    state: &State,
+    state: &ControlState,
     submission: &Submission,
     check_policies: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
@@ -29,7 +29,7 @@ pub fn decide(
     match &submission.command {
         Command::Bootstrap { cluster, admin, token_key } => {
             needs_system(&submission.actor)?;
-            people::bootstrap(state, cluster, admin, token_key)
+            principals::bootstrap(state, cluster, admin, token_key)
         }
         Command::Identity(command) => identity::decide(state, by, command),
         Command::Policy(command) => policy::decide(state, by, command, check_policies),
@@ -42,7 +42,7 @@ pub fn decide(
 
 /// Returns the calling principal, or an error unless it is enabled and in one of `groups`.
 pub(crate) fn needs<'a>(
-    state: &State,
+    state: &ControlState,
     actor: &'a ActorName,
     groups: &[&str],
 ) -> Result<&'a PrincipalId, Refusal> {
@@ -54,9 +54,9 @@ pub(crate) fn needs<'a>(
 
 /// Returns the calling node, or an error unless the caller is an enrolled node.
 pub(crate) fn needs_node<'a, 's>(
-    state: &'s State,
+    state: &'s ControlState,
     actor: &'a ActorName,
-) -> Result<(&'a EdgeId, &'s Node), Refusal> {
+) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
     let forbidden = || Refusal::Forbidden {
         actor: actor.to_string(),
         needs: "the fleet; enrol this node again with `writ join-token`".to_owned(),
@@ -69,9 +69,9 @@ pub(crate) fn needs_node<'a, 's>(
 /// Returns the calling edge, or an error unless the caller is an enrolled edge. A lake has no
 /// authority over databases or their users.
 pub(crate) fn needs_edge<'a, 's>(
-    state: &'s State,
+    state: &'s ControlState,
     actor: &'a ActorName,
-) -> Result<(&'a EdgeId, &'s Node), Refusal> {
+) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
     let (name, node) = needs_node(state, actor)?;
     match node.kind {
         NodeKind::Edge => Ok((name, node)),
@@ -109,7 +109,7 @@ pub(crate) fn level_raised(level: u32) -> Event {
 /// If any event changes the edge configuration, all of them get one new epoch (E5: one command, one
 /// epoch). If any needs a higher log level, a `LevelRaised` event is inserted first.
 pub fn seal(
-    state: &State,
+    state: &ControlState,
     submission: &Submission,
     events: Vec<Event>,
 ) -> Result<Vec<EventEnvelope>, ChainError> {

@@ -63,7 +63,7 @@ pub enum ChainError {
     Hash(u64),
     /// This version cannot interpret the event as its writer did.
     #[error("the log was written by a newer version: {0}")]
-    Newer(Newer),
+    Newer(NewerLogError),
     /// The event is too large for the lake.
     #[error(
         "the event would have {bytes} bytes, but the audit lake can store at most {EVENT_BYTES_MAX}; nothing changed: shorten the input, or split the command"
@@ -79,7 +79,7 @@ pub enum ChainError {
 
 /// The reason why an intact log needs a newer version of Writ.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Newer {
+pub enum NewerLogError {
     /// A `LevelRaised` event demands a newer version.
     #[error("from event {event} on it needs Writ {needs} or later; start that version")]
     Level {
@@ -100,18 +100,18 @@ pub enum Newer {
 
 /// The reason why a stored event cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum EventReadError {
     /// The stored bytes are corrupt.
     #[error("an event is damaged: {0}")]
     Damaged(String),
     /// The event is intact, but a newer version wrote it.
     #[error("the log was written by a newer version: {0}")]
-    Newer(Newer),
+    Newer(NewerLogError),
 }
 
 /// The stored fields of an envelope, with the event left as raw JSON.
 #[derive(Deserialize)]
-struct Row<'a> {
+struct RawEnvelope<'a> {
     seq: EventSeq,
     at: Timestamp,
     actor: ActorName,
@@ -125,16 +125,16 @@ struct Row<'a> {
 /// An event's sequence number and hashes, without its payload. Cheap to parse, and sufficient to
 /// verify a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-pub struct Links {
+pub struct ChainLinks {
     seq: EventSeq,
     previous_hash: EventHash,
     hash: EventHash,
 }
 
-impl Links {
+impl ChainLinks {
     /// Parses the links of the event stored as `text`, and verifies its hash.
-    pub fn read(text: &[u8]) -> Result<Self, ReadError> {
-        let damaged = |error: String| ReadError::Damaged(error);
+    pub fn read(text: &[u8]) -> Result<Self, EventReadError> {
+        let damaged = |error: String| EventReadError::Damaged(error);
         let text = std::str::from_utf8(text).map_err(|e| damaged(e.to_string()))?;
         let links: Self = serde_json::from_str(text).map_err(|e| damaged(e.to_string()))?;
         match is_intact(text, links.previous_hash, links.hash) {
@@ -190,7 +190,7 @@ fn is_intact(stored: &str, previous_hash: EventHash, hash: EventHash) -> bool {
 
 /// An event as the lake records it, which omits the epoch and the previous hash.
 #[derive(Debug, Clone, Copy)]
-pub struct Recorded<'a> {
+pub struct RecordedEvent<'a> {
     /// The sequence number.
     pub seq: EventSeq,
     /// The time at which it was decided.
@@ -212,7 +212,7 @@ struct RecordedBody<'a> {
     event: &'a RawValue,
 }
 
-impl Recorded<'_> {
+impl RecordedEvent<'_> {
     /// Reconstructs the stored JSON and the epoch, given the epoch and the hash of the preceding
     /// event. Returns `None` if the result does not match `self.hash`.
     #[must_use]
@@ -249,15 +249,15 @@ impl EventEnvelope {
         Self::read(&text).map_err(|e| failed(e.to_string()))
     }
 
-    /// Parses the event stored as `text`. [`crate::State::apply`] checks its position in the chain.
-    pub fn read(text: &str) -> Result<Self, ReadError> {
-        let row = serde_json::from_str(text).map_err(|e| ReadError::Damaged(e.to_string()))?;
-        let Row { seq, at, actor, epoch, event, previous_hash, hash } = row;
+    /// Parses the event stored as `text`. [`crate::ControlState::apply`] checks its position in the chain.
+    pub fn read(text: &str) -> Result<Self, EventReadError> {
+        let row = serde_json::from_str(text).map_err(|e| EventReadError::Damaged(e.to_string()))?;
+        let RawEnvelope { seq, at, actor, epoch, event, previous_hash, hash } = row;
         let event = serde_json::from_str(event.get()).map_err(|error| {
             let reason = error.to_string();
             match is_intact(text, previous_hash, hash) {
-                true => ReadError::Newer(Newer::Event { event: seq.0, reason }),
-                false => ReadError::Damaged(format!("event {seq}: {reason}")),
+                true => EventReadError::Newer(NewerLogError::Event { event: seq.0, reason }),
+                false => EventReadError::Damaged(format!("event {seq}: {reason}")),
             }
         })?;
         let body = EventBody { seq, at, actor, epoch, event };
@@ -274,7 +274,7 @@ impl EventEnvelope {
     #[must_use]
     pub fn payload_json(&self) -> &str {
         // Cannot fail: the envelope was parsed from this string.
-        serde_json::from_str::<Row<'_>>(&self.stored).map_or("", |row| row.event.get())
+        serde_json::from_str::<RawEnvelope<'_>>(&self.stored).map_or("", |row| row.event.get())
     }
 
     /// The hash of the event before; zeros for the first.

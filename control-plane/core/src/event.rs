@@ -18,7 +18,7 @@ use writ_model::{
 };
 
 use crate::approvals::approval::{ApprovalRequest, Vote};
-use crate::approvals::seats::WaitingSession;
+use crate::approvals::waiters::WaitingSession;
 use crate::identity::invitation::IssuedToken;
 use crate::identity::password::{Salt, SealedKeys};
 use crate::identity::review::ReviewedAccount;

@@ -3,23 +3,24 @@
 use crate::approvals::approval::ApprovalStatus::{Cancelled, Denied, Revoked};
 use crate::approvals::evolve as approvals;
 use crate::cluster;
-use crate::databases::{self, classifications, logins};
+use crate::databases;
+use crate::databases::{classifications, login_methods};
 use crate::envelope::EventEnvelope;
 use crate::event::Event;
 use crate::fleet;
-use crate::identity::{invitation, password, people, tokens};
-use crate::restored;
-use crate::state::State;
+use crate::identity::{invitation, password, principals, tokens};
+use crate::restore;
+use crate::state::ControlState;
 
 /// Applies one event to `state`. This never fails: an event about a missing object changes nothing.
 /// The match is exhaustive, so that no event kind is forgotten.
-pub(crate) fn evolve(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn evolve(state: &mut ControlState, envelope: &EventEnvelope) {
     let (at, by) = (envelope.at, &envelope.actor);
     match &envelope.event {
         Event::ClusterBootstrapped { cluster } => state.cluster.clone_from(cluster),
         Event::LevelRaised { level, .. } => state.log.level = *level,
-        Event::EpochPassed { event, .. } => restored::was_passed(state, at, *event),
-        Event::LogRestored {} => restored::was_restored(state, at),
+        Event::EpochPassed { event, .. } => restore::was_passed(state, at, *event),
+        Event::LogRestored {} => restore::was_restored(state, at),
         Event::ControlNodeInvited { .. } => cluster::invited(state, envelope),
         Event::ControlNodeJoined { hash, id, .. } => cluster::joined(state, hash, *id),
         Event::ControlNodeRemoved { id } => _ = state.log.nodes.removed.insert(*id),
@@ -27,13 +28,13 @@ pub(crate) fn evolve(state: &mut State, envelope: &EventEnvelope) {
         Event::SessionKilled { .. } => {}
         Event::AccessReviewed { .. } | Event::CommandRefused { .. } => {}
 
-        Event::PrincipalAdded { principal } => people::added(state, envelope, principal),
-        Event::PrincipalDisabled { id } => people::disabled(state, at, id),
-        Event::PrincipalEnabled { id } => people::enabled(state, id),
-        Event::PrincipalGroupsSet { id, groups } => people::groups_changed(state, at, id, groups),
-        Event::TokensEnded { id } => people::tokens_ended(state, id),
+        Event::PrincipalAdded { principal } => principals::added(state, envelope, principal),
+        Event::PrincipalDisabled { id } => principals::disabled(state, at, id),
+        Event::PrincipalEnabled { id } => principals::enabled(state, id),
+        Event::PrincipalGroupsSet { id, groups } => principals::groups_changed(state, at, id, groups),
+        Event::TokensEnded { id } => principals::tokens_ended(state, id),
         Event::GroupAdded { name } => _ = state.groups.insert(name.clone()),
-        Event::TokenKeyAdded { key } => people::token_key_added(state, key),
+        Event::TokenKeyAdded { key } => principals::token_key_added(state, key),
         Event::PasswordSet { .. } => password::was_set(state, envelope),
         Event::PasswordRemoved { id, number } => password::was_removed(state, at, id, *number),
         Event::InvitationIssued { .. } => invitation::issued(state, envelope),
@@ -44,7 +45,7 @@ pub(crate) fn evolve(state: &mut State, envelope: &EventEnvelope) {
         Event::TokenRevoked { id, expires_at } => tokens::revoked(state, at, id, *expires_at),
         Event::PoliciesApplied { files } => state.policies = files.clone().into(),
         Event::EnvironmentSet { environment } => databases::environment_set(state, environment),
-        Event::LoginsProposed { .. } => logins::proposed(state, envelope),
+        Event::LoginsProposed { .. } => login_methods::proposed(state, envelope),
         Event::DatabaseSet { database } => databases::was_set(state, database),
         Event::DatabaseRemoved { name } => databases::removed(state, name),
         Event::ClassificationDetected { database: of, columns, continued } => {

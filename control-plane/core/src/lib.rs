@@ -15,34 +15,34 @@ pub mod event;
 mod evolve;
 pub mod fleet;
 pub mod identity;
-mod names;
+mod confusable_names;
 pub mod policy;
 pub mod refusal;
-pub mod restored;
+pub mod restore;
 pub mod state;
-pub mod table;
+pub mod persistent_map;
 
 pub use approvals::approval::{Approval, ApprovalRequest, ApprovalStatus, TouchedColumn, Vote};
 pub use approvals::join::{JOIN_TIME_LEFT_PERCENT_MIN, SESSIONS_JOINED_MAX};
-pub use approvals::seats::{Seat, Seats, WaitingSession};
+pub use approvals::waiters::{Waiter, WaiterList, WaitingSession};
 pub use command::{Command, Submission};
 pub use databases::classifications::ClassifiedColumns;
-pub use databases::logins::WaitingLogins;
+pub use databases::login_methods::PendingLoginChange;
 pub use decide::{decide, seal};
 pub use envelope::{
-    ChainError, EVENT_BYTES_MAX, EventBody, EventEnvelope, Links, Newer, ReadError, Recorded,
+    ChainError, EVENT_BYTES_MAX, EventBody, EventEnvelope, ChainLinks, NewerLogError, EventReadError, RecordedEvent,
 };
 pub use event::{ActorName, Event, EventHash, LEVEL, NodeKind};
-pub use fleet::departure::{Departure, Departures};
+pub use fleet::departure::{DepartedNode, DepartedNodes};
 pub use fleet::host_names;
 pub use fleet::operations::SessionToEnd;
-pub use fleet::{JoinToken, Node, NodeDrain};
-pub use identity::invitation::{Entrances, IssuedToken, invitation_name};
+pub use fleet::{JoinToken, FleetNode, NodeDrain};
+pub use identity::invitation::{CredentialRegistry, IssuedToken, invitation_name};
 pub use policy::PolicyCheck;
 pub use refusal::{Refusal, RefusalKind};
-pub use restored::Held;
-pub use state::{LogStatus, STATE_FORMAT, State};
-pub use table::Table;
+pub use restore::HeldConfigVersion;
+pub use state::{LogStatus, STATE_FORMAT, ControlState};
+pub use persistent_map::PersistentMap;
 
 /// May change everything in the control plane.
 pub const GROUP_ADMINS: &str = "admins";

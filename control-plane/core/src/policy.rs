@@ -3,10 +3,10 @@
 use writ_model::config::PolicyFile;
 
 use crate::GROUP_ADMINS;
-use crate::decide::{By, needs};
+use crate::decide::{CommandContext, needs};
 use crate::event::Event;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The largest policy set, in bytes of text.
 pub const POLICY_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -18,7 +18,7 @@ pub type PolicyCheck<'a> = &'a dyn Fn(&[PolicyFile]) -> Result<(), String>;
 
 /// A command that acts on the policy set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum PolicySetCommand {
     /// Replaces the whole policy set.
     ApplyPolicies {
         /// All files of the new policy set.
@@ -27,18 +27,18 @@ pub enum Command {
 }
 
 pub(crate) fn decide(
-    state: &State,
-    (actor, _): By<'_>,
-    command: &Command,
+    state: &ControlState,
+    (actor, _): CommandContext<'_>,
+    command: &PolicySetCommand,
     check: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let Command::ApplyPolicies { files } = command;
+    let PolicySetCommand::ApplyPolicies { files } = command;
     needs(state, actor, &[GROUP_ADMINS])?;
     apply(state, files, check)
 }
 
 fn apply(
-    state: &State,
+    state: &ControlState,
     files: &[PolicyFile],
     check: PolicyCheck<'_>,
 ) -> Result<Vec<Event>, Refusal> {

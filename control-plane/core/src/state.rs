@@ -10,22 +10,22 @@ use writ_model::{
 };
 
 use crate::approvals::approval::Approval;
-use crate::approvals::seats::Seat;
+use crate::approvals::waiters::Waiter;
 use crate::cluster::ControlNodes;
 use crate::databases::classifications::ClassifiedColumns;
-use crate::databases::logins::WaitingLogins;
-use crate::envelope::{ChainError, EventEnvelope, Newer};
+use crate::databases::login_methods::PendingLoginChange;
+use crate::envelope::{ChainError, EventEnvelope, NewerLogError};
 use crate::event::{Event, EventHash, LEVEL};
 use crate::evolve::evolve;
-use crate::fleet::departure::Departures;
-use crate::fleet::{JoinToken, Node};
-use crate::identity::administrators::Remembered;
-use crate::identity::invitation::Entrances;
+use crate::fleet::departure::DepartedNodes;
+use crate::fleet::{JoinToken, FleetNode};
+use crate::identity::administrators::UserHistory;
+use crate::identity::invitation::CredentialRegistry;
 use crate::identity::password::ServicePasswords;
-use crate::restored::Lost;
-use crate::table::{Shared, Table};
+use crate::restore::LostEvents;
+use crate::persistent_map::{CopyOnWrite, PersistentMap};
 
-/// The format version of [`State`]. Saved states with another version are unusable. Increment it
+/// The format version of [`ControlState`]. Saved states with another version are unusable. Increment it
 /// whenever the same log would yield a different state or a different serialization.
 pub const STATE_FORMAT: u32 = 3;
 
@@ -41,7 +41,7 @@ pub struct LogStatus {
     pub diverged: Option<String>,
     /// The events lost when the log was restored from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lost: Option<Lost>,
+    pub lost: Option<LostEvents>,
     /// The control plane nodes that replicate the log.
     #[serde(default, skip_serializing_if = "ControlNodes::is_untouched")]
     pub nodes: ControlNodes,
@@ -50,7 +50,7 @@ pub struct LogStatus {
 /// The control plane's entire state. It is cloned for each batch of events, and clones share
 /// unchanged data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct State {
+pub struct ControlState {
     /// The cluster's name; empty before the first event.
     pub cluster: String,
     /// The sequence number of the last event.
@@ -60,46 +60,46 @@ pub struct State {
     /// The current epoch.
     pub epoch: Epoch,
     /// Users, services and agents.
-    pub principals: Table<PrincipalId, Principal>,
+    pub principals: PersistentMap<PrincipalId, Principal>,
     /// The passwords of services.
     #[serde(default)]
-    pub passwords: Table<PrincipalId, ServicePasswords>,
+    pub passwords: PersistentMap<PrincipalId, ServicePasswords>,
     /// Invitations, login keys and tokens.
     #[serde(default)]
-    pub entrances: Entrances,
+    pub entrances: CredentialRegistry,
     /// The past status of users, for the two-administrator rule.
     #[serde(default)]
-    pub remembered: Remembered,
+    pub remembered: UserHistory,
     /// All groups.
-    pub groups: Shared<BTreeSet<GroupName>>,
+    pub groups: CopyOnWrite<BTreeSet<GroupName>>,
     /// All environments.
-    pub environments: Table<EnvironmentName, Environment>,
+    pub environments: PersistentMap<EnvironmentName, Environment>,
     /// Proposed login methods that await a second administrator.
     #[serde(default)]
-    pub logins_waiting: Table<EnvironmentName, WaitingLogins>,
+    pub logins_waiting: PersistentMap<EnvironmentName, PendingLoginChange>,
     /// All databases.
-    pub databases: Table<DatabaseName, Database>,
+    pub databases: PersistentMap<DatabaseName, Database>,
     /// The column classifications of each database.
-    pub classifications: Table<DatabaseName, ClassifiedColumns>,
+    pub classifications: PersistentMap<DatabaseName, ClassifiedColumns>,
     /// The policy set.
-    pub policies: Shared<Vec<PolicyFile>>,
+    pub policies: CopyOnWrite<Vec<PolicyFile>>,
     /// Keys that verify tokens.
     pub token_keys: Vec<TokenKey>,
     /// Outstanding join tokens, by hash.
-    pub join_tokens: Table<EventHash, JoinToken>,
+    pub join_tokens: PersistentMap<EventHash, JoinToken>,
     /// Enrolled nodes.
-    pub nodes: Table<EdgeId, Node>,
+    pub nodes: PersistentMap<EdgeId, FleetNode>,
     /// Nodes that were removed or replaced.
     #[serde(default)]
-    pub departures: Departures,
+    pub departures: DepartedNodes,
     /// Metadata about the log.
     #[serde(default)]
     pub log: LogStatus,
     /// All active approvals, and the most recent ended ones.
-    pub approvals: Table<ApprovalId, Approval>,
+    pub approvals: PersistentMap<ApprovalId, Approval>,
 }
 
-impl PrincipalLookup for State {
+impl PrincipalLookup for ControlState {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.principals.get(id)
     }
@@ -109,7 +109,7 @@ impl PrincipalLookup for State {
     }
 }
 
-impl State {
+impl ControlState {
     /// Applies the next event. On error, the state is unchanged.
     pub fn apply(&mut self, envelope: &EventEnvelope) -> Result<(), ChainError> {
         // C1: check for gaps and verify the hash chain wherever state is built.
@@ -124,7 +124,7 @@ impl State {
             && *level > LEVEL
         {
             let (event, needs) = (envelope.seq.0, needs.clone());
-            return Err(ChainError::Newer(Newer::Level { event, needs }));
+            return Err(ChainError::Newer(NewerLogError::Level { event, needs }));
         }
         evolve(self, envelope);
         self.last = envelope.seq;
@@ -149,14 +149,14 @@ impl State {
     }
 
     /// Returns the approval that `edge` requested with idempotency key `key`, and the session's
-    /// `Seat` in it. The approval `near`, where the session was last seen, is searched first.
+    /// `Waiter` in it. The approval `near`, where the session was last seen, is searched first.
     #[must_use]
     pub fn seat(
         &self,
         edge: &EdgeId,
         key: &str,
         near: Option<&ApprovalId>,
-    ) -> Option<(&Approval, &Seat)> {
+    ) -> Option<(&Approval, &Waiter)> {
         let near = near.and_then(|id| self.approvals.get(id));
         let find = |approval: &'_ Approval| approval.seats.find(edge, key).is_some();
         let approval = near.filter(|a| find(a)).or_else(|| {

@@ -291,7 +291,7 @@ async fn lengthen(dir: &Path) -> Result<()> {
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
-        command: Command::Approvals(approvals::Command::ExpireDue),
+        command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
     while state.borrow().last.0 < LONG_LOG_EVENTS {
         let now = Arc::clone(&state.borrow());

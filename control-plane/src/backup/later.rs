@@ -7,7 +7,7 @@ use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use writ_audit::{RecordBody, Record, STREAMS_MAX, stream_name};
-use writ_control_core::{EventHash, Links, Recorded};
+use writ_control_core::{EventHash, ChainLinks, RecordedEvent};
 use writ_model::{Epoch, EventSeq};
 use writ_proto::GRPC_MESSAGE_BYTES_MAX;
 use writ_proto::v1;
@@ -47,7 +47,7 @@ pub struct Unproven {
 /// The last position of a log's hash chain, and the epoch at that position.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct End {
-    pub(super) links: Links,
+    pub(super) links: ChainLinks,
     pub(super) epoch: Epoch,
 }
 
@@ -154,7 +154,7 @@ impl Later {
 fn following(end: End, record: &v1::FramedRecord) -> Option<(String, End)> {
     let Record { at, body, .. } = Record::decode(&record.record).ok()?;
     let RecordBody::ControlEvent(event) = body else { return None };
-    let recorded = Recorded {
+    let recorded = RecordedEvent {
         seq: EventSeq(event.event_seq),
         at,
         actor: &event.actor,
@@ -162,7 +162,7 @@ fn following(end: End, record: &v1::FramedRecord) -> Option<(String, End)> {
         hash: EventHash(event.hash),
     };
     let (stored, epoch) = recorded.stored(end.epoch, end.links.hash())?;
-    let links = Links::read(stored.as_bytes()).ok()?.follow(&end.links).ok()?;
+    let links = ChainLinks::read(stored.as_bytes()).ok()?.follow(&end.links).ok()?;
     Some((stored, End { links, epoch }))
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use prost::Message;
-use writ_control_core::{Links, ReadError};
+use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
 
 use crate::keys::{KeysError, write_private};
@@ -181,7 +181,7 @@ pub struct Backup {
     beside: PathBuf,
     sealer: Sealer<BufWriter<File>>,
     recovery_key: Option<RecoveryKey>,
-    last: Links,
+    last: ChainLinks,
 }
 
 impl std::fmt::Debug for Backup {
@@ -219,7 +219,7 @@ impl Backup {
         let file = options.open(&beside).map_err(|error| failed(error.into()))?;
         let sealer = Sealer::new(BufWriter::new(file), &recipient).map_err(failed);
         let sealer = sealer.inspect_err(|_| drop(fs::remove_file(&beside)))?;
-        let (path, last) = (path.to_owned(), Links::default());
+        let (path, last) = (path.to_owned(), ChainLinks::default());
         let mut backup = Self { path, beside, sealer, recovery_key, last };
         backup.put(&Part { keys, ..Part::default() })?;
         Ok(backup)
@@ -270,11 +270,11 @@ impl Drop for Backup {
 
 /// Verifies that `events` are intact and follow `last`. Returns the chain position of the final
 /// event.
-fn following(last: Links, events: &[String]) -> Result<Links, String> {
+fn following(last: ChainLinks, events: &[String]) -> Result<ChainLinks, String> {
     events.iter().try_fold(last, |last, text| {
-        let links = Links::read(text.as_bytes()).map_err(|error| match error {
-            ReadError::Newer(newer) => newer.to_string(),
-            ReadError::Damaged(reason) => reason,
+        let links = ChainLinks::read(text.as_bytes()).map_err(|error| match error {
+            EventReadError::Newer(newer) => newer.to_string(),
+            EventReadError::Damaged(reason) => reason,
         })?;
         links.follow(&last).map_err(|error| error.to_string())
     })

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use writ_control_core::{ActorName, Command, Links, State, Submission, decide, fleet, seal};
+use writ_control_core::{ActorName, Command, ChainLinks, ControlState, Submission, decide, fleet, seal};
 use writ_model::{Epoch, EventSeq, Timestamp};
 use writ_proto::node::private_directory;
 
@@ -148,7 +148,7 @@ impl Drop for Target {
 }
 
 /// Replays the log as startup would, so that errors surface during the restore.
-fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<State>, BackupError> {
+fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<ControlState>, BackupError> {
     let machine = Machine::open(Arc::clone(store)).map_err(|error| match error.kind() {
         ErrorKind::Unsupported => BackupError::TooOld(error),
         _ => failed(log)(error),
@@ -159,11 +159,11 @@ fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<State>, BackupError> {
 
 /// Revokes the access in `state` that may have been revoked after the backup, because the later
 /// events are unknown.
-fn go_on(store: &Store, state: &State, now: Timestamp) -> io::Result<()> {
+fn go_on(store: &Store, state: &ControlState, now: Timestamp) -> io::Result<()> {
     let submission = Submission {
         actor: ActorName::System,
         at: now.max(state.log.at),
-        command: Command::Fleet(fleet::Command::GoOnFromCopy),
+        command: Command::Fleet(fleet::FleetCommand::GoOnFromCopy),
     };
     let events = decide(state, &submission, &|_| Ok(())).map_err(io::Error::other)?;
     let events = seal(state, &submission, events).map_err(io::Error::other)?;
@@ -189,7 +189,7 @@ pub async fn restore(
     target.put_keys(&keys)?;
     let log = data_dir.join(LOG);
     let store = Arc::new(Store::open(&log, Durability::Synced)?);
-    let mut last = Links::default();
+    let mut last = ChainLinks::default();
     loop {
         let Part { events, end, .. } = backup.part().map_err(refused)?;
         last = store.put_stored(last, &events).map_err(failed(&log))?;

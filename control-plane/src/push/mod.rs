@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use writ_control_core::{Approval, Departures, Node, State, Table};
+use writ_control_core::{Approval, DepartedNodes, FleetNode, ControlState, PersistentMap};
 use writ_model::{ApprovalId, EdgeId, EnvironmentName};
 use writ_proto::config_store::{VerifiedEpoch, StoreError, proven};
 use writ_proto::v1;
@@ -34,9 +34,9 @@ pub(crate) struct Feed {
     /// The pre-approved changes.
     pub(crate) changes: Arc<v1::ApprovedChanges>,
     /// The state at the last update, for detecting changes.
-    nodes: Table<EdgeId, Node>,
-    approvals: Table<ApprovalId, Approval>,
-    departures: Departures,
+    nodes: PersistentMap<EdgeId, FleetNode>,
+    approvals: PersistentMap<ApprovalId, Approval>,
+    departures: DepartedNodes,
     /// True if the nodes listed in the set differ from the current ones.
     outdated: bool,
     /// True if the feed has been without subscribers since the set was built.
@@ -47,11 +47,11 @@ pub(crate) struct Feed {
 type Known<'a> = (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
 
 fn known<'a>(
-    nodes: &'a Table<EdgeId, Node>,
+    nodes: &'a PersistentMap<EdgeId, FleetNode>,
     environment: Option<&EnvironmentName>,
 ) -> impl Iterator<Item = Known<'a>> {
-    let here = move |(_, node): &(&EdgeId, &Node)| node.environment.as_ref() == environment;
-    let known = |(name, node): (&'a EdgeId, &'a Node)| {
+    let here = move |(_, node): &(&EdgeId, &FleetNode)| node.environment.as_ref() == environment;
+    let known = |(name, node): (&'a EdgeId, &'a FleetNode)| {
         (name, node.key.map(|key| key.0), node.drain.as_ref())
     };
     nodes.iter().filter(here).map(known)
@@ -60,17 +60,17 @@ fn known<'a>(
 impl Feed {
     /// Updates the fields that are cheap to compute. Returns true if the environment's nodes must
     /// be notified. A vote or another node's certificate renewal does not notify them.
-    fn look(&mut self, state: &State, environment: Option<&EnvironmentName>) -> bool {
+    fn look(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
         let mut is_news = false;
         if !self.nodes.is_same(&state.nodes) {
             is_news |= !known(&self.nodes, environment).eq(known(&state.nodes, environment));
-            let told = State::peers(&self.nodes, environment);
-            self.outdated |= !told.eq(State::peers(&state.nodes, environment));
+            let told = ControlState::peers(&self.nodes, environment);
+            self.outdated |= !told.eq(ControlState::peers(&state.nodes, environment));
             self.nodes = state.nodes.clone();
         }
         if !self.departures.is_same(&state.departures) {
-            self.outdated |= State::told_departures(&self.departures)
-                != State::told_departures(&state.departures);
+            self.outdated |= ControlState::told_departures(&self.departures)
+                != ControlState::told_departures(&state.departures);
             self.departures = state.departures.clone();
         }
         if !self.approvals.is_same(&state.approvals) {
@@ -88,14 +88,14 @@ impl Feed {
     }
 
     fn put(&mut self, set: Arc<Set>, environment: Option<&EnvironmentName>) {
-        let named = State::peers(&set.state().nodes, environment);
-        self.outdated = !named.eq(State::peers(&self.nodes, environment))
-            || State::told_departures(&set.state().departures)
-                != State::told_departures(&self.departures);
+        let named = ControlState::peers(&set.state().nodes, environment);
+        self.outdated = !named.eq(ControlState::peers(&self.nodes, environment))
+            || ControlState::told_departures(&set.state().departures)
+                != ControlState::told_departures(&self.departures);
         (self.set, self.unheard) = (Some(set), false);
     }
 
-    fn is_outdated(&self, state: &State) -> bool {
+    fn is_outdated(&self, state: &ControlState) -> bool {
         self.outdated || self.set.as_ref().is_none_or(|set| set.mark().epoch != state.epoch)
     }
 }
@@ -136,7 +136,7 @@ impl Publisher {
 
     /// Publishes the cheap updates immediately, and returns the environment with the oldest
     /// outdated set.
-    fn look(&self, state: &State) -> Option<Option<EnvironmentName>> {
+    fn look(&self, state: &ControlState) -> Option<Option<EnvironmentName>> {
         let feeds = self.feeds.lock();
         // Skip feeds without subscribers. They are brought up to date when a node subscribes.
         let heard = feeds.iter().filter(|(_, feed)| feed.receiver_count() > 0);
@@ -152,8 +152,8 @@ impl Publisher {
     }
 
     /// Publishes updates until the state channel closes.
-    pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<State>>) {
-        let (mut making, mut recent) = (None, VecDeque::<Arc<State>>::new());
+    pub(crate) async fn run(self: Arc<Self>, mut state: watch::Receiver<Arc<ControlState>>) {
+        let (mut making, mut recent) = (None, VecDeque::<Arc<ControlState>>::new());
         loop {
             let now = Arc::clone(&state.borrow_and_update());
             recent.pop_back_if(|last| last.epoch == now.epoch);
@@ -184,7 +184,7 @@ impl Publisher {
     }
 
     /// Builds and publishes the set for the last of the `recent` states.
-    async fn make(&self, environment: Option<EnvironmentName>, mut recent: VecDeque<Arc<State>>) {
+    async fn make(&self, environment: Option<EnvironmentName>, mut recent: VecDeque<Arc<ControlState>>) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
         let Feed { set: before, unheard, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };

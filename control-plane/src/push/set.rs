@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use writ_control_core::identity::password::ServicePasswords;
-use writ_control_core::{EventHash, State};
+use writ_control_core::{EventHash, ControlState};
 use writ_model::config::{EdgeConfig, EnrolledNode};
 use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
 use writ_proto::config_store::{VerifiedEpoch, sign_statement, summary};
@@ -87,7 +87,7 @@ pub(crate) struct Set {
     mark: Mark,
     /// The state that the set was built from. Resources that are unchanged in the next state are
     /// not encoded again.
-    state: Arc<State>,
+    state: Arc<ControlState>,
     environment: Option<EnvironmentName>,
     resources: BTreeMap<Arc<str>, Resource>,
     /// The deltas that lead to this set, newest last.
@@ -101,7 +101,7 @@ impl Set {
     pub(crate) fn make(
         keys: &Keys,
         environment: Option<&EnvironmentName>,
-        state: Arc<State>,
+        state: Arc<ControlState>,
         before: Option<&Self>,
     ) -> Self {
         let resources = resources(keys, environment, &state, before);
@@ -117,12 +117,12 @@ impl Set {
     }
 
     /// Returns the state that the set was built from.
-    pub(crate) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &ControlState {
         &self.state
     }
 
     /// Returns the delta history of the next set, which is built from `state` and has `resources`.
-    fn and(&self, state: &State, resources: &BTreeMap<Arc<str>, Resource>) -> Vec<Arc<Step>> {
+    fn and(&self, state: &ControlState, resources: &BTreeMap<Arc<str>, Resource>) -> Vec<Arc<Step>> {
         let known = |key: &Arc<str>| self.resources.get(key).map(|resource| resource.digest);
         let new = resources.iter().filter(|(key, resource)| known(key) != Some(resource.digest));
         let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));
@@ -252,7 +252,7 @@ impl Encoder<'_> {
         &mut self,
         key: String,
         now: &T,
-        then: impl Fn(&State) -> Option<&T>,
+        then: impl Fn(&ControlState) -> Option<&T>,
         kind: impl Fn(&T) -> Kind,
     ) {
         let is_same =
@@ -270,7 +270,7 @@ impl Encoder<'_> {
 fn resources(
     keys: &Keys,
     environment: Option<&EnvironmentName>,
-    state: &State,
+    state: &ControlState,
     before: Option<&Set>,
 ) -> BTreeMap<Arc<str>, Resource> {
     let mut all = Encoder { before, resources: BTreeMap::new() };

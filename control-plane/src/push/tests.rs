@@ -19,7 +19,7 @@ const NOW: Timestamp = Timestamp(1_000_000);
 
 struct World {
     keys: Arc<Keys>,
-    state: State,
+    state: ControlState,
     _dir: TempDir,
 }
 
@@ -43,7 +43,7 @@ impl World {
         let dir = tempfile::tempdir().expect("a directory");
         let random = Ports::standard().random;
         let keys = Keys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
-        let mut world = Self { keys: Arc::new(keys), state: State::default(), _dir: dir };
+        let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let (cluster, admin) = ("c".to_owned(), person("user:admin"));
         let token_key = world.keys.token.token_key();
         world.run(ActorName::System, Command::Bootstrap { cluster, admin, token_key });
@@ -53,7 +53,7 @@ impl World {
             when_stale: StaleConfigAction::Refuse,
             logins: writ_model::login::LoginOptions::default(),
         };
-        world.admin(Command::Databases(databases::Command::SetEnvironment { environment }));
+        world.admin(Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }));
         world.enroll("edge-1");
         world
     }
@@ -71,11 +71,11 @@ impl World {
     }
 
     fn add(&mut self, id: &str) {
-        self.admin(Command::Identity(identity::Command::AddPrincipal { principal: person(id) }));
+        self.admin(Command::Identity(identity::IdentityCommand::AddPrincipal { principal: person(id) }));
     }
 
     fn disable(&mut self, id: &str) {
-        self.admin(Command::Identity(identity::Command::DisablePrincipal {
+        self.admin(Command::Identity(identity::IdentityCommand::DisablePrincipal {
             id: id.parse().expect("id"),
         }));
     }
@@ -84,7 +84,7 @@ impl World {
         let (hash, environment) = (EventHash::of(name.as_bytes()), Some(prod()));
         let expires_at = NOW.plus(DurationMs(1_000));
         let kind = NodeKind::Edge;
-        self.admin(Command::Fleet(fleet::Command::IssueJoinToken {
+        self.admin(Command::Fleet(fleet::FleetCommand::IssueJoinToken {
             hash,
             kind,
             environment: environment.clone(),
@@ -92,7 +92,7 @@ impl World {
             replaces: None,
         }));
         let name: EdgeId = name.parse().expect("id");
-        let command = Command::Fleet(fleet::Command::Enroll {
+        let command = Command::Fleet(fleet::FleetCommand::Enroll {
             token_hash: hash,
             name: name.clone(),
             kind,
@@ -145,7 +145,7 @@ async fn whatever_a_node_held_it_gets_to_the_newest() {
     for n in 0..8 {
         match n {
             3 => world.disable("user:p1"),
-            5 => world.admin(Command::Identity(identity::Command::EnablePrincipal {
+            5 => world.admin(Command::Identity(identity::IdentityCommand::EnablePrincipal {
                 id: "user:p1".parse().expect("id"),
             })),
             _ => world.add(&format!("user:p{n}")),
@@ -201,12 +201,12 @@ fn nodes_hear_of_what_concerns_them_alone() {
     let key = EventHash::of(b"edge-2");
     let certificate_expires_at = NOW.plus(DurationMs(99_000));
     let edge = ActorName::Node("edge-2".parse().expect("id"));
-    world.run(edge, Command::Fleet(fleet::Command::RenewNode { certificate_expires_at, key }));
+    world.run(edge, Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at, key }));
     assert_eq!(look(&world), (false, false), "a renewal is its own");
     let (name, deadline, reason) = ("edge-2".parse().expect("id"), DurationMs(1), String::new());
-    world.admin(Command::Fleet(fleet::Command::DrainEdge { name, deadline, reason }));
+    world.admin(Command::Fleet(fleet::FleetCommand::DrainEdge { name, deadline, reason }));
     assert_eq!(look(&world), (true, false));
-    world.admin(Command::Fleet(fleet::Command::RemoveNode { name: "edge-2".parse().expect("id") }));
+    world.admin(Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-2".parse().expect("id") }));
     assert_eq!(look(&world), (true, true), "it has to hear that it is out, and others know it");
     world.add("user:new");
     assert_eq!(look(&world), (false, true), "once the set is made");
@@ -220,7 +220,7 @@ fn changes_are_kept_for_who_comes_back_and_have_a_bound() {
     for n in 0..8 {
         let text = format!("permit(principal, action, resource); // {n} {}", "x".repeat(300_000));
         let files = vec![writ_model::config::PolicyFile { name: "a.cedar".into(), text }];
-        world.admin(Command::Policy(policy::Command::ApplyPolicies { files }));
+        world.admin(Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }));
         last = world.set(Some(&last));
     }
     assert!(last.since(&first.mark()).is_none(), "that is long ago");

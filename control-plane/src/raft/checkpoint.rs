@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use writ_control_core::{EventHash, Links, STATE_FORMAT, State};
+use writ_control_core::{EventHash, ChainLinks, STATE_FORMAT, ControlState};
 use writ_model::EventSeq;
 
 use super::Store;
@@ -47,7 +47,7 @@ impl Checkpoint {
     }
 
     /// Loads the cached state. The error explains why it cannot be used.
-    pub(super) fn load(&self) -> io::Result<State> {
+    pub(super) fn load(&self) -> io::Result<ControlState> {
         let bytes = fs::read(&self.path)?;
         let end =
             bytes.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("the file is truncated"))?;
@@ -69,7 +69,7 @@ impl Checkpoint {
     }
 
     /// Writes the file atomically. It is not synced, because the digest detects an incomplete file.
-    fn write(&self, state: &State) -> io::Result<()> {
+    fn write(&self, state: &ControlState) -> io::Result<()> {
         let text = serde_json::to_vec(state)?;
         let header = Header { format: STATE_FORMAT, digest: EventHash::of(&text) };
         let beside = self.path.with_extension("new");
@@ -91,7 +91,7 @@ impl Checkpoint {
     }
 
     /// Writes a checkpoint. A failure is only logged, because it merely slows the next startup.
-    pub(super) fn make(&self, state: &State) {
+    pub(super) fn make(&self, state: &ControlState) {
         if let Err(error) = self.write(state) {
             tracing::warn!(%error, "could not write the state checkpoint; the next start will replay more of the log");
         }
@@ -101,7 +101,7 @@ impl Checkpoint {
 /// Verifies the hash chain up to `end`, which a startup from a checkpoint skipped. Fails if an
 /// event is missing or was modified. Uses at most half of one CPU core.
 pub async fn check(store: Arc<Store>, end: EventSeq) -> io::Result<()> {
-    let mut checked = Links::default();
+    let mut checked = ChainLinks::default();
     while checked.seq() < end {
         let (begun, store) = (Instant::now(), Arc::clone(&store));
         let next = move || store.check(checked, end, CHECKED_EVENTS);

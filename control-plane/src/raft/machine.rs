@@ -9,7 +9,7 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
-use writ_control_core::{EventEnvelope, LEVEL, State};
+use writ_control_core::{EventEnvelope, LEVEL, ControlState};
 use writ_model::EventSeq;
 
 use super::checkpoint::Checkpoint;
@@ -40,17 +40,17 @@ pub struct SnapshotRef {
 /// A slot for the state that the writer computed while deciding a batch, so that the state machine
 /// need not apply the same events again.
 #[derive(Debug, Clone, Default)]
-pub struct Prepared(Arc<Mutex<Option<Arc<State>>>>);
+pub struct Prepared(Arc<Mutex<Option<Arc<ControlState>>>>);
 
 impl Prepared {
     /// Stores the state that results from the batch about to be proposed.
-    pub fn put(&self, state: Arc<State>) {
+    pub fn put(&self, state: Arc<ControlState>) {
         *self.0.lock() = Some(state);
     }
 
     /// Takes the stored state if it is the state after `last`. The hash covers all earlier events,
     /// and so identifies the state.
-    fn take(&self, last: &EventEnvelope) -> Option<Arc<State>> {
+    fn take(&self, last: &EventEnvelope) -> Option<Arc<ControlState>> {
         self.0.lock().take().filter(|state| state.last_hash == last.hash())
     }
 }
@@ -65,7 +65,7 @@ pub struct Machine {
     answered: Answered,
     applied: Option<LogId>,
     membership: StoredMembership,
-    state: watch::Sender<Arc<State>>,
+    state: watch::Sender<Arc<ControlState>>,
 }
 
 impl Machine {
@@ -88,7 +88,7 @@ impl Machine {
                 if error.kind() != io::ErrorKind::NotFound {
                     tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
                 }
-                State::default()
+                ControlState::default()
             });
         let unchecked = state.last;
         checkpoint.is_at(unchecked);
@@ -111,7 +111,7 @@ impl Machine {
 
     /// Returns a receiver of the current state and its changes.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<Arc<State>> {
+    pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
         self.state.subscribe()
     }
 
@@ -136,7 +136,7 @@ impl Machine {
     /// Applies one batch to `state` and `write`; on an error neither may be used.
     fn apply_batch(
         &self,
-        state: &mut Arc<State>,
+        state: &mut Arc<ControlState>,
         write: &mut WriteBatch,
         batch: &Batch,
     ) -> io::Result<Applied> {
@@ -263,7 +263,7 @@ impl RaftStateMachine<Types> for Machine {
 
 /// Applies the snapshot's events that follow `state`, and copies them into `store` unless they are
 /// already there.
-fn take(store: &Store, mut state: Arc<State>, snapshot: &SnapshotRef) -> io::Result<Arc<State>> {
+fn take(store: &Store, mut state: Arc<ControlState>, snapshot: &SnapshotRef) -> io::Result<Arc<ControlState>> {
     // Committed events are a prefix of the leader's: only what is missing here is taken.
     while state.last < snapshot.last {
         let from = EventSeq(state.last.0.saturating_add(1));
@@ -300,7 +300,7 @@ fn answers(store: &Store, applied: Option<LogId>) -> io::Result<Vec<Answer>> {
 }
 
 /// Returns `state` if it was derived from the log in `store` and this version supports its level.
-fn is_of(store: &Store, state: State) -> io::Result<State> {
+fn is_of(store: &Store, state: ControlState) -> io::Result<ControlState> {
     let invalid = |reason: &str| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     if state.log.level > LEVEL {
         return invalid("the checkpoint was written by a newer version");

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use writ_control_core::{EventEnvelope, State};
+use writ_control_core::{EventEnvelope, ControlState};
 use writ_model::EventSeq;
 
 pub use crate::contact::Contact;
@@ -82,7 +82,7 @@ pub struct Node {
     /// The Raft instance.
     pub raft: Raft,
     /// The current state and its changes.
-    pub state: watch::Receiver<Arc<State>>,
+    pub state: watch::Receiver<Arc<ControlState>>,
     /// The slot where the writer stores precomputed states.
     pub prepared: Prepared,
     /// The last event that startup skipped. [`check`] verifies the events up to it.

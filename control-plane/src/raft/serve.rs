@@ -8,7 +8,7 @@ use openraft::raft::{
 use tokio::sync::watch;
 use tokio_stream::StreamExt;
 use tonic::{Request, Response, Status, Streaming};
-use writ_control_core::{LEVEL, State};
+use writ_control_core::{LEVEL, ControlState};
 use writ_model::EventSeq;
 use writ_proto::node::Clock;
 use writ_proto::v1;
@@ -25,7 +25,7 @@ pub(crate) struct Replication {
     pub(crate) raft: Raft,
     pub(crate) store: Arc<Store>,
     pub(crate) own: Member,
-    pub(crate) state: watch::Receiver<Arc<State>>,
+    pub(crate) state: watch::Receiver<Arc<ControlState>>,
     pub(crate) contact: Contact,
     pub(crate) clock: Clock,
     /// A random id of this process, generated at each start.

@@ -12,7 +12,7 @@ use rocksdb::{
     Options, WriteBatch,
 };
 use tokio::sync::watch;
-use writ_control_core::{ChainError, EventEnvelope, EventHash, Links, ReadError};
+use writ_control_core::{ChainError, EventEnvelope, EventHash, ChainLinks, EventReadError};
 use writ_model::EventSeq;
 
 use super::synced::{self, Synced};
@@ -91,10 +91,10 @@ pub(super) fn failed(error: rocksdb::Error) -> io::Error {
 
 /// Converts an error from reading an event. The kind is `Unsupported` if the event needs a newer
 /// version.
-fn unreadable(error: ReadError) -> io::Error {
+fn unreadable(error: EventReadError) -> io::Error {
     match error {
-        ReadError::Newer(_) => io::Error::new(io::ErrorKind::Unsupported, error),
-        ReadError::Damaged(_) => io::Error::other(error),
+        EventReadError::Newer(_) => io::Error::new(io::ErrorKind::Unsupported, error),
+        EventReadError::Damaged(_) => io::Error::other(error),
     }
 }
 
@@ -279,18 +279,18 @@ impl Store {
     }
 
     /// Returns the position of event `seq` in the hash chain, or `None` if there is no such event.
-    pub(crate) fn links(&self, seq: EventSeq) -> io::Result<Option<Links>> {
+    pub(crate) fn links(&self, seq: EventSeq) -> io::Result<Option<ChainLinks>> {
         let row = self.db.get_cf(self.family(EVENTS)?, seq.0.to_be_bytes()).map_err(failed)?;
-        row.map(|text| Links::read(&text).map_err(io::Error::other)).transpose()
+        row.map(|text| ChainLinks::read(&text).map_err(io::Error::other)).transpose()
     }
 
     /// Verifies that up to `limit` events after `checked` are intact and correctly chained. Returns
     /// the last verified position, which is `checked` itself if no events remain up to `end`.
-    pub fn check(&self, checked: Links, end: EventSeq, limit: usize) -> io::Result<Links> {
+    pub fn check(&self, checked: ChainLinks, end: EventSeq, limit: usize) -> io::Result<ChainLinks> {
         let rows = self.rows(EVENTS, checked.seq().0.saturating_add(1))?;
         let rows = rows.take_while(|row| row.as_ref().map_or(true, |(seq, _)| *seq <= end.0));
         rows.take(limit).try_fold(checked, |before, row| {
-            let links = Links::read(&row?.1).map_err(io::Error::other)?;
+            let links = ChainLinks::read(&row?.1).map_err(io::Error::other)?;
             links.follow(&before).map_err(io::Error::other)
         })
     }
@@ -327,10 +327,10 @@ impl Store {
 
     /// Verifies and appends events copied from another store, which must follow `last`. Returns the
     /// chain position of the final event. Does not sync.
-    pub(crate) fn put_stored(&self, last: Links, events: &[String]) -> io::Result<Links> {
+    pub(crate) fn put_stored(&self, last: ChainLinks, events: &[String]) -> io::Result<ChainLinks> {
         let mut batch = WriteBatch::default();
         let last = events.iter().try_fold(last, |last, text| {
-            let links = Links::read(text.as_bytes()).map_err(io::Error::other)?;
+            let links = ChainLinks::read(text.as_bytes()).map_err(io::Error::other)?;
             let links = links.follow(&last).map_err(io::Error::other)?;
             batch.put_cf(self.family(EVENTS)?, links.seq().0.to_be_bytes(), text);
             Ok::<_, io::Error>(links)

@@ -11,7 +11,7 @@ use openraft::type_config::async_runtime::WatchReceiver;
 use openraft::{EntryPayload, RaftLogReader};
 
 use writ_control_core::{
-    ActorName, Command, Event, EventEnvelope, EventHash, LEVEL, LogStatus, State, Submission,
+    ActorName, Command, Event, EventEnvelope, EventHash, LEVEL, LogStatus, ControlState, Submission,
     approvals, cluster, identity, seal,
 };
 use writ_model::config::{PolicyFile, TokenKey};
@@ -192,12 +192,12 @@ async fn node(dir: &Path) -> Node {
     Node { raft, state, prepared, unchecked, answered, known_to_all, contact, store }
 }
 
-fn group(state: &State, name: &str) -> Batch {
+fn group(state: &ControlState, name: &str) -> Batch {
     let event = Event::GroupAdded { name: name.parse().expect("id") };
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
-        command: Command::Approvals(approvals::Command::ExpireDue), // only who and when are used
+        command: Command::Approvals(approvals::ApprovalCommand::ExpireDue), // only who and when are used
     };
     let events = seal(state, &submission, vec![event]).expect("sealed");
     Batch { after: state.last, events, answered: Vec::new() }
@@ -260,10 +260,10 @@ async fn a_page_of_large_events_ends_early() {
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
-        command: Command::Approvals(approvals::Command::ExpireDue),
+        command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
     let events = (0..6).map(|n| files(&n.to_string())).collect();
-    let sealed = seal(&State::default(), &submission, events).expect("sealed");
+    let sealed = seal(&ControlState::default(), &submission, events).expect("sealed");
     let mut write = rocksdb::WriteBatch::default();
     for envelope in &sealed {
         store.put_event(&mut write, envelope).expect("put");
@@ -284,11 +284,11 @@ async fn a_newer_log_waits_for_a_newer_version() {
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
-        command: Command::Approvals(approvals::Command::ExpireDue),
+        command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
     let raised = |level| Event::LevelRaised { level, needs: "7.1".to_owned() };
     let open = |level| {
-        let sealed = seal(&State::default(), &submission, vec![raised(level)]).expect("sealed");
+        let sealed = seal(&ControlState::default(), &submission, vec![raised(level)]).expect("sealed");
         let mut write = rocksdb::WriteBatch::default();
         store.put_event(&mut write, &sealed[0]).expect("put");
         store.write(write).expect("written");
@@ -333,7 +333,7 @@ async fn commands_that_wait_share_an_entry() {
         let principal = Principal { display_name: number.to_string(), ..person(&name, &[]) };
         leader.submit(
             ActorName::Principal(admin.id.clone()),
-            Command::Identity(identity::Command::AddPrincipal { principal }),
+            Command::Identity(identity::IdentityCommand::AddPrincipal { principal }),
         )
     };
     let answers = futures::future::join_all((0..60).map(add)).await;
@@ -372,14 +372,14 @@ async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so(
     leader.submit(ActorName::System, first).await.expect("begun");
     let invite = |name: &str| {
         let (hash, expires_at) = (EventHash::of(name.as_bytes()), leader.now());
-        let invite = cluster::Command::InviteNode { hash, expires_at };
+        let invite = cluster::ClusterCommand::InviteNode { hash, expires_at };
         leader.submit(ActorName::System, Command::Cluster(invite))
     };
     known_to_all.set(Event::ControlNodeRemoved { id: 2 }.level() - 1);
     let refused = invite("too new").await.expect_err("another node would stop");
     assert!(refused.to_string().contains("upgrade them"), "{refused}");
     assert!(leader.state().log.nodes.invitations.is_empty());
-    let finalize = |by: ActorName| leader.submit(by, cluster::Command::FinalizeUpgrade.into());
+    let finalize = |by: ActorName| leader.submit(by, cluster::ClusterCommand::FinalizeUpgrade.into());
     let admin = ActorName::Principal("user:admin".parse().expect("id"));
     finalize(admin.clone()).await.expect_err("nor on anybody's word");
     known_to_all.set(LEVEL);
@@ -398,10 +398,10 @@ fn long_log(store: &Store) -> EventSeq {
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
-        command: Command::Approvals(approvals::Command::ExpireDue),
+        command: Command::Approvals(approvals::ApprovalCommand::ExpireDue),
     };
     let event = Event::PrincipalEnabled { id: "user:dana".parse().expect("id") };
-    let sealed = seal(&State::default(), &submission, vec![event; 10_001]).expect("sealed");
+    let sealed = seal(&ControlState::default(), &submission, vec![event; 10_001]).expect("sealed");
     let mut write = rocksdb::WriteBatch::default();
     sealed.iter().for_each(|envelope| store.put_event(&mut write, envelope).expect("put"));
     store.write(write).expect("written");
@@ -439,8 +439,8 @@ async fn a_start_reads_what_came_after_the_checkpoint() {
     // A newer version's, or another log's: each is whole.
     let newer = LogStatus { level: LEVEL + 1, ..first.log.clone() };
     for other in [
-        State { log: newer, ..(*first).clone() },
-        State { last_hash: EventHash([1; 32]), ..(*first).clone() },
+        ControlState { log: newer, ..(*first).clone() },
+        ControlState { last_hash: EventHash([1; 32]), ..(*first).clone() },
     ] {
         Checkpoint::new(dir.path()).make(&other);
         assert_eq!(open(), (EventSeq(0), Arc::clone(&first)));
@@ -470,7 +470,7 @@ fn kept(dir: &Path) -> Arc<Store> {
 /// Returns a snapshot of a log with three groups, as a leader sends it to an empty node.
 async fn snapshot(store: &Arc<Store>) -> super::machine::Snapshot {
     let mut machine = Machine::open(Arc::clone(store)).expect("a machine");
-    let mut state = State::default();
+    let mut state = ControlState::default();
     let mut write = rocksdb::WriteBatch::default();
     for name in ["a", "b", "c"] {
         for envelope in group(&state, name).events {

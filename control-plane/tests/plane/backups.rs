@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use writ_audit::{RecordBody, ControlEvent, Record};
-use writ_control_core::{EventHash, Recorded};
+use writ_control_core::{EventHash, RecordedEvent};
 use writ_control_plane::backup::{Backup, BackupError, Lake, RecoveryKey, Restored, restore};
 use writ_control_plane::backup::{SealError, keep_recovery_key};
 use writ_control_plane::backup_proof;
@@ -216,7 +216,7 @@ fn forged(last: &Record, epoch: u64) -> Record {
     );
     let hash = EventHash::of(&[&event.hash[..], body.as_bytes()].concat());
     let recorded =
-        Recorded { seq: EventSeq(seq), at, actor: "system", payload_json: payload, hash };
+        RecordedEvent { seq: EventSeq(seq), at, actor: "system", payload_json: payload, hash };
     let stored = recorded.stored(Epoch(epoch), EventHash(event.hash));
     assert!(stored.is_some(), "control: it follows");
     let event = ControlEvent {

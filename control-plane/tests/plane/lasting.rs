@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use writ_control_core::{EventEnvelope, State};
+use writ_control_core::{EventEnvelope, ControlState};
 use writ_control_plane::app::{self, Ports};
 use writ_control_plane::raft::{Durability, Store};
 use writ_model::config::PolicyFile;
@@ -47,7 +47,7 @@ async fn a_restart_forgets_nothing() {
     let path = dir.path().join("control/raft");
     let store = Store::open(&path, Durability::Synced).expect("opened");
     let kept = store.events(EventSeq(1), usize::MAX).expect("read");
-    let mut state = State::default();
+    let mut state = ControlState::default();
     for envelope in &kept {
         state.apply(envelope).expect("the chain holds");
     }
@@ -56,7 +56,7 @@ async fn a_restart_forgets_nothing() {
     let mut forged = kept;
     let text = forged[2].stored().replacen(r#""epoch":1"#, r#""epoch":2"#, 1);
     forged[2] = EventEnvelope::read(&text).expect("an event");
-    let mut state = State::default();
+    let mut state = ControlState::default();
     assert!(forged.iter().try_for_each(|e| state.apply(e)).is_err(), "a forged event is found");
 }
 

@@ -7,7 +7,7 @@ use writ_model::{
     JointDigest, PrincipalId, RuleId, SessionId, Timestamp,
 };
 
-use super::seats::{Seat, Seats};
+use super::waiters::{Waiter, WaiterList};
 
 /// A column that the held statement reads or writes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +163,7 @@ pub struct Approval {
     pub request: ApprovalRequest,
     /// The sessions that wait or waited for this approval, in request order. Only a session's own
     /// edge may use or cancel its grant.
-    pub seats: Seats,
+    pub seats: WaiterList,
     /// The follow-up request that took over the sessions which a voter had not seen.
     pub follow_up: Option<ApprovalId>,
     /// The principals that the requester acts for, according to the control plane or the edge. None
@@ -184,7 +184,7 @@ pub struct Approval {
 impl Approval {
     /// Returns the sessions whose statements are still running under this approval, as reported by
     /// their edges.
-    pub fn running(&self) -> impl Iterator<Item = &Seat> {
+    pub fn running(&self) -> impl Iterator<Item = &Waiter> {
         self.seats.iter().filter(|seat| seat.runs)
     }
 }

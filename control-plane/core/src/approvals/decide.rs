@@ -9,17 +9,18 @@ use writ_model::{
     Actor, ApprovalId, BindingDigest, DurationMs, EdgeId, EnvironmentName, PrincipalId, Timestamp,
 };
 
-use super::Command;
-use super::ahead::{self, AHEAD_EXPIRES, AHEAD_USABLE, Place};
+use super::ApprovalCommand;
+use super::pre_approval;
+use super::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE, ChangePosition};
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus, Vote};
 use super::join;
-use super::seats::{Seat, WaitingSession};
+use super::waiters::{Waiter, WaitingSession};
 use crate::databases::known_database;
-use crate::decide::{By, needs, needs_edge, needs_system, short};
+use crate::decide::{CommandContext, needs, needs_edge, needs_system, short};
 use crate::event::{ActorName, Event};
-use crate::fleet::Node;
+use crate::fleet::FleetNode;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// The longest time that a request may wait for votes.
@@ -46,36 +47,36 @@ pub const CLIENT_TEXT_BYTES_MAX: usize = 10_000;
 pub const NAMES_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 pub(crate) fn decide(
-    state: &State,
-    (actor, at): By<'_>,
-    command: &Command,
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    command: &ApprovalCommand,
 ) -> Result<Vec<Event>, Refusal> {
     match command {
-        Command::RequestApproval { id, request } => request_approval(state, actor, at, id, request),
-        Command::RunOfChange { change, place, places_after, request } => {
+        ApprovalCommand::RequestApproval { id, request } => request_approval(state, actor, at, id, request),
+        ApprovalCommand::RunOfChange { change, place, places_after, request } => {
             let (edge, _) = serving(state, actor, request)?;
             check_request(request)?;
-            ahead::take_place(
+            pre_approval::take_place(
                 state,
                 at,
                 edge,
-                &Place { change, number: *place, after: *places_after },
+                &ChangePosition { change, number: *place, after: *places_after },
                 request,
             )
         }
-        Command::Vote { id, approve: true, sessions, reason, follow_up } => {
-            let ballot = Ballot { id, reason, sessions: *sessions, follow_up };
+        ApprovalCommand::Vote { id, approve: true, sessions, reason, follow_up } => {
+            let ballot = ApprovingVote { id, reason, sessions: *sessions, follow_up };
             approve(state, actor, at, &ballot)
         }
-        Command::Vote { id, approve: false, reason, .. } => deny(state, actor, at, id, reason),
-        Command::UseGrant { id, key, binding_digest, end_is_told } => {
-            let used = Use { id, key, binding_digest, end_is_told: *end_is_told };
+        ApprovalCommand::Vote { id, approve: false, reason, .. } => deny(state, actor, at, id, reason),
+        ApprovalCommand::UseGrant { id, key, binding_digest, end_is_told } => {
+            let used = GrantUsage { id, key, binding_digest, end_is_told: *end_is_told };
             use_grant(state, actor, at, &used)
         }
-        Command::FinishApproval { id, key } => finish(state, actor, id.as_ref(), key),
-        Command::CancelApproval { id, key, reason } => cancel(state, actor, id, key, reason),
-        Command::RevokeApproval { id, reason } => revoke(state, actor, id, reason),
-        Command::ExpireDue => {
+        ApprovalCommand::FinishApproval { id, key } => finish(state, actor, id.as_ref(), key),
+        ApprovalCommand::CancelApproval { id, key, reason } => cancel(state, actor, id, key, reason),
+        ApprovalCommand::RevokeApproval { id, reason } => revoke(state, actor, id, reason),
+        ApprovalCommand::ExpireDue => {
             needs_system(actor)?;
             Ok(expire_due(state, at))
         }
@@ -84,10 +85,10 @@ pub(crate) fn decide(
 
 /// Returns the calling edge, or an error unless it serves the request's environment.
 fn serving<'s, 'a>(
-    state: &'s State,
+    state: &'s ControlState,
     actor: &'a ActorName,
     request: &ApprovalRequest,
-) -> Result<(&'a EdgeId, &'s Node), Refusal> {
+) -> Result<(&'a EdgeId, &'s FleetNode), Refusal> {
     let (edge, node) = needs_edge(state, actor)?;
     if node.environment.as_ref() == Some(&request.environment) {
         return Ok((edge, node));
@@ -99,7 +100,7 @@ fn serving<'s, 'a>(
 }
 
 fn request_approval(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
     id: &ApprovalId,
@@ -153,7 +154,7 @@ fn request_approval(
 /// Checks the limits on pending requests, so that no user or edge can fill the queue for everyone
 /// else.
 fn has_room(
-    state: &State,
+    state: &ControlState,
     (edge, environment): (&EdgeId, &EnvironmentName),
     requester: &Actor,
 ) -> Result<(), Refusal> {
@@ -213,7 +214,7 @@ fn check_texts(request: &ApprovalRequest) -> Result<(), Refusal> {
         joint_digest: _,
         ahead: change,
     } = request;
-    change.as_deref().map_or(Ok(()), ahead::check)?;
+    change.as_deref().map_or(Ok(()), pre_approval::check)?;
     short("the reason", reason)?;
     short("the idempotency key", idempotency_key)?;
     short("the database's owner", database_owner)?;
@@ -260,7 +261,7 @@ fn check_request(request: &ApprovalRequest) -> Result<(), Refusal> {
 }
 
 /// The arguments of an approving vote.
-struct Ballot<'a> {
+struct ApprovingVote<'a> {
     id: &'a ApprovalId,
     reason: &'a str,
     sessions: Option<u32>,
@@ -268,10 +269,10 @@ struct Ballot<'a> {
 }
 
 fn approve(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
-    ballot: &Ballot<'_>,
+    ballot: &ApprovingVote<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let (approval, approver) = open_vote(state, actor, at, ballot.id, ballot.reason)?;
     // C4: a vote covers only the sessions that the voter saw. The others move to a follow-up
@@ -299,7 +300,7 @@ fn approve(
 }
 
 fn deny(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
     id: &ApprovalId,
@@ -325,7 +326,7 @@ fn deny(
 /// Returns the approval and the voter, or an error unless the request is still open and `actor` may
 /// vote on it.
 fn open_vote<'s, 'a>(
-    state: &'s State,
+    state: &'s ControlState,
     actor: &'a ActorName,
     at: Timestamp,
     id: &ApprovalId,
@@ -344,7 +345,7 @@ fn open_vote<'s, 'a>(
     Ok((approval, approver))
 }
 
-impl State {
+impl ControlState {
     /// Returns the distinct users who voted to approve and are still eligible to (C4).
     ///
     /// A logged vote stops counting if the voter has left the approver groups, or was disabled
@@ -365,13 +366,13 @@ impl State {
     }
 }
 
-fn generation(state: &State, id: &PrincipalId) -> u32 {
+fn generation(state: &ControlState, id: &PrincipalId) -> u32 {
     state.principals.get(id).map_or(0, |principal| principal.token_generation)
 }
 
 /// Returns the voter, or an error if `actor` is not an eligible approver or has already voted.
 fn may_vote<'a>(
-    state: &State,
+    state: &ControlState,
     actor: &'a ActorName,
     at: Timestamp,
     approval: &Approval,
@@ -390,7 +391,7 @@ fn may_vote<'a>(
 /// An approver must be a user in one of the request's groups whose invitation is confirmed. The
 /// requester, the principals it acts for, and anyone who acts for one of those are not eligible.
 fn is_approver(
-    state: &State,
+    state: &ControlState,
     id: &PrincipalId,
     at: Timestamp,
     approval: &Approval,
@@ -427,7 +428,7 @@ fn is_approver(
 }
 
 /// The arguments of a command that uses a grant.
-struct Use<'a> {
+struct GrantUsage<'a> {
     id: &'a ApprovalId,
     key: &'a str,
     binding_digest: &'a BindingDigest,
@@ -435,10 +436,10 @@ struct Use<'a> {
 }
 
 fn use_grant(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
-    used: &Use<'_>,
+    used: &GrantUsage<'_>,
 ) -> Result<Vec<Event>, Refusal> {
     let approval = find(state, used.id)?;
     let seat = own(state, actor, approval, used.key)?;
@@ -479,13 +480,13 @@ fn use_grant(
 /// Records that statements which ran under a grant at the calling edge have finished: one
 /// session's, or all of them if `id` is `None`.
 fn finish(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     id: Option<&ApprovalId>,
     key: &str,
 ) -> Result<Vec<Event>, Refusal> {
     let (edge, _) = needs_edge(state, actor)?;
-    let finished = |approval: &Approval, seat: &Seat| Event::ApprovalFinished {
+    let finished = |approval: &Approval, seat: &Waiter| Event::ApprovalFinished {
         id: approval.id.clone(),
         key: seat.who.idempotency_key.clone(),
     };
@@ -494,14 +495,14 @@ fn finish(
         let seat = own(state, actor, approval, key)?;
         return Ok(seat.runs.then(|| finished(approval, seat)).into_iter().collect());
     }
-    let ran = |seat: &&Seat| seat.runs && seat.who.edge == *edge;
+    let ran = |seat: &&Waiter| seat.runs && seat.who.edge == *edge;
     let of = |a| Approval::running(a).filter(ran).map(move |seat| finished(a, seat));
     Ok(state.approvals.values().flat_map(of).collect())
 }
 
 /// Withdraws one session from a request. Withdrawing the last session cancels the request.
 fn cancel(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     id: &ApprovalId,
     key: &str,
@@ -523,7 +524,7 @@ fn cancel(
 }
 
 fn revoke(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     id: &ApprovalId,
     reason: &str,
@@ -549,12 +550,12 @@ fn revoke(
     }])
 }
 
-fn expire_due(state: &State, at: Timestamp) -> Vec<Event> {
+fn expire_due(state: &ControlState, at: Timestamp) -> Vec<Event> {
     let due = state.approvals.values().filter(|a| a.status.can_expire() && a.expires_at <= at);
     due.map(|a| Event::ApprovalExpired { id: a.id.clone() }).collect()
 }
 
-fn find<'s>(state: &'s State, id: &ApprovalId) -> Result<&'s Approval, Refusal> {
+fn find<'s>(state: &'s ControlState, id: &ApprovalId) -> Result<&'s Approval, Refusal> {
     state.approvals.get(id).ok_or_else(|| Refusal::NotFound {
         what: "approval",
         name: id.to_string(),
@@ -562,14 +563,14 @@ fn find<'s>(state: &'s State, id: &ApprovalId) -> Result<&'s Approval, Refusal> 
     })
 }
 
-/// Returns the approval's `Seat` for `key`, or an error unless the session belongs to the calling
+/// Returns the approval's `Waiter` for `key`, or an error unless the session belongs to the calling
 /// edge.
 fn own<'s>(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     approval: &'s Approval,
     key: &str,
-) -> Result<&'s Seat, Refusal> {
+) -> Result<&'s Waiter, Refusal> {
     let (edge, _) = needs_edge(state, actor)?;
     approval.seats.find(edge, key).ok_or_else(|| Refusal::Forbidden {
         actor: actor.to_string(),

@@ -4,10 +4,10 @@
 use writ_model::{ApprovalId, EdgeId, Timestamp};
 
 use super::approval::{Approval, ApprovalStatus, Vote};
-use super::seats::{Seat, Seats, WaitingSession};
+use super::waiters::{Waiter, WaiterList, WaitingSession};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The number of ended approvals kept for listing. The same number of used approvals is kept. Older
 /// ones remain only in the log.
@@ -15,7 +15,7 @@ pub const ENDED_APPROVALS_KEPT_MAX: usize = 1_000;
 /// The maximum total number of sessions in the retained approvals of each kind (ended or used).
 pub const ENDED_SEATS_KEPT_MAX: usize = 20_000;
 
-pub(crate) fn requested(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn requested(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalRequested { id, edge, request, involved, expires_at } = &envelope.event
     else {
         return;
@@ -24,7 +24,7 @@ pub(crate) fn requested(state: &mut State, envelope: &EventEnvelope) {
     let mut approval = Approval {
         id: id.clone(),
         request: (**request).clone(),
-        seats: Seats::default(),
+        seats: WaiterList::default(),
         follow_up: None,
         involved: involved.clone(),
         status: ApprovalStatus::Pending,
@@ -33,13 +33,13 @@ pub(crate) fn requested(state: &mut State, envelope: &EventEnvelope) {
         expires_at: *expires_at,
         ended_reason: String::new(),
     };
-    approval.seats.push(Seat::new(WaitingSession::of(edge, request), envelope.at));
+    approval.seats.push(Waiter::new(WaitingSession::of(edge, request), envelope.at));
     state.approvals.insert(id.clone(), approval);
 }
 
 /// Moves the sessions that a voter did not see to the follow-up request `to`. They keep their
 /// original request times.
-pub(crate) fn moved(state: &mut State, id: &ApprovalId, to: &ApprovalId, first_seat: u32) {
+pub(crate) fn moved(state: &mut ControlState, id: &ApprovalId, to: &ApprovalId, first_seat: u32) {
     let first = usize::try_from(first_seat).unwrap_or(usize::MAX);
     let Some(from) = state.approvals.get_mut(id) else { return };
     let seats = from.seats.take_from(first);
@@ -52,39 +52,39 @@ pub(crate) fn moved(state: &mut State, id: &ApprovalId, to: &ApprovalId, first_s
 }
 
 /// Returns the approval, if the state still retains it.
-fn known<'s>(state: &'s mut State, id: &ApprovalId) -> Option<&'s mut Approval> {
+fn known<'s>(state: &'s mut ControlState, id: &ApprovalId) -> Option<&'s mut Approval> {
     state.approvals.get_mut(id)
 }
 
-pub(crate) fn joined(state: &mut State, at: Timestamp, id: &ApprovalId, session: &WaitingSession) {
+pub(crate) fn joined(state: &mut ControlState, at: Timestamp, id: &ApprovalId, session: &WaitingSession) {
     let Some(approval) = known(state, id) else { return };
-    let mut seat = Seat::new(session.clone(), at);
+    let mut seat = Waiter::new(session.clone(), at);
     if session.place.is_some() && approval.status == ApprovalStatus::Granted {
         seat.status = ApprovalStatus::Granted;
     }
     approval.seats.push(seat);
 }
 
-pub(crate) fn left(state: &mut State, id: &ApprovalId, (edge, key): (&EdgeId, &str), reason: &str) {
+pub(crate) fn left(state: &mut ControlState, id: &ApprovalId, (edge, key): (&EdgeId, &str), reason: &str) {
     let Some(approval) = known(state, id) else { return };
     approval.seats.leave(edge, key, reason);
     settle(approval);
 }
 
-pub(crate) fn voted(state: &mut State, id: &ApprovalId, vote: &Vote) {
+pub(crate) fn voted(state: &mut ControlState, id: &ApprovalId, vote: &Vote) {
     if let Some(approval) = known(state, id) {
         approval.votes.push(vote.clone());
     }
 }
 
-pub(crate) fn granted(state: &mut State, id: &ApprovalId, usable_until: Timestamp) {
+pub(crate) fn granted(state: &mut ControlState, id: &ApprovalId, usable_until: Timestamp) {
     let Some(approval) = known(state, id) else { return };
     approval.status = ApprovalStatus::Granted;
     approval.expires_at = usable_until;
     approval.seats.grant_all();
 }
 
-pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::ApprovalUsed { id, key, end_is_told, .. } = &envelope.event else { return };
     let Some(approval) = known(state, id) else { return };
     if let ActorName::Node(edge) = &envelope.actor
@@ -96,7 +96,7 @@ pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
     settle(approval);
 }
 
-pub(crate) fn finished(state: &mut State, actor: &ActorName, id: &ApprovalId, key: &str) {
+pub(crate) fn finished(state: &mut ControlState, actor: &ActorName, id: &ApprovalId, key: &str) {
     if let ActorName::Node(edge) = actor
         && let Some(approval) = known(state, id)
     {
@@ -104,7 +104,7 @@ pub(crate) fn finished(state: &mut State, actor: &ActorName, id: &ApprovalId, ke
     }
 }
 
-pub(crate) fn expired(state: &mut State, id: &ApprovalId) {
+pub(crate) fn expired(state: &mut ControlState, id: &ApprovalId) {
     let reason = match known(state, id).map(|approval| approval.status) {
         Some(ApprovalStatus::Granted) => "the grant was not used in time",
         _ => "nobody decided in time",
@@ -112,7 +112,7 @@ pub(crate) fn expired(state: &mut State, id: &ApprovalId) {
     ended(state, id, ApprovalStatus::Expired, reason);
 }
 
-pub(crate) fn ended(state: &mut State, id: &ApprovalId, status: ApprovalStatus, reason: &str) {
+pub(crate) fn ended(state: &mut ControlState, id: &ApprovalId, status: ApprovalStatus, reason: &str) {
     let Some(approval) = known(state, id) else { return };
     approval.seats.end_all(status, reason);
     reason.clone_into(&mut approval.ended_reason);
@@ -133,20 +133,20 @@ fn settle(approval: &mut Approval) {
 /// An approval with a running statement is never evicted, so that it can always be revoked (C4).
 /// Older edges do not report when a statement finishes. Used approvals therefore have their own
 /// quota, which unused requests cannot exhaust.
-fn forget_ended(state: &mut State, at: Timestamp) {
+fn forget_ended(state: &mut ControlState, at: Timestamp) {
     forget_oldest(state, at, |status| status == ApprovalStatus::Used);
     forget_oldest(state, at, |status| !status.can_expire() && status != ApprovalStatus::Used);
 }
 
 /// Returns true if a statement may still be running under `approval` at a live edge. A removed edge
 /// ends its sessions. An edge that let its certificate expire is presumed gone.
-fn may_run(state: &State, approval: &Approval, at: Timestamp) -> bool {
+fn may_run(state: &ControlState, approval: &Approval, at: Timestamp) -> bool {
     approval.running().any(|seat| {
         state.nodes.get(&seat.who.edge).is_some_and(|edge| edge.certificate_expires_at > at)
     })
 }
 
-fn forget_oldest(state: &mut State, at: Timestamp, is_among: impl Fn(ApprovalStatus) -> bool) {
+fn forget_oldest(state: &mut ControlState, at: Timestamp, is_among: impl Fn(ApprovalStatus) -> bool) {
     let mut ended: Vec<(Timestamp, ApprovalId, usize)> = state
         .approvals
         .values()

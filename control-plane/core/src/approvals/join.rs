@@ -5,10 +5,10 @@ use writ_model::{ApprovalId, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
 use super::decide::APPROVAL_EXPIRES_MAX;
-use super::seats::WaitingSession;
+use super::waiters::WaitingSession;
 use crate::event::Event;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The maximum number of sessions that ever join one request. The next session starts a new
 /// request, which later ones join.
@@ -21,7 +21,7 @@ pub const JOIN_TIME_LEFT_PERCENT_MIN: u64 = 50;
 ///
 /// A request that has a vote cannot be joined, so that the scope of a vote never grows.
 pub(crate) fn open_for<'s>(
-    state: &'s State,
+    state: &'s ControlState,
     at: Timestamp,
     who: &WaitingSession,
     request: &ApprovalRequest,
@@ -65,7 +65,7 @@ pub(crate) fn seen(approval: &Approval, said: Option<u32>) -> Result<usize, Refu
 /// Moves all waiting sessions after the first `seen` into the new request `follow_up`, which has no
 /// votes and the same expiry time.
 pub(crate) fn move_unseen(
-    state: &State,
+    state: &ControlState,
     approval: &Approval,
     seen: usize,
     follow_up: &ApprovalId,

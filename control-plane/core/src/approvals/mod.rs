@@ -2,12 +2,12 @@
 
 use writ_model::{ApprovalId, BindingDigest};
 
-pub mod ahead;
+pub mod pre_approval;
 pub mod approval;
 pub mod decide;
 pub mod evolve;
 pub mod join;
-pub mod seats;
+pub mod waiters;
 
 use approval::ApprovalRequest;
 pub(crate) use decide::decide;
@@ -15,7 +15,7 @@ pub(crate) use decide::decide;
 /// A command that acts on approvals.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum ApprovalCommand {
     /// Requests an approval. `id` is a fresh id. It is ignored if the idempotency key is already
     /// known, or if the session joins an existing request.
     RequestApproval {

@@ -11,8 +11,8 @@ use super::known_database;
 use crate::decide::short;
 use crate::event::Event;
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::table::Shared;
+use crate::state::ControlState;
+use crate::persistent_map::CopyOnWrite;
 
 /// The maximum number of classified columns in one database.
 pub const CLASSIFIED_COLUMNS_MAX: usize = 200_000;
@@ -32,9 +32,9 @@ const TAG_SLIPS_MAX: usize = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassifiedColumns {
     /// The edge's latest report, sorted by column.
-    pub detected: Shared<Vec<ColumnClassification>>,
+    pub detected: CopyOnWrite<Vec<ColumnClassification>>,
     /// Manual overrides, sorted by column. They take precedence over `detected`.
-    pub overrides: Shared<Vec<ColumnClassification>>,
+    pub overrides: CopyOnWrite<Vec<ColumnClassification>>,
 }
 
 impl ClassifiedColumns {
@@ -58,7 +58,7 @@ impl ClassifiedColumns {
 }
 
 pub(crate) fn detected(
-    state: &mut State,
+    state: &mut ControlState,
     database: &DatabaseName,
     columns: &[ColumnClassification],
     continued: bool,
@@ -67,7 +67,7 @@ pub(crate) fn detected(
 }
 
 pub(crate) fn overridden(
-    state: &mut State,
+    state: &mut ControlState,
     database: &DatabaseName,
     classification: &ColumnClassification,
 ) {
@@ -78,14 +78,14 @@ pub(crate) fn overridden(
     });
 }
 
-pub(crate) fn was_reset(state: &mut State, database: &DatabaseName, column: &ColumnRef) {
+pub(crate) fn was_reset(state: &mut ControlState, database: &DatabaseName, column: &ColumnRef) {
     if let Some(known) = state.classifications.get_mut(database) {
         known.overrides.retain(|said| said.column != *column);
     }
 }
 
 pub(crate) fn report(
-    state: &State,
+    state: &ControlState,
     environment: Option<&EnvironmentName>,
     name: &DatabaseName,
     columns: &[ColumnClassification],
@@ -128,7 +128,7 @@ pub(crate) fn report(
 /// Returns events that adopt each sensitive tag in `told`, a node's classifications, where the
 /// state has a different tag or none. Used after a restore.
 pub(crate) fn learn(
-    state: &State,
+    state: &ControlState,
     database: &DatabaseName,
     told: &[ColumnClassification],
 ) -> Vec<Event> {
@@ -195,7 +195,7 @@ fn in_parts(database: &DatabaseName, columns: Vec<ColumnClassification>) -> Vec<
 /// Overrides a column's classification. If `ahead` is true, the column and the tag need not exist
 /// yet.
 pub(crate) fn say(
-    state: &State,
+    state: &ControlState,
     database: &DatabaseName,
     (column, ahead): (&ColumnRef, bool),
     tag: Option<&Tag>,
@@ -209,7 +209,7 @@ pub(crate) fn say(
 }
 
 fn set(
-    state: &State,
+    state: &ControlState,
     database: &DatabaseName,
     column: &ColumnRef,
     tag: Option<&Tag>,
@@ -239,7 +239,7 @@ fn set(
 
 /// Removes a column's override, so that the detected classification applies again.
 pub(crate) fn reset(
-    state: &State,
+    state: &ControlState,
     database: &DatabaseName,
     column: &ColumnRef,
 ) -> Result<Vec<Event>, Refusal> {
@@ -266,7 +266,7 @@ fn names_are_short(column: &ColumnRef) -> Result<(), Refusal> {
 
 /// Returns an error if edges have scanned the database and found no such column. A typo would
 /// otherwise leave the intended column unchanged.
-fn is_there(state: &State, database: &DatabaseName, column: &ColumnRef) -> Result<(), Refusal> {
+fn is_there(state: &ControlState, database: &DatabaseName, column: &ColumnRef) -> Result<(), Refusal> {
     let Some(known) = state.classifications.get(database).filter(|k| !k.detected.is_empty()) else {
         return Ok(());
     };
@@ -287,7 +287,7 @@ fn is_there(state: &State, database: &DatabaseName, column: &ColumnRef) -> Resul
 
 /// Returns an error if `tag` is unknown but close to a known tag. A typo would otherwise leave the
 /// column without the intended mask.
-fn is_no_slip(state: &State, tag: &Tag) -> Result<(), Refusal> {
+fn is_no_slip(state: &ControlState, tag: &Tag) -> Result<(), Refusal> {
     let wanted = tag.as_str();
     let said = state.classifications.values().flat_map(|known| known.overrides.iter());
     let said = said.filter_map(|column| column.tag.as_ref()).map(Tag::as_str);

@@ -6,14 +6,14 @@ use writ_model::config::{
 use writ_model::role::ROLE_RULES_MAX;
 use writ_model::{ColumnRef, DatabaseName, EnvironmentName, Tag};
 
-use crate::decide::{By, needs, needs_edge, short};
+use crate::decide::{CommandContext, needs, needs_edge, short};
 use crate::event::Event;
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::{GROUP_ADMINS, GROUP_DBA, names};
+use crate::state::ControlState;
+use crate::{GROUP_ADMINS, GROUP_DBA, confusable_names};
 
 pub mod classifications;
-pub mod logins;
+pub mod login_methods;
 
 /// The maximum number of databases.
 pub const DATABASES_MAX: usize = 10_000;
@@ -21,12 +21,12 @@ pub const DATABASES_MAX: usize = 10_000;
 /// A command that acts on environments or databases.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum DatabaseCommand {
     SetEnvironment {
         environment: Environment,
     },
     /// Confirms a proposed change of login methods. `change` is the name that
-    /// [`crate::WaitingLogins::name`] returns.
+    /// [`crate::PendingLoginChange::name`] returns.
     ConfirmLogins {
         change: String,
     },
@@ -56,54 +56,54 @@ pub enum Command {
     },
 }
 
-pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn decide(state: &ControlState, by: CommandContext<'_>, command: &DatabaseCommand) -> Result<Vec<Event>, Refusal> {
     let (actor, _) = by;
     match command {
-        Command::SetEnvironment { environment } => {
+        DatabaseCommand::SetEnvironment { environment } => {
             needs(state, actor, &[GROUP_ADMINS])?;
-            logins::set_environment(state, by, environment)
+            login_methods::set_environment(state, by, environment)
         }
-        Command::ConfirmLogins { change } => logins::confirm(state, by, change),
-        Command::SetDatabase { database } => {
+        DatabaseCommand::ConfirmLogins { change } => login_methods::confirm(state, by, change),
+        DatabaseCommand::SetDatabase { database } => {
             needs(state, actor, &[GROUP_ADMINS])?;
             set_database(state, database)
         }
-        Command::RemoveDatabase { name } => {
+        DatabaseCommand::RemoveDatabase { name } => {
             needs(state, actor, &[GROUP_ADMINS])?;
             known_database(state, name)?;
             Ok(vec![Event::DatabaseRemoved { name: name.clone() }])
         }
-        Command::ReportClassification { database, columns } => {
+        DatabaseCommand::ReportClassification { database, columns } => {
             let (_, node) = needs_edge(state, actor)?;
             classifications::report(state, node.environment.as_ref(), database, columns)
         }
-        Command::OverrideClassification { database, column, tag, reason, ahead } => {
+        DatabaseCommand::OverrideClassification { database, column, tag, reason, ahead } => {
             needs(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             classifications::say(state, database, (column, *ahead), tag.as_ref(), reason)
         }
-        Command::ResetClassification { database, column } => {
+        DatabaseCommand::ResetClassification { database, column } => {
             needs(state, actor, &[GROUP_ADMINS, GROUP_DBA])?;
             classifications::reset(state, database, column)
         }
     }
 }
 
-pub(crate) fn environment_set(state: &mut State, environment: &Environment) {
+pub(crate) fn environment_set(state: &mut ControlState, environment: &Environment) {
     state.environments.insert(environment.name.clone(), environment.clone());
     // The latest setting supersedes any pending proposal.
     state.logins_waiting.remove(&environment.name);
 }
 
-pub(crate) fn was_set(state: &mut State, database: &Database) {
+pub(crate) fn was_set(state: &mut ControlState, database: &Database) {
     state.databases.insert(database.name.clone(), database.clone());
 }
 
-pub(crate) fn removed(state: &mut State, name: &DatabaseName) {
+pub(crate) fn removed(state: &mut ControlState, name: &DatabaseName) {
     state.databases.remove(name);
     state.classifications.remove(name);
 }
 
-pub(crate) fn known_environment(state: &State, name: &EnvironmentName) -> Result<(), Refusal> {
+pub(crate) fn known_environment(state: &ControlState, name: &EnvironmentName) -> Result<(), Refusal> {
     if state.environments.contains_key(name) {
         return Ok(());
     }
@@ -115,7 +115,7 @@ pub(crate) fn known_environment(state: &State, name: &EnvironmentName) -> Result
 }
 
 pub(crate) fn known_database<'s>(
-    state: &'s State,
+    state: &'s ControlState,
     name: &DatabaseName,
 ) -> Result<&'s Database, Refusal> {
     state.databases.get(name).ok_or_else(|| Refusal::NotFound {
@@ -137,7 +137,7 @@ fn check_restricted_login(database: &Database) -> Result<(), Refusal> {
     Err(Refusal::Invalid(format!("the restricted role of database {} {problem}", database.name)))
 }
 
-fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusal> {
+fn set_database(state: &ControlState, database: &Database) -> Result<Vec<Event>, Refusal> {
     short("the owner", &database.owner)?;
     known_environment(state, &database.environment)?;
     if database.host.is_empty() || database.port == 0 || database.dbname.is_empty() {
@@ -188,7 +188,7 @@ fn set_database(state: &State, database: &Database) -> Result<Vec<Event>, Refusa
         Some(_) => {}
         None => {
             let known = state.databases.keys().map(DatabaseName::as_str);
-            names::is_distinct(database.name.as_str(), known)?;
+            confusable_names::is_distinct(database.name.as_str(), known)?;
         }
     }
     Ok(vec![Event::DatabaseSet { database: database.clone() }])

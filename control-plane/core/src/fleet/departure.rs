@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use writ_model::{EdgeId, EnvironmentName, EventSeq};
 
 use crate::event::EventHash;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// The maximum number of departures kept. The oldest are evicted first. Those nodes are still
 /// refused, but are not told that the refusal is permanent.
@@ -16,7 +16,7 @@ pub const DEPARTURES_MAX: usize = 10_000;
 
 /// A key that has lost its node name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Departure {
+pub struct DepartedNode {
     /// The node.
     pub name: EdgeId,
     /// The SHA-256 of its public key.
@@ -29,14 +29,14 @@ pub struct Departure {
 }
 
 /// The retained departures, by the sequence number of their event.
-pub type Departures = Table<EventSeq, Departure>;
+pub type DepartedNodes = PersistentMap<EventSeq, DepartedNode>;
 
-impl State {
+impl ControlState {
     /// Returns the event by which `key` lost `name`. Returns `None` if the key never had the name,
     /// still has it, or the departure was evicted.
     #[must_use]
-    pub fn departure(&self, name: &EdgeId, key: &EventHash) -> Option<(EventSeq, &Departure)> {
-        let found = |(_, gone): &(&EventSeq, &Departure)| gone.name == *name && gone.key == *key;
+    pub fn departure(&self, name: &EdgeId, key: &EventHash) -> Option<(EventSeq, &DepartedNode)> {
+        let found = |(_, gone): &(&EventSeq, &DepartedNode)| gone.name == *name && gone.key == *key;
         self.departures.iter().rev().find(found).map(|(event, gone)| (*event, gone))
     }
 }
@@ -44,7 +44,7 @@ impl State {
 /// Returns true if `name` belonged to a different key in a different environment. That node's
 /// records are stored under the name, and a new holder could add to them (C6).
 pub(crate) fn was_elsewhere(
-    state: &State,
+    state: &ControlState,
     name: &EdgeId,
     key: &EventHash,
     environment: Option<&EnvironmentName>,
@@ -55,7 +55,7 @@ pub(crate) fn was_elsewhere(
 
 /// Records the departure of the current holder of `name`. `comes` is the key that holds the name
 /// next, if any. Call this before the event changes `state.nodes`.
-pub(crate) fn note(state: &mut State, event: EventSeq, name: &EdgeId, comes: Option<EventHash>) {
+pub(crate) fn note(state: &mut ControlState, event: EventSeq, name: &EdgeId, comes: Option<EventHash>) {
     if let Some(key) = comes {
         state.departures.retain(|_, gone| gone.name != *name || gone.key != key);
     }
@@ -63,7 +63,7 @@ pub(crate) fn note(state: &mut State, event: EventSeq, name: &EdgeId, comes: Opt
     let Some(node) = state.nodes.get(name) else { return };
     let (Some(key), environment) = (node.key, node.environment.clone()) else { return };
     if comes != Some(key) {
-        let gone = Departure { name: name.clone(), key, replaced: comes.is_some(), environment };
+        let gone = DepartedNode { name: name.clone(), key, replaced: comes.is_some(), environment };
         state.departures.insert(event, gone);
     }
     if state.departures.len() > DEPARTURES_MAX {

@@ -5,18 +5,18 @@
 
 use writ_model::{DurationMs, EdgeId, EnvironmentName, Timestamp};
 
-use super::{JoinToken, Node, departure, host_names};
+use super::{JoinToken, FleetNode, departure, host_names};
 use crate::databases::known_environment;
 use crate::decide::needs_node;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
-use crate::names;
+use crate::confusable_names;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The maximum lifetime of a join token.
 pub const JOIN_TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
 
-impl Node {
+impl FleetNode {
     /// Returns true if the node's name is bound to the key with this SHA-256. A node enrolled
     /// before names were bound to keys matches any holder of its certificate, until it renews the
     /// certificate.
@@ -26,7 +26,7 @@ impl Node {
     }
 }
 
-impl State {
+impl ControlState {
     /// Returns the join token with this SHA-256, or an error unless it is valid at `at`.
     pub fn join_token(&self, hash: &EventHash, at: Timestamp) -> Result<&JoinToken, Refusal> {
         let token = self.join_tokens.get(hash);
@@ -54,7 +54,7 @@ fn place(kind: NodeKind, environment: Option<&EnvironmentName>) -> Result<(), Re
 }
 
 /// The parameters of a join token to be issued.
-pub(crate) struct Asked<'a> {
+pub(crate) struct JoinTokenParams<'a> {
     pub(crate) hash: EventHash,
     pub(crate) kind: NodeKind,
     pub(crate) environment: Option<&'a EnvironmentName>,
@@ -63,11 +63,11 @@ pub(crate) struct Asked<'a> {
 }
 
 pub(crate) fn issue_join_token(
-    state: &State,
+    state: &ControlState,
     at: Timestamp,
-    asked: &Asked<'_>,
+    asked: &JoinTokenParams<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let Asked { hash, kind, environment, expires_at, replaces } = *asked;
+    let JoinTokenParams { hash, kind, environment, expires_at, replaces } = *asked;
     place(kind, environment)?;
     if let Some(environment) = environment {
         known_environment(state, environment)?;
@@ -85,7 +85,7 @@ pub(crate) fn issue_join_token(
 /// Checks that the node to be replaced exists with this kind and environment. Otherwise the token
 /// would only fail later, on the node.
 fn may_be_replaced(
-    state: &State,
+    state: &ControlState,
     name: &EdgeId,
     kind: NodeKind,
     environment: Option<&EnvironmentName>,
@@ -106,7 +106,7 @@ pub(crate) fn unknown(name: &EdgeId) -> Refusal {
 }
 
 /// The parameters of a node that is enrolling.
-pub(crate) struct Newcomer<'a> {
+pub(crate) struct EnrolmentParams<'a> {
     pub(crate) name: &'a EdgeId,
     pub(crate) kind: NodeKind,
     pub(crate) environment: Option<&'a EnvironmentName>,
@@ -116,12 +116,12 @@ pub(crate) struct Newcomer<'a> {
 }
 
 pub(crate) fn enroll(
-    state: &State,
+    state: &ControlState,
     at: Timestamp,
     token_hash: &EventHash,
-    new: &Newcomer<'_>,
+    new: &EnrolmentParams<'_>,
 ) -> Result<Vec<Event>, Refusal> {
-    let Newcomer { name, kind, environment, host_names, certificate_expires_at, key } = *new;
+    let EnrolmentParams { name, kind, environment, host_names, certificate_expires_at, key } = *new;
     let token = state.join_token(token_hash, at)?;
     if token.kind != kind || token.environment.as_ref() != environment {
         return Err(Refusal::JoinToken("is for another kind of node or another environment"));
@@ -145,7 +145,7 @@ pub(crate) fn enroll(
 }
 
 pub(crate) fn renew(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     certificate_expires_at: Timestamp,
     key: EventHash,
@@ -163,7 +163,7 @@ pub(crate) fn renew(
 
 /// Checks that a new node may use `name`. It must not resemble an existing node's name, or contain
 /// a colon, which marks record sources outside the fleet.
-fn is_free(state: &State, name: &EdgeId) -> Result<(), Refusal> {
+fn is_free(state: &ControlState, name: &EdgeId) -> Result<(), Refusal> {
     let text = name.as_str();
     if text.contains(':') {
         return Err(Refusal::Invalid(format!(
@@ -176,7 +176,7 @@ fn is_free(state: &State, name: &EdgeId) -> Result<(), Refusal> {
             "{like} already exists; choose a name other than {name}"
         )));
     }
-    names::is_distinct(text, known())
+    confusable_names::is_distinct(text, known())
 }
 
 /// Checks that `key` may enrol under `name` (C6).
@@ -185,7 +185,7 @@ fn is_free(state: &State, name: &EdgeId) -> Result<(), Refusal> {
 /// node's records. A node may re-enrol with its current key, but not with another kind or
 /// environment.
 fn may_be_called(
-    state: &State,
+    state: &ControlState,
     name: &EdgeId,
     key: &EventHash,
     token: &JoinToken,

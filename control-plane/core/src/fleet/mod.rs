@@ -5,20 +5,21 @@ use writ_model::config::EdgeConfig;
 use writ_model::{DurationMs, EdgeId, EnvironmentName, EventSeq, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{By, needs, needs_edge, needs_node, needs_system, short};
+use crate::decide::{CommandContext, needs, needs_edge, needs_node, needs_system, short};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash, NodeKind};
 use crate::refusal::Refusal;
-use crate::restored::{self, Held};
-use crate::state::State;
+use crate::restore;
+use crate::restore::HeldConfigVersion;
+use crate::state::ControlState;
 
 pub mod departure;
 pub mod enrolment;
 pub mod host_names;
-pub mod known;
+pub mod reconcile;
 pub mod operations;
 
-use enrolment::{Asked, Newcomer};
+use enrolment::{JoinTokenParams, EnrolmentParams};
 use operations::SessionToEnd;
 
 /// An outstanding join token. Only its hash is stored.
@@ -41,7 +42,7 @@ pub struct JoinToken {
 
 /// An enrolled edge or lake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct FleetNode {
     /// Edge or lake.
     pub kind: NodeKind,
     /// The environment that it serves. `None` for a lake.
@@ -76,7 +77,7 @@ pub struct NodeDrain {
 /// A command that acts on edges or lakes.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum FleetCommand {
     /// Issues a join token. If `replaces` is set, the token is valid only for that node, which may
     /// enrol with a different key.
     IssueJoinToken {
@@ -107,7 +108,7 @@ pub enum Command {
     /// Reports that the caller holds an epoch which this control plane signed, but which the log
     /// may lack. `known` is the full signed configuration.
     PassEpoch {
-        held: Held,
+        held: HeldConfigVersion,
         known: Option<Box<EdgeConfig>>,
     },
     /// Records that the log was restored from a backup, and that later events are lost. Only the
@@ -141,21 +142,21 @@ pub enum Command {
 }
 
 pub(crate) fn decide(
-    state: &State,
-    (actor, at): By<'_>,
-    command: &Command,
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
+    command: &FleetCommand,
 ) -> Result<Vec<Event>, Refusal> {
     let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
     match command {
-        Command::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
+        FleetCommand::IssueJoinToken { hash, kind, environment, expires_at, replaces } => {
             // An edge can forge records and approval requests, so only a person may let one in.
             crate::identity::administrators::in_person(state, actor, at)?;
             let (hash, kind, expires_at) = (*hash, *kind, *expires_at);
             let (environment, replaces) = (environment.as_ref(), replaces.as_ref());
-            let asked = Asked { hash, kind, environment, expires_at, replaces };
+            let asked = JoinTokenParams { hash, kind, environment, expires_at, replaces };
             enrolment::issue_join_token(state, at, &asked)
         }
-        Command::Enroll {
+        FleetCommand::Enroll {
             token_hash,
             name,
             kind,
@@ -166,30 +167,30 @@ pub(crate) fn decide(
         } => {
             let (environment, key) = (environment.as_ref(), *key);
             let (kind, certificate_expires_at) = (*kind, *certificate_expires_at);
-            let new = Newcomer { name, kind, environment, host_names, certificate_expires_at, key };
+            let new = EnrolmentParams { name, kind, environment, host_names, certificate_expires_at, key };
             enrolment::enroll(state, at, token_hash, &new)
         }
-        Command::RenewNode { certificate_expires_at, key } => {
+        FleetCommand::RenewNode { certificate_expires_at, key } => {
             enrolment::renew(state, actor, *certificate_expires_at, *key)
         }
-        Command::RemoveNode { name } => {
+        FleetCommand::RemoveNode { name } => {
             administers()?;
             if !state.nodes.contains_key(name) {
                 return Err(enrolment::unknown(name));
             }
             Ok(vec![Event::NodeRemoved { name: name.clone() }])
         }
-        Command::PassEpoch { held, known } => {
+        FleetCommand::PassEpoch { held, known } => {
             needs_node(state, actor)?;
             Ok(pass_epoch(state, at, *held, known.as_deref()))
         }
-        Command::GoOnFromCopy => {
+        FleetCommand::GoOnFromCopy => {
             needs_system(actor)?;
-            let given = restored::given_ends(state);
+            let given = restore::given_ends(state);
             Ok([Event::LogRestored {}].into_iter().chain(given).collect())
         }
-        Command::ReportDivergence { reason } => report_divergence(state, actor, reason),
-        Command::ReportLogDiverged { source, reason } => {
+        FleetCommand::ReportDivergence { reason } => report_divergence(state, actor, reason),
+        FleetCommand::ReportLogDiverged { source, reason } => {
             needs_system(actor)?;
             // Log each divergence once. It is detected again on every connection to the lake.
             if state.log.diverged.as_ref() == Some(reason) {
@@ -197,12 +198,12 @@ pub(crate) fn decide(
             }
             Ok(vec![Event::RecordsDiverged { name: source.clone(), reason: reason.clone() }])
         }
-        Command::KillSession { target, reason } => operations::kill(state, actor, target, reason),
-        Command::DrainEdge { name, deadline, reason } => {
+        FleetCommand::KillSession { target, reason } => operations::kill(state, actor, target, reason),
+        FleetCommand::DrainEdge { name, deadline, reason } => {
             administers()?;
             operations::drain(state, at, name, *deadline, reason)
         }
-        Command::ResumeEdge { name } => {
+        FleetCommand::ResumeEdge { name } => {
             administers()?;
             operations::resume(state, name)
         }
@@ -211,22 +212,22 @@ pub(crate) fn decide(
 
 /// Advances the epoch past the one that a node holds, and reapplies the revocations in the node's
 /// configuration.
-fn pass_epoch(state: &State, at: Timestamp, held: Held, known: Option<&EdgeConfig>) -> Vec<Event> {
-    if !restored::is_news(state, at, held) {
+fn pass_epoch(state: &ControlState, at: Timestamp, held: HeldConfigVersion, known: Option<&EdgeConfig>) -> Vec<Event> {
+    if !restore::is_news(state, at, held) {
         return Vec::new();
     }
     let event = Some(held.event.unwrap_or_default());
     let mut events = vec![Event::EpochPassed { held: held.epoch, event }];
     // The log was restored by hand, and this is the first sign of it.
-    if restored::lately(state, at).is_none() {
-        events.extend(restored::given_ends(state));
+    if restore::lately(state, at).is_none() {
+        events.extend(restore::given_ends(state));
     }
-    events.extend(known.into_iter().flat_map(|known| known::taken_away(state, at, known)));
+    events.extend(known.into_iter().flat_map(|known| reconcile::taken_away(state, at, known)));
     events
 }
 
 fn report_divergence(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     reason: &str,
 ) -> Result<Vec<Event>, Refusal> {
@@ -239,7 +240,7 @@ fn report_divergence(
     Ok(vec![Event::RecordsDiverged { name: name.clone(), reason: reason.to_owned() }])
 }
 
-pub(crate) fn join_token_issued(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn join_token_issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::JoinTokenIssued { hash, kind, environment, expires_at, replaces } = &envelope.event
     else {
         return;
@@ -255,14 +256,14 @@ pub(crate) fn join_token_issued(state: &mut State, envelope: &EventEnvelope) {
     state.join_tokens.insert(*hash, token);
 }
 
-pub(crate) fn enrolled(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn enrolled(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::NodeEnrolled { name, kind, environment, host_names, certificate_expires_at, key } =
         &envelope.event
     else {
         return;
     };
     departure::note(state, envelope.seq, name, *key);
-    let node = Node {
+    let node = FleetNode {
         kind: *kind,
         environment: environment.clone(),
         host_names: host_names.clone(),
@@ -275,7 +276,7 @@ pub(crate) fn enrolled(state: &mut State, envelope: &EventEnvelope) {
     state.nodes.insert(name.clone(), node);
 }
 
-pub(crate) fn renewed(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn renewed(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::NodeRenewed { name, certificate_expires_at, key } = &envelope.event else { return };
     // Builds up to 0.1 let a renewal bring another key.
     if key.is_some() {
@@ -287,12 +288,12 @@ pub(crate) fn renewed(state: &mut State, envelope: &EventEnvelope) {
     }
 }
 
-pub(crate) fn removed(state: &mut State, event: EventSeq, name: &EdgeId) {
+pub(crate) fn removed(state: &mut ControlState, event: EventSeq, name: &EdgeId) {
     departure::note(state, event, name, None);
     state.nodes.remove(name);
 }
 
-pub(crate) fn diverged(state: &mut State, actor: &ActorName, name: &EdgeId, reason: &str) {
+pub(crate) fn diverged(state: &mut ControlState, actor: &ActorName, name: &EdgeId, reason: &str) {
     if *actor == ActorName::System {
         state.log.diverged = Some(reason.to_owned());
     } else if let Some(node) = state.nodes.get_mut(name) {
@@ -300,7 +301,7 @@ pub(crate) fn diverged(state: &mut State, actor: &ActorName, name: &EdgeId, reas
     }
 }
 
-pub(crate) fn drained(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn drained(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::EdgeDrained { name, deadline, reason } = &envelope.event else { return };
     let by = envelope.actor.clone();
     if let Some(node) = state.nodes.get_mut(name) {
@@ -308,7 +309,7 @@ pub(crate) fn drained(state: &mut State, envelope: &EventEnvelope) {
     }
 }
 
-pub(crate) fn resumed(state: &mut State, name: &EdgeId) {
+pub(crate) fn resumed(state: &mut ControlState, name: &EdgeId) {
     if let Some(node) = state.nodes.get_mut(name) {
         node.drain = None;
     }

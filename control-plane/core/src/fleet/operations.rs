@@ -2,12 +2,12 @@
 
 use writ_model::{DatabaseName, DurationMs, EdgeId, PrincipalId, SessionId, Timestamp};
 
-use super::Node;
+use super::FleetNode;
 use crate::GROUP_ADMINS;
 use crate::decide::{needs, short};
 use crate::event::{ActorName, Event, NodeKind};
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The longest time that the sessions of a drained edge may continue.
 pub const DRAIN_MAX: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
@@ -27,12 +27,12 @@ pub struct SessionToEnd {
 
 /// Returns the groups that may list and kill a database's sessions: the administrators and the
 /// owner group.
-fn answering_groups<'s>(state: &'s State, database: &DatabaseName) -> Vec<&'s str> {
+fn answering_groups<'s>(state: &'s ControlState, database: &DatabaseName) -> Vec<&'s str> {
     let owner = state.databases.get(database).map(|database| database.owner.as_str());
     [GROUP_ADMINS].into_iter().chain(owner).collect()
 }
 
-impl State {
+impl ControlState {
     /// Returns true if the principal is an administrator or is in the group that owns the database.
     #[must_use]
     pub fn answers_for(&self, id: &PrincipalId, database: &DatabaseName) -> bool {
@@ -41,7 +41,7 @@ impl State {
 }
 
 pub(crate) fn kill(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     target: &SessionToEnd,
     reason: &str,
@@ -52,7 +52,7 @@ pub(crate) fn kill(
     Ok(vec![Event::SessionKilled { session, edge, principal, database, reason: reason.to_owned() }])
 }
 
-fn known_edge<'s>(state: &'s State, name: &EdgeId) -> Result<&'s Node, Refusal> {
+fn known_edge<'s>(state: &'s ControlState, name: &EdgeId) -> Result<&'s FleetNode, Refusal> {
     let found = state.nodes.get(name).filter(|node| node.kind == NodeKind::Edge);
     found.ok_or_else(|| Refusal::NotFound {
         what: "edge",
@@ -62,7 +62,7 @@ fn known_edge<'s>(state: &'s State, name: &EdgeId) -> Result<&'s Node, Refusal> 
 }
 
 pub(crate) fn drain(
-    state: &State,
+    state: &ControlState,
     at: Timestamp,
     name: &EdgeId,
     deadline: DurationMs,
@@ -81,7 +81,7 @@ pub(crate) fn drain(
     Ok(vec![Event::EdgeDrained { name, deadline: at.plus(deadline), reason }])
 }
 
-pub(crate) fn resume(state: &State, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn resume(state: &ControlState, name: &EdgeId) -> Result<Vec<Event>, Refusal> {
     if known_edge(state, name)?.drain.is_none() {
         return Ok(Vec::new());
     }

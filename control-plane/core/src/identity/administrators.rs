@@ -11,8 +11,8 @@ use writ_model::{DurationMs, PrincipalId, Timestamp};
 use crate::decide::needs;
 use crate::event::ActorName;
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 use crate::{GROUP_ADMINS, GROUP_DBA};
 
 /// How long a user still counts as an administrator after being disabled, or after losing the group
@@ -23,19 +23,19 @@ const DECIDING_GROUPS: [&str; 2] = [GROUP_ADMINS, GROUP_DBA];
 
 /// The past status of users, with the time of the last event that may have reduced it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct UserHistory {
     /// Users who were administrators.
-    pub administrators: Table<PrincipalId, Timestamp>,
+    pub administrators: PersistentMap<PrincipalId, Timestamp>,
     /// Users who could once log in. Entries are never removed, so that a single administrator
     /// cannot re-invite such a user and impersonate them.
-    pub people: Table<PrincipalId, Timestamp>,
+    pub people: PersistentMap<PrincipalId, Timestamp>,
 }
 
 fn is_recent(since: Timestamp, at: Timestamp) -> bool {
     since.plus(REMEMBERED) > at
 }
 
-impl State {
+impl ControlState {
     /// Returns true if `id` is in a privileged group. A single administrator's invitation is not
     /// enough for such a user.
     #[must_use]
@@ -90,7 +90,7 @@ impl State {
 /// Returns the caller, or an error unless it is an administrator and a confirmed user. A service's
 /// or agent's token must not be enough to obtain users' credentials.
 pub(crate) fn in_person<'a>(
-    state: &State,
+    state: &ControlState,
     actor: &'a ActorName,
     at: Timestamp,
 ) -> Result<&'a PrincipalId, Refusal> {
@@ -110,10 +110,10 @@ pub(crate) fn are_deciding<'a>(mut groups: impl Iterator<Item = &'a str>) -> boo
 }
 
 /// Records the current status of `id`. Call this before applying an event that may reduce it.
-pub(crate) fn remember(state: &mut State, at: Timestamp, id: &PrincipalId, is_first: bool) {
+pub(crate) fn remember(state: &mut ControlState, at: Timestamp, id: &PrincipalId, is_first: bool) {
     let (administers, logged_in) =
         (is_first || state.administers(id, at), state.ever_logged_in(id));
-    let Remembered { administrators, people } = &mut state.remembered;
+    let UserHistory { administrators, people } = &mut state.remembered;
     administrators.retain(|_, since| is_recent(*since, at));
     if administers {
         administrators.insert(id.clone(), at);

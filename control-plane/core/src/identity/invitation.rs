@@ -8,15 +8,15 @@ use writ_model::config::TokenKey;
 use writ_model::ids::PrincipalKind;
 use writ_model::{DurationMs, PrincipalId, Timestamp};
 
-use super::givers::Givers;
-use super::tokens::Tokens;
-use super::{administrators, people, tokens};
+use super::credential_issuers::CredentialIssuers;
+use super::tokens::TokenRegistry;
+use super::{administrators, principals, tokens};
 use crate::GROUP_ADMINS;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event, EventHash};
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// The maximum lifetime of an invitation.
 pub const INVITATION_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
@@ -62,17 +62,17 @@ pub struct LoginKey {
 
 /// The credentials that principals log in with: invitations, login keys and tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entrances {
+pub struct CredentialRegistry {
     /// Outstanding invitations, by hash.
-    pub invitations: Table<EventHash, Invitation>,
+    pub invitations: PersistentMap<EventHash, Invitation>,
     /// Each person's keys, the oldest first.
-    pub keys: Table<PrincipalId, Vec<LoginKey>>,
+    pub keys: PersistentMap<PrincipalId, Vec<LoginKey>>,
     /// The issuers of the credentials of services and agents.
     #[serde(default)]
-    pub givers: Givers,
+    pub givers: CredentialIssuers,
     /// The tokens issued to services and agents.
     #[serde(default)]
-    pub tokens: Tokens,
+    pub tokens: TokenRegistry,
 }
 
 /// Returns an invitation's display name, which reveals nothing about the secret.
@@ -81,7 +81,7 @@ pub fn invitation_name(hash: &EventHash) -> String {
     format!("inv-{}", hex::encode(&hash.0[..8]))
 }
 
-impl State {
+impl ControlState {
     /// Returns the login keys of `id` that are valid at `at`. Access obtained with a key ends when
     /// the key expires.
     #[must_use]
@@ -114,7 +114,7 @@ fn unconfirmed(id: &PrincipalId, by: &ActorName, invitation: &EventHash) -> Refu
 }
 
 pub(crate) fn invite(
-    state: &State,
+    state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     hash: EventHash,
     id: &PrincipalId,
@@ -125,7 +125,7 @@ pub(crate) fn invite(
     if *actor != ActorName::System {
         administrators::in_person(state, actor, at)?;
     }
-    people::principal(state, id)?;
+    principals::principal(state, id)?;
     state.actor(id)?;
     if id.kind() != PrincipalKind::User {
         return Err(Refusal::Invalid(format!(
@@ -146,11 +146,11 @@ pub(crate) fn invite(
 /// Confirms an invitation, before or after it was used. The caller must be an administrator other
 /// than the issuer, or the invited user, logged in with a confirmed key.
 pub(crate) fn confirm(
-    state: &State,
+    state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     name: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let Entrances { invitations, keys, .. } = &state.entrances;
+    let CredentialRegistry { invitations, keys, .. } = &state.entrances;
     let out = invitations.iter().filter(|(_, known)| known.expires_at > at);
     let out = out.map(|(hash, i)| (hash, &i.principal, &i.by, i.stood_for));
     let used = keys.iter().flat_map(|(id, keys)| keys.iter().map(move |key| (id, key)));
@@ -181,7 +181,7 @@ pub(crate) fn confirm(
 
 /// Redeems an invitation and registers `key` as a login key. `actor` must be the invited user.
 pub(crate) fn redeem(
-    state: &State,
+    state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     hash: EventHash,
     key: &TokenKey,
@@ -218,7 +218,7 @@ pub(crate) fn redeem(
 ///
 /// The issuer may have been the only administrator then, but not now. The issuer must not keep a
 /// way to impersonate the second administrator.
-fn is_confirmed(state: &State, known: &Invitation, at: Timestamp) -> bool {
+fn is_confirmed(state: &ControlState, known: &Invitation, at: Timestamp) -> bool {
     let alone = known.by == ActorName::System || !state.has_another_administrator(&known.by, at);
     known.stood_for || (known.confirmed && alone)
 }
@@ -226,12 +226,12 @@ fn is_confirmed(state: &State, known: &Invitation, at: Timestamp) -> bool {
 /// Issues a token for a service or agent that the caller is responsible for. Users get their own
 /// tokens by logging in.
 pub(crate) fn issue_token(
-    state: &State,
+    state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     issued: &IssuedToken,
 ) -> Result<Vec<Event>, Refusal> {
     let id = &issued.principal;
-    people::principal(state, id)?;
+    principals::principal(state, id)?;
     let chain = state.actor(id)?.chain;
     match id.kind() {
         PrincipalKind::User => {
@@ -273,7 +273,7 @@ pub struct IssuedToken {
 }
 
 /// Applies an `InvitationIssued` event.
-pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::InvitationIssued { hash, principal, expires_at, confirmed } = &envelope.event else {
         return;
     };
@@ -286,8 +286,8 @@ pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope) {
 }
 
 /// Marks an invitation as confirmed, or its login key if it was already used.
-pub(crate) fn confirmed(state: &mut State, hash: &EventHash) {
-    let Entrances { invitations, keys, .. } = &mut state.entrances;
+pub(crate) fn confirmed(state: &mut ControlState, hash: &EventHash) {
+    let CredentialRegistry { invitations, keys, .. } = &mut state.entrances;
     if let Some(known) = invitations.get_mut(hash) {
         (known.confirmed, known.stood_for) = (true, true);
     }
@@ -300,7 +300,7 @@ pub(crate) fn confirmed(state: &mut State, hash: &EventHash) {
 }
 
 /// Applies an `InvitationUsed` event: replaces the invitation with a login key.
-pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn used(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::InvitationUsed { hash, key, expires_at, confirmed } = &envelope.event else {
         return;
     };
@@ -323,7 +323,7 @@ pub(crate) fn used(state: &mut State, envelope: &EventEnvelope) {
 
 /// Removes the login keys and invitations of a disabled user, who needs a new invitation to return
 /// (C6).
-pub(crate) fn shut_out(state: &mut State, id: &PrincipalId) {
+pub(crate) fn shut_out(state: &mut ControlState, id: &PrincipalId) {
     state.entrances.keys.remove(id);
     state.entrances.invitations.retain(|_, known| known.principal != *id);
 }

@@ -6,16 +6,16 @@ use writ_model::config::TokenKey;
 use writ_model::{EnvironmentName, GroupName, Principal, PrincipalId, Timestamp};
 
 use crate::GROUP_ADMINS;
-use crate::decide::{By, needs};
+use crate::decide::{CommandContext, needs};
 use crate::event::{Event, EventHash};
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 pub mod administrators;
-pub mod givers;
+pub mod credential_issuers;
 pub mod invitation;
 pub mod password;
-pub mod people;
+pub mod principals;
 pub mod review;
 pub mod tokens;
 
@@ -26,7 +26,7 @@ use review::ReviewedAccount;
 /// A command that acts on principals or their credentials.
 #[allow(missing_docs)] // the fields carry the model's own names
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Command {
+pub enum IdentityCommand {
     AddPrincipal {
         principal: Principal,
     },
@@ -91,7 +91,7 @@ pub enum Command {
     },
 }
 
-pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn decide(state: &ControlState, by: CommandContext<'_>, command: &IdentityCommand) -> Result<Vec<Event>, Refusal> {
     let (actor, at) = by;
     let administers = || needs(state, actor, &[GROUP_ADMINS]).map(drop);
     // C6: a service acts for whoever holds its token, so it may not hand out credentials or the right to decide for others.
@@ -103,43 +103,43 @@ pub(crate) fn decide(state: &State, by: By<'_>, command: &Command) -> Result<Vec
         false => administers(),
     };
     match command {
-        Command::AddPrincipal { principal } => {
+        IdentityCommand::AddPrincipal { principal } => {
             gives_groups(&principal.groups)?;
-            people::add_principal(state, principal)
+            principals::add_principal(state, principal)
         }
-        Command::DisablePrincipal { id } => {
+        IdentityCommand::DisablePrincipal { id } => {
             administers()?;
-            people::disable(state, id)
+            principals::disable(state, id)
         }
-        Command::EnablePrincipal { id } => {
+        IdentityCommand::EnablePrincipal { id } => {
             administers()?;
-            people::enable(state, id)
+            principals::enable(state, id)
         }
-        Command::SetGroups { id, groups } => {
+        IdentityCommand::SetGroups { id, groups } => {
             gives_groups(groups)?;
-            people::set_groups(state, at, id, groups)
+            principals::set_groups(state, at, id, groups)
         }
-        Command::SetPassword { id, salt, keys, environments } => {
+        IdentityCommand::SetPassword { id, salt, keys, environments } => {
             in_person()?;
             password::set(state, id, (*salt, keys), environments)
         }
-        Command::RemovePassword { id, number } => {
+        IdentityCommand::RemovePassword { id, number } => {
             administers()?;
             password::remove(state, id, *number)
         }
-        Command::Invite { hash, principal, expires_at } => {
+        IdentityCommand::Invite { hash, principal, expires_at } => {
             invitation::invite(state, by, *hash, principal, *expires_at)
         }
-        Command::ConfirmInvitation { invitation } => invitation::confirm(state, by, invitation),
-        Command::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
-        Command::IssueToken { token } => invitation::issue_token(state, by, token),
-        Command::RevokeToken { id } => tokens::revoke(state, actor, at, id),
-        Command::Review { accounts } => review::review(state, by, accounts),
-        Command::NoteRefused { command, reason, unnamed } => Ok(vec![Event::CommandRefused {
+        IdentityCommand::ConfirmInvitation { invitation } => invitation::confirm(state, by, invitation),
+        IdentityCommand::UseInvitation { hash, key } => invitation::redeem(state, by, *hash, key),
+        IdentityCommand::IssueToken { token } => invitation::issue_token(state, by, token),
+        IdentityCommand::RevokeToken { id } => tokens::revoke(state, actor, at, id),
+        IdentityCommand::Review { accounts } => review::review(state, by, accounts),
+        IdentityCommand::NoteRefused { command, reason, unnamed } => Ok(vec![Event::CommandRefused {
             command: command.clone(),
             reason: reason.clone(),
             unnamed: *unnamed,
         }]),
-        Command::EndTokens { id } => tokens::end_all(state, actor, id),
+        IdentityCommand::EndTokens { id } => tokens::end_all(state, actor, id),
     }
 }

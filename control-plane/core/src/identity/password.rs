@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use writ_model::password::{PASSWORDS_MAX, SALT_BYTES};
 use writ_model::{EnvironmentName, PrincipalId, Timestamp, ids::PrincipalKind};
 
-use super::givers;
-use super::people::principal;
+use super::credential_issuers;
+use super::principals::principal;
 use crate::databases::known_environment;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The maximum size of sealed keys, in bytes: two 32-byte keys plus encryption overhead.
 pub const SEALED_KEYS_BYTES_MAX: usize = 256;
@@ -115,7 +115,7 @@ pub struct ServicePasswords {
     pub list: Vec<ServicePassword>,
 }
 
-impl State {
+impl ControlState {
     /// Returns the service and the number of each password that `person` set, and so may know.
     #[must_use]
     pub fn passwords_set_by(&self, person: &PrincipalId) -> Vec<(&PrincipalId, u32)> {
@@ -127,7 +127,7 @@ impl State {
 }
 
 pub(crate) fn set(
-    state: &State,
+    state: &ControlState,
     id: &PrincipalId,
     (salt, keys): (Salt, &SealedKeys),
     environments: &BTreeSet<EnvironmentName>,
@@ -169,7 +169,7 @@ pub(crate) fn set(
 /// Returns the environments that a new password is for. There is no default of all environments,
 /// because any edge that receives the keys can test guesses against them.
 fn places(
-    state: &State,
+    state: &ControlState,
     named: &BTreeSet<EnvironmentName>,
 ) -> Result<BTreeSet<EnvironmentName>, Refusal> {
     for environment in named {
@@ -191,7 +191,7 @@ fn places(
     }
 }
 
-pub(crate) fn remove(state: &State, id: &PrincipalId, number: u32) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn remove(state: &ControlState, id: &PrincipalId, number: u32) -> Result<Vec<Event>, Refusal> {
     principal(state, id)?;
     let list = state.passwords.get(id).map_or(&[][..], |known| known.list.as_slice());
     if list.iter().any(|password| password.number == number) {
@@ -202,7 +202,7 @@ pub(crate) fn remove(state: &State, id: &PrincipalId, number: u32) -> Result<Vec
 }
 
 /// Applies a `PasswordSet` event.
-pub(crate) fn was_set(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn was_set(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::PasswordSet { id, number, salt, keys, environments } = &envelope.event else {
         return;
     };
@@ -219,12 +219,12 @@ pub(crate) fn was_set(state: &mut State, envelope: &EventEnvelope) {
 
 /// Applies a `PasswordRemoved` event. The person who set the password may still have a session open
 /// with it.
-pub(crate) fn was_removed(state: &mut State, at: Timestamp, id: &PrincipalId, number: u32) {
+pub(crate) fn was_removed(state: &mut ControlState, at: Timestamp, id: &PrincipalId, number: u32) {
     let Some(known) = state.passwords.get_mut(id) else { return };
     let Some(place) = known.list.iter().position(|password| password.number == number) else {
         return;
     };
     if let Some(by) = known.list.remove(place).by {
-        givers::gave(state, at, (id, &by), at);
+        credential_issuers::gave(state, at, (id, &by), at);
     }
 }

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use writ_model::{GroupName, PrincipalId};
 
-use super::people;
+use super::principals;
 use crate::GROUP_ADMINS;
-use crate::decide::{By, short};
+use crate::decide::{CommandContext, short};
 use crate::event::Event;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// The maximum number of accounts in one review. A longer list is split into several reviews.
 pub const REVIEWED_MAX: usize = 1_000;
@@ -36,8 +36,8 @@ pub struct ReviewedAccount {
 
 /// Records a review, and disables the accounts that are not kept.
 pub(crate) fn review(
-    state: &State,
-    (actor, at): By<'_>,
+    state: &ControlState,
+    (actor, at): CommandContext<'_>,
     accounts: &[ReviewedAccount],
 ) -> Result<Vec<Event>, Refusal> {
     let reviewer = super::administrators::in_person(state, actor, at)?;
@@ -52,7 +52,7 @@ pub(crate) fn review(
     for account in accounts {
         let ReviewedAccount { id, groups, on_behalf_of, keep: _, note } = account;
         short("a note", note)?;
-        let known = people::principal(state, id)?;
+        let known = principals::principal(state, id)?;
         // Reviewers may not review themselves, anyone they act for, or anyone who acts for them.
         let is_own = known.on_behalf_of.as_ref() == Some(reviewer)
             || state.actor(id).is_ok_and(|account| account.involves(reviewer));
@@ -76,7 +76,7 @@ pub(crate) fn review(
     // Two disabled accounts may be involved in the same request. Cancel it only once.
     let mut cancelled = BTreeSet::new();
     for account in accounts.iter().filter(|account| !account.keep) {
-        let disabled = people::disable(state, &account.id)?;
+        let disabled = principals::disable(state, &account.id)?;
         let is_new = |event: &Event| event.approval().is_none_or(|id| cancelled.insert(id.clone()));
         events.extend(disabled.into_iter().filter(is_new));
     }

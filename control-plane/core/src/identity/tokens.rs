@@ -9,14 +9,14 @@ use writ_model::principal::DELEGATION_DEPTH_MAX;
 use writ_model::{PrincipalId, Timestamp};
 
 use super::invitation::IssuedToken;
-use super::{givers, people};
+use super::{credential_issuers, principals};
 use crate::GROUP_ADMINS;
-use crate::decide::{By, needs};
+use crate::decide::{CommandContext, needs};
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// The maximum number of outstanding tokens. Each stays listed until it ends, because evicting a
 /// token would hide it.
@@ -26,7 +26,7 @@ pub const TOKENS_GIVEN_MAX: usize = 5_000;
 
 /// A token issued to a service or agent, with its issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GivenToken {
+pub struct OutstandingToken {
     /// The token.
     pub token: IssuedToken,
     /// The issuer.
@@ -37,18 +37,18 @@ pub struct GivenToken {
 
 /// The outstanding and revoked tokens, by id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tokens {
+pub struct TokenRegistry {
     /// The outstanding tokens.
-    pub given: Table<String, GivenToken>,
+    pub given: PersistentMap<String, OutstandingToken>,
     /// The revoked tokens, with their original expiry times.
-    pub revoked: Table<String, Timestamp>,
+    pub revoked: PersistentMap<String, Timestamp>,
 }
 
-impl State {
+impl ControlState {
     /// Returns true if `id` may list and revoke the token: it is the issuer, the token's principal,
     /// or a principal that the latter acts for.
     #[must_use]
-    pub fn answers_for_token(&self, id: &PrincipalId, given: &GivenToken) -> bool {
+    pub fn answers_for_token(&self, id: &PrincipalId, given: &OutstandingToken) -> bool {
         given.by == ActorName::Principal(id.clone()) || self.acts_for(&given.token.principal, id)
     }
 
@@ -63,11 +63,11 @@ impl State {
 /// Revokes all tokens of `id`. If an administrator does this to another user, the user's login keys
 /// are removed too.
 pub(crate) fn end_all(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     id: &PrincipalId,
 ) -> Result<Vec<Event>, Refusal> {
-    let known = people::principal(state, id)?;
+    let known = principals::principal(state, id)?;
     if *actor == ActorName::Principal(id.clone()) {
         return Ok(vec![Event::TokensEnded { id: id.clone() }]);
     }
@@ -77,18 +77,18 @@ pub(crate) fn end_all(
     }
     // A lost machine could log in again with its key. Disabling and re-enabling removes all keys,
     // so the user needs a new invitation.
-    let mut events = people::disable(state, id)?;
+    let mut events = principals::disable(state, id)?;
     events.push(Event::PrincipalEnabled { id: id.clone() });
     Ok(events)
 }
 
 pub(crate) fn revoke(
-    state: &State,
+    state: &ControlState,
     actor: &ActorName,
     at: Timestamp,
     id: &str,
 ) -> Result<Vec<Event>, Refusal> {
-    let Tokens { given, revoked } = &state.entrances.tokens;
+    let TokenRegistry { given, revoked } = &state.entrances.tokens;
     let id = id.to_owned();
     let unknown = || Refusal::NotFound { what: "token", name: id.clone(), list: "writ token list" };
     let known = given.get(&id).filter(|known| known.token.expires_at > at);
@@ -105,7 +105,7 @@ pub(crate) fn revoke(
 }
 
 /// Checks that `by` may issue another token within the limits.
-pub(super) fn check_room(state: &State, (by, at): By<'_>) -> Result<(), Refusal> {
+pub(super) fn check_room(state: &ControlState, (by, at): CommandContext<'_>) -> Result<(), Refusal> {
     let given = &state.entrances.tokens.given;
     // Fast path: too few tokens to reach either limit.
     if given.len() < TOKENS_GIVEN_MAX {
@@ -128,20 +128,20 @@ pub(super) fn check_room(state: &State, (by, at): By<'_>) -> Result<(), Refusal>
 }
 
 /// Applies a `TokenIssued` event.
-pub(crate) fn issued(state: &mut State, envelope: &EventEnvelope, token: &IssuedToken) {
+pub(crate) fn issued(state: &mut ControlState, envelope: &EventEnvelope, token: &IssuedToken) {
     let (at, by) = (envelope.at, envelope.actor.clone());
-    givers::gave(state, at, (&token.principal, &by), token.expires_at);
+    credential_issuers::gave(state, at, (&token.principal, &by), token.expires_at);
     let given = &mut state.entrances.tokens.given;
     given.retain(|_, known| known.token.expires_at > at);
     if given.len() >= TOKENS_LISTED_MAX {
         given.pop_first();
     }
-    given.insert(token.id.clone(), GivenToken { token: token.clone(), by, at });
+    given.insert(token.id.clone(), OutstandingToken { token: token.clone(), by, at });
 }
 
 /// Applies a `TokenRevoked` event.
-pub(crate) fn revoked(state: &mut State, at: Timestamp, id: &str, expires_at: Timestamp) {
-    let Tokens { given, revoked } = &mut state.entrances.tokens;
+pub(crate) fn revoked(state: &mut ControlState, at: Timestamp, id: &str, expires_at: Timestamp) {
+    let TokenRegistry { given, revoked } = &mut state.entrances.tokens;
     given.remove(&id.to_owned());
     revoked.retain(|_, expires_at| *expires_at > at);
     revoked.insert(id.to_owned(), expires_at);
@@ -149,7 +149,7 @@ pub(crate) fn revoked(state: &mut State, at: Timestamp, id: &str, expires_at: Ti
 
 /// Unlists all tokens that `id` is responsible for. Call this before the event changes the
 /// principals.
-pub(crate) fn forget(state: &mut State, id: &PrincipalId) {
+pub(crate) fn forget(state: &mut ControlState, id: &PrincipalId) {
     let tokens = state.entrances.tokens.given.iter();
     let over = tokens.filter(|(_, known)| state.answers_for_token(id, known));
     let over: Vec<String> = over.map(|(token, _)| token.clone()).collect();

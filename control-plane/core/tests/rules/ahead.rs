@@ -1,6 +1,6 @@
 //! Changes that are approved before they run (C4).
 
-use writ_control_core::approvals::ahead::{AHEAD_EXPIRES, AHEAD_USABLE};
+use writ_control_core::approvals::pre_approval::{AHEAD_EXPIRES, AHEAD_USABLE};
 use writ_control_core::{ApprovalRequest, ApprovalStatus, Command, Refusal, approvals, identity};
 use writ_model::pre_approval::{PreApproval, DigestList};
 use writ_model::{ApprovalId, BindingDigest, DurationMs};
@@ -18,7 +18,7 @@ fn statement(key: &str) -> ApprovalRequest {
 }
 
 fn run(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
-    Command::Approvals(approvals::Command::RunOfChange {
+    Command::Approvals(approvals::ApprovalCommand::RunOfChange {
         change: change.clone(),
         place,
         places_after: 0,
@@ -27,7 +27,7 @@ fn run(change: &ApprovalId, place: u32, request: ApprovalRequest) -> Command {
 }
 
 fn use_of(id: &ApprovalId, key: &str, binding_digest: BindingDigest) -> Command {
-    Command::Approvals(approvals::Command::UseGrant {
+    Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
         key: key.into(),
         binding_digest,
@@ -77,7 +77,7 @@ fn a_change_is_for_who_asked_and_as_its_rules_say() {
         assert!(matches!(world.refused(node("edge-1"), command), Refusal::NotCovered(..)));
     }
     // Who approved it has left the group since.
-    let leave = Command::Identity(identity::Command::SetGroups {
+    let leave = Command::Identity(identity::IdentityCommand::SetGroups {
         id: "user:ben".parse().expect("id"),
         groups: [].into(),
     });
@@ -94,7 +94,7 @@ fn a_change_waits_a_day_and_may_run_for_hours() {
     assert!(matches!(world.refused(node("edge-1"), early), Refusal::NotCovered(..)));
     // Asked for again, it is the same request.
     let again = ApprovalRequest { idempotency_key: "st-2".into(), ..change() };
-    let again = Command::Approvals(approvals::Command::RequestApproval {
+    let again = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id: "apr-2".parse().expect("id"),
         request: Box::new(again),
     });
@@ -112,7 +112,7 @@ fn a_change_waits_a_day_and_may_run_for_hours() {
 fn who_asked_for_a_change_takes_it_back() {
     let (mut world, id) = approved();
     let revoke = || {
-        Command::Approvals(approvals::Command::RevokeApproval {
+        Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
             id: id.clone(),
             reason: "not today".into(),
         })

@@ -1,6 +1,6 @@
 //! C6: what takes two administrators, and each way in which one of two could be alone for a moment.
 
-use writ_control_core::databases::logins::LOGINS_WAIT_MAX;
+use writ_control_core::databases::login_methods::LOGINS_WAIT_MAX;
 use writ_control_core::identity::administrators::REMEMBERED;
 use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
 use writ_control_core::{ActorName, Command, Refusal, databases, identity};
@@ -21,17 +21,17 @@ const WAYS: [Way; 4] = [
     ("disables", |world| {
         world.ok(
             ada(),
-            Command::Identity(identity::Command::DisablePrincipal { id: id("user:admin") }),
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:admin") }),
         );
     }),
     ("disables and enables", |world| {
         world.ok(
             ada(),
-            Command::Identity(identity::Command::DisablePrincipal { id: id("user:admin") }),
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:admin") }),
         );
         world.ok(
             ada(),
-            Command::Identity(identity::Command::EnablePrincipal { id: id("user:admin") }),
+            Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:admin") }),
         );
     }),
     ("takes the groups away and gives them back", |world| {
@@ -49,7 +49,7 @@ fn certificates(pem: &str) -> Option<CertificateLogin> {
 }
 
 fn with(logins: LoginOptions) -> Command {
-    Command::Databases(databases::Command::SetEnvironment {
+    Command::Databases(databases::DatabaseCommand::SetEnvironment {
         environment: Environment { logins, ..environment("prod") },
     })
 }
@@ -69,7 +69,7 @@ pub(crate) fn change(world: &World) -> String {
 }
 
 pub(crate) fn stand_for(change: &str) -> Command {
-    Command::Databases(databases::Command::ConfirmLogins { change: change.to_owned() })
+    Command::Databases(databases::DatabaseCommand::ConfirmLogins { change: change.to_owned() })
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn the_first_administrator_counts_before_having_a_key() {
     let new = principal("user:ada", &["admins"], None);
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::AddPrincipal { principal: new }),
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: new }),
     );
     world.invite("user:admin", "user:ada", 1);
     world.redeem("user:ada", 1).expect("the second one is let in by the first");
@@ -122,8 +122,8 @@ fn nobody_is_let_in_as_somebody_who_is_there_by_one_administrator() {
     world.invite("user:ada", "user:dana", 2);
     assert!(matches!(world.redeem("user:dana", 2), Err(Refusal::Unconfirmed { .. })));
     // Neither by first sending her away.
-    world.ok(ada(), Command::Identity(identity::Command::DisablePrincipal { id: id("user:dana") }));
-    world.ok(ada(), Command::Identity(identity::Command::EnablePrincipal { id: id("user:dana") }));
+    world.ok(ada(), Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:dana") }));
+    world.ok(ada(), Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:dana") }));
     world.invite("user:ada", "user:dana", 3);
     assert!(matches!(world.redeem("user:dana", 3), Err(Refusal::Unconfirmed { .. })));
     world.ok(person("user:admin"), confirm(3));
@@ -204,7 +204,7 @@ fn ways_in_are_closed_by_one_and_other_rules_do_not_wait() {
     let mut changed = Environment { logins: both, ..environment("prod") };
     changed.staleness_max = DurationMs(5);
     let set = |environment: &Environment| {
-        Command::Databases(databases::Command::SetEnvironment { environment: environment.clone() })
+        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment.clone() })
     };
     let events = world.ok(ada(), set(&changed));
     assert_eq!(kinds(&events), ["environment_set", "logins_proposed"]);
@@ -236,7 +236,7 @@ fn a_program_that_administers_opens_no_environment() {
 fn what_is_remembered_comes_from_the_log_alone() {
     let mut world = World::with_two_administrators();
     world.ok(ada(), set_groups("user:admin", &[]));
-    let mut replayed = writ_control_core::State::default();
+    let mut replayed = writ_control_core::ControlState::default();
     for envelope in &world.log {
         replayed.apply(envelope).expect("applied");
     }
@@ -259,7 +259,7 @@ fn renewed(world: &mut World) {
 fn a_doubt_does_not_end_with_the_key_that_it_is_about() {
     let mut world = World::with_two_administrators();
     let eve = principal("user:eve", &[], None);
-    world.ok(ada(), Command::Identity(identity::Command::AddPrincipal { principal: eve }));
+    world.ok(ada(), Command::Identity(identity::IdentityCommand::AddPrincipal { principal: eve }));
     world.invite("user:ada", "user:eve", 1);
     world.redeem("user:eve", 1).expect("nobody was eve before");
     renewed(&mut world);
@@ -289,11 +289,11 @@ fn nobody_becomes_somebody_whose_key_has_ended() {
         if number == 3 {
             world.ok(
                 ada(),
-                Command::Identity(identity::Command::DisablePrincipal { id: id("user:dana") }),
+                Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:dana") }),
             );
             world.ok(
                 ada(),
-                Command::Identity(identity::Command::EnablePrincipal { id: id("user:dana") }),
+                Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:dana") }),
             );
             world.later(2 * REMEMBERED.0);
         }
@@ -324,7 +324,7 @@ fn an_invitation_from_when_she_was_alone_opens_nothing_once_she_is_not() {
     let bob = principal("user:bob", &["admins"], None);
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::AddPrincipal { principal: bob }),
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: bob }),
     );
     for (who, number) in [("user:bob", 1), ("user:bob", 2), ("user:dana", 3), ("user:ben", 4)] {
         world.invite("user:admin", who, number);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use writ_control_core::approvals::Command as Ask;
+use writ_control_core::approvals::ApprovalCommand as Ask;
 use writ_control_core::{ActorName, Command, Event, EventEnvelope, identity};
 use writ_model::{ApprovalId, BindingDigest, JointDigest, Timestamp};
 
@@ -132,11 +132,11 @@ impl Run {
             }
             Step::Disable(n) => (
                 person("user:admin"),
-                Command::Identity(identity::Command::DisablePrincipal { id: someone(n) }),
+                Command::Identity(identity::IdentityCommand::DisablePrincipal { id: someone(n) }),
             ),
             Step::Enable(n) => (
                 person("user:admin"),
-                Command::Identity(identity::Command::EnablePrincipal { id: someone(n) }),
+                Command::Identity(identity::IdentityCommand::EnablePrincipal { id: someone(n) }),
             ),
             Step::Wait(ms) => return self.world.later(ms),
             Step::Expire => (ActorName::System, Command::Approvals(Ask::ExpireDue)),

@@ -34,7 +34,7 @@ fn nobody_involved_approves() {
     let mut world = World::new();
     let admin = || person("user:admin");
     for id in ["user:dana", "service:batch"] {
-        let set = Command::Identity(identity::Command::SetGroups {
+        let set = Command::Identity(identity::IdentityCommand::SetGroups {
             id: id.parse().expect("id"),
             groups: groups(&["dba"]),
         });
@@ -107,11 +107,11 @@ fn a_time_out_is_never_an_allow() {
         Refusal::ApprovalState { status: "expired", .. }
     ));
     assert_eq!(
-        kinds(&world.ok(ActorName::System, Command::Approvals(approvals::Command::ExpireDue))),
+        kinds(&world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))),
         ["approval_expired"]
     );
     assert!(
-        world.ok(ActorName::System, Command::Approvals(approvals::Command::ExpireDue)).is_empty()
+        world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue)).is_empty()
     );
     assert!(matches!(world.refused(node("edge-1"), use_grant(&id)), Refusal::ApprovalState { .. }));
 }
@@ -127,7 +127,7 @@ fn a_grant_that_is_not_used_in_time_ends() {
         Refusal::ApprovalState { status: "expired", .. }
     ));
     assert_eq!(
-        kinds(&world.ok(ActorName::System, Command::Approvals(approvals::Command::ExpireDue))),
+        kinds(&world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue))),
         ["approval_expired"]
     );
     assert_eq!(world.state.approvals[&id].ended_reason, "the grant was not used in time");
@@ -138,7 +138,7 @@ fn a_grant_covers_only_what_was_approved() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     world.ok(person("user:ben"), vote(&id, true));
-    let other_statement = Command::Approvals(approvals::Command::UseGrant {
+    let other_statement = Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
         key: "st-1".into(),
         binding_digest: BindingDigest([4; 32]),
@@ -159,7 +159,7 @@ fn a_grant_covers_only_what_was_approved() {
 fn asking_twice_makes_one_request() {
     let mut world = World::new();
     world.request("apr-1", request("user:dana", &[]));
-    let again = Command::Approvals(approvals::Command::RequestApproval {
+    let again = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id: "apr-2".parse().expect("id"),
         request: Box::new(request("user:dana", &[])),
     });
@@ -167,7 +167,7 @@ fn asking_twice_makes_one_request() {
     assert_eq!(world.state.approvals.len(), 1);
     let mut changed = request("user:dana", &[]);
     changed.binding_digest = BindingDigest([8; 32]);
-    let command = Command::Approvals(approvals::Command::RequestApproval {
+    let command = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id: "apr-3".parse().expect("id"),
         request: Box::new(changed),
     });
@@ -182,7 +182,7 @@ fn disabling_somebody_ends_what_they_and_their_agents_asked_for() {
     second.idempotency_key = "st-2".into();
     let granted = world.request("apr-2", second);
     world.ok(person("user:ben"), vote(&granted, true));
-    let disable = Command::Identity(identity::Command::DisablePrincipal {
+    let disable = Command::Identity(identity::IdentityCommand::DisablePrincipal {
         id: "user:dana".parse().expect("id"),
     });
     let events = world.ok(person("user:admin"), disable);
@@ -199,7 +199,7 @@ fn revoking_takes_back_what_runs() {
     world.ok(person("user:ben"), vote(&id, true));
     world.ok(node("edge-1"), use_grant(&id));
     let revoke = || {
-        Command::Approvals(approvals::Command::RevokeApproval {
+        Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
             id: id.clone(),
             reason: "stop".into(),
         })
@@ -221,7 +221,7 @@ fn what_runs_can_be_revoked_however_many_requests_ended_since() {
     first.idempotency_key = "st-0".into();
     let early = world.request("apr-0", first);
     let cancel = |id: &ApprovalId, key: &str| {
-        Command::Approvals(approvals::Command::CancelApproval {
+        Command::Approvals(approvals::ApprovalCommand::CancelApproval {
             id: id.clone(),
             key: key.to_owned(),
             reason: "Ctrl-C".into(),
@@ -240,7 +240,7 @@ fn what_runs_can_be_revoked_however_many_requests_ended_since() {
     }
     assert!(!world.state.approvals.contains_key(&early), "control: others are forgotten");
     let revoke =
-        Command::Approvals(approvals::Command::RevokeApproval { id: runs, reason: "stop".into() });
+        Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: runs, reason: "stop".into() });
     assert_eq!(kinds(&world.ok(person("user:carol"), revoke)), ["approval_revoked"]);
 }
 
@@ -249,7 +249,7 @@ fn cancelling_is_for_the_edge_that_asked() {
     let mut world = World::new();
     let id = world.request("apr-1", request("user:dana", &[]));
     let cancel = || {
-        Command::Approvals(approvals::Command::CancelApproval {
+        Command::Approvals(approvals::ApprovalCommand::CancelApproval {
             id: id.clone(),
             key: "st-1".into(),
             reason: "Ctrl-C".into(),
@@ -271,7 +271,7 @@ fn nobody_fills_the_list_for_everyone_else() {
         let mut asked = request(principal, behind);
         asked.idempotency_key = format!("st-{n}");
         let id = format!("apr-{n}").parse().expect("id");
-        Command::Approvals(approvals::Command::RequestApproval { id, request: Box::new(asked) })
+        Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: Box::new(asked) })
     };
     for n in 0..PENDING_OF_ONE_MAX {
         // A person's own and those of an agent of theirs are counted together.
@@ -296,13 +296,13 @@ fn an_edge_elsewhere_takes_nobodys_place() {
     let mut world = World::new();
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::Command::SetEnvironment { environment: environment("dev") }),
+        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment("dev") }),
     );
     let mut crm = database("crm");
     crm.environment = "dev".parse().expect("id");
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::Command::SetDatabase { database: crm }),
+        Command::Databases(databases::DatabaseCommand::SetDatabase { database: crm }),
     );
     world.enroll("dev-1", NodeKind::Edge, Some("dev"), EventHash([8; 32])).expect("enrolled");
     for n in 0..PENDING_OF_ONE_MAX {
@@ -313,7 +313,7 @@ fn an_edge_elsewhere_takes_nobodys_place() {
         let id = format!("apr-{n}").parse().expect("id");
         world.ok(
             node("dev-1"),
-            Command::Approvals(approvals::Command::RequestApproval {
+            Command::Approvals(approvals::ApprovalCommand::RequestApproval {
                 id,
                 request: Box::new(asked),
             }),
@@ -331,7 +331,7 @@ fn one_edge_leaves_room_for_others() {
         let principal = principal(&who(n), &[], None);
         world.ok(
             person("user:admin"),
-            Command::Identity(identity::Command::AddPrincipal { principal }),
+            Command::Identity(identity::IdentityCommand::AddPrincipal { principal }),
         );
     }
     let mut ask = |edge: &str, n: usize| {
@@ -340,7 +340,7 @@ fn one_edge_leaves_room_for_others() {
         let id = format!("apr-{n}").parse().expect("id");
         world.try_run(
             node(edge),
-            Command::Approvals(approvals::Command::RequestApproval {
+            Command::Approvals(approvals::ApprovalCommand::RequestApproval {
                 id,
                 request: Box::new(asked),
             }),
@@ -361,7 +361,7 @@ fn requests_have_limits_and_a_known_requester() {
         let mut changed = request("user:dana", &[]);
         change(&mut changed);
         let id = "apr-1".parse().expect("id");
-        let command = Command::Approvals(approvals::Command::RequestApproval {
+        let command = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
             id,
             request: Box::new(changed),
         });
@@ -412,7 +412,7 @@ fn no_text_of_a_request_is_without_a_bound() {
     filled.push(ApprovalRequest { columns: vec![column()], ..request("user:dana", &[]) });
     for asked in filled {
         let id = "apr-1".parse().expect("id");
-        let command = Command::Approvals(approvals::Command::RequestApproval {
+        let command = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
             id,
             request: Box::new(asked),
         });

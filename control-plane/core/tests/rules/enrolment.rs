@@ -57,7 +57,7 @@ fn a_node_enrols_again_with_the_key_that_it_has() {
     let issue = world.join_token(NodeKind::Edge, prod(), OTHER, None);
     world.ok(person("user:admin"), issue);
     let mut enroll = enroll_command("edge-1", NodeKind::Edge, prod(), OTHER);
-    if let Command::Fleet(fleet::Command::Enroll { key, .. }) = &mut enroll {
+    if let Command::Fleet(fleet::FleetCommand::Enroll { key, .. }) = &mut enroll {
         *key = key_of(HASH);
     }
     world.ok(node("edge-1"), enroll);
@@ -80,7 +80,7 @@ fn a_name_stays_where_it_is() {
     // Once it was removed, its name is free.
     world.ok(
         person("user:admin"),
-        Command::Fleet(fleet::Command::RemoveNode { name: "edge-1".parse().expect("id") }),
+        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") }),
     );
     assert!(world.state.edge_config(None).nodes.is_empty());
     world.enroll("edge-1", NodeKind::Edge, Some("prod"), EventHash([2; 32])).expect("a new one");
@@ -92,10 +92,10 @@ fn a_removed_machines_name_is_free_only_where_it_was() {
     let mut world = World::new();
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::Command::SetEnvironment { environment: environment("test") }),
+        Command::Databases(databases::DatabaseCommand::SetEnvironment { environment: environment("test") }),
     );
     world.enroll("edge-7", NodeKind::Edge, Some("prod"), OTHER).expect("enrolled");
-    let remove = Command::Fleet(fleet::Command::RemoveNode { name: "edge-7".parse().expect("id") });
+    let remove = Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-7".parse().expect("id") });
     world.ok(person("user:admin"), remove);
     let hash = EventHash([2; 32]);
     let refused =
@@ -123,7 +123,7 @@ fn a_node_from_before_names_had_keys_is_bound_when_it_renews() {
     world.state.nodes.get_mut(&edge).expect("enrolled").key = None;
     assert!(world.state.nodes[&edge].is_held_by(&key_of(OTHER)));
     let renew = |key| {
-        Command::Fleet(fleet::Command::RenewNode { certificate_expires_at: Timestamp(10), key })
+        Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at: Timestamp(10), key })
     };
     world.ok(node("edge-1"), renew(key_of(OTHER)));
     assert!(world.state.nodes[&edge].is_held_by(&key_of(OTHER)));
@@ -143,7 +143,7 @@ fn lakes_know_whose_records_to_take_and_no_epoch_begins() {
     assert!(world.state.edge_config(prod().as_ref()).nodes.is_empty(), "edges know no edges");
     world.ok(
         person("user:admin"),
-        Command::Fleet(fleet::Command::RemoveNode { name: "edge-2".parse().expect("id") }),
+        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-2".parse().expect("id") }),
     );
     assert_eq!(world.state.edge_config(None).nodes.len(), 1);
     assert_eq!(world.state.epoch, epoch, "no decision depends on it");
@@ -158,7 +158,7 @@ fn edges_know_which_lakes_there_are() {
     assert_eq!(lake.key, Some(key_of(OTHER).0));
     world.ok(
         person("user:admin"),
-        Command::Fleet(fleet::Command::RemoveNode { name: "lake-1".parse().expect("id") }),
+        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "lake-1".parse().expect("id") }),
     );
     assert!(known(&world).is_empty());
 }
@@ -167,7 +167,7 @@ fn edges_know_which_lakes_there_are() {
 fn two_writers_of_one_name_are_an_event_once() {
     let mut world = World::new();
     let report = || {
-        Command::Fleet(fleet::Command::ReportDivergence {
+        Command::Fleet(fleet::FleetCommand::ReportDivergence {
             reason: "record 7 is another one".into(),
         })
     };
@@ -206,7 +206,7 @@ fn the_log_knows_with_which_event_a_key_lost_its_name() {
     let gone = |world: &World, key| {
         world.state.departure(&name, &key_of(key)).map(|(event, gone)| (event, gone.replaced))
     };
-    let remove = || Command::Fleet(fleet::Command::RemoveNode { name: name.clone() });
+    let remove = || Command::Fleet(fleet::FleetCommand::RemoveNode { name: name.clone() });
     assert_eq!(
         (gone(&world, HASH), gone(&world, OTHER)),
         (None, None),
@@ -226,7 +226,7 @@ fn the_log_knows_with_which_event_a_key_lost_its_name() {
 fn a_renewal_brings_no_other_key() {
     let mut world = World::new();
     let renew = |key| {
-        Command::Fleet(fleet::Command::RenewNode { certificate_expires_at: Timestamp(10), key })
+        Command::Fleet(fleet::FleetCommand::RenewNode { certificate_expires_at: Timestamp(10), key })
     };
     let refused = world.refused(node("edge-1"), renew(key_of(OTHER)));
     assert!(refused.to_string().contains("--replace edge-1"), "{refused}");
@@ -244,7 +244,7 @@ fn a_key_that_lost_its_name_by_a_renewal_is_out() {
         key: Some(key_of(OTHER)),
     };
     let command =
-        Command::Fleet(fleet::Command::RemoveNode { name: "edge-1".parse().expect("id") });
+        Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
     let submission = Submission { actor: node("edge-1"), at: world.now, command };
     for envelope in seal(&world.state, &submission, vec![renewed]).expect("sealed") {
         world.state.apply(&envelope).expect("applied");
@@ -259,15 +259,15 @@ fn a_key_that_lost_its_name_by_a_renewal_is_out() {
 fn a_lake_says_nothing_of_databases_and_who_works_with_them() {
     let mut world = World::new();
     world.enroll("lake-1", NodeKind::Lake, None, OTHER).expect("enrolled");
-    let report = Command::Databases(databases::Command::ReportClassification {
+    let report = Command::Databases(databases::DatabaseCommand::ReportClassification {
         database: "shop".parse().expect("id"),
         columns: Vec::new(),
     });
-    let approval = Command::Approvals(approvals::Command::RequestApproval {
+    let approval = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id: "apr-1".parse().expect("id"),
         request: Box::new(request("user:dana", &[])),
     });
-    let diverged = Command::Fleet(fleet::Command::ReportDivergence { reason: "record 7".into() });
+    let diverged = Command::Fleet(fleet::FleetCommand::ReportDivergence { reason: "record 7".into() });
     for command in [report, approval, diverged] {
         let refused = world.refused(node("lake-1"), command);
         assert!(matches!(refused, Refusal::Forbidden { .. }), "{refused}");

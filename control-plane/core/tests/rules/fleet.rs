@@ -24,7 +24,7 @@ fn detected(name: &str, tag: Option<&str>) -> ColumnClassification {
 }
 
 fn report(columns: Vec<ColumnClassification>) -> Command {
-    Command::Databases(databases::Command::ReportClassification {
+    Command::Databases(databases::DatabaseCommand::ReportClassification {
         database: "shop".parse().expect("id"),
         columns,
     })
@@ -40,7 +40,7 @@ fn what_people_say_of_a_column_stays() {
     let again: Vec<_> = columns.iter().rev().cloned().collect();
     assert!(world.ok(node("edge-1"), report(again)).is_empty(), "order is no news");
     let correct = || {
-        Command::Databases(databases::Command::OverrideClassification {
+        Command::Databases(databases::DatabaseCommand::OverrideClassification {
             database: "shop".parse().expect("id"),
             column: column("email"),
             tag: None,
@@ -62,7 +62,7 @@ fn what_people_say_of_a_column_stays() {
 fn say(column: ColumnRef, ahead: bool) -> Command {
     let (database, reason) = ("shop".parse().expect("id"), "a test".into());
     let tag = Some("pii.email".parse().expect("tag"));
-    Command::Databases(databases::Command::OverrideClassification {
+    Command::Databases(databases::DatabaseCommand::OverrideClassification {
         database,
         column,
         tag,
@@ -75,7 +75,7 @@ fn say(column: ColumnRef, ahead: bool) -> Command {
 fn a_slip_in_a_tag_is_said_with_the_one_that_was_meant() {
     let mut world = World::new();
     let mut tagged = |text: &str, ahead: bool| {
-        let Command::Databases(databases::Command::OverrideClassification {
+        let Command::Databases(databases::DatabaseCommand::OverrideClassification {
             database,
             column,
             reason,
@@ -85,7 +85,7 @@ fn a_slip_in_a_tag_is_said_with_the_one_that_was_meant() {
             unreachable!("that is what it is")
         };
         let tag = Some(text.parse().expect("tag"));
-        let command = Command::Databases(databases::Command::OverrideClassification {
+        let command = Command::Databases(databases::DatabaseCommand::OverrideClassification {
             database,
             column,
             tag,
@@ -122,7 +122,7 @@ fn what_people_said_of_a_column_can_be_taken_back() {
     world.ok(node("edge-1"), report(before.clone()));
     world.ok(person("user:ben"), say(column("email"), false));
     let reset = || {
-        Command::Databases(databases::Command::ResetClassification {
+        Command::Databases(databases::DatabaseCommand::ResetClassification {
             database: "shop".parse().expect("id"),
             column: column("email"),
         })
@@ -202,7 +202,7 @@ fn no_event_is_made_that_the_lake_could_not_keep() {
     let world = World::new();
     let mut huge = database("shop");
     huge.dbname = "x".repeat(EVENT_BYTES_MAX);
-    let command = Command::Databases(databases::Command::SetDatabase { database: huge });
+    let command = Command::Databases(databases::DatabaseCommand::SetDatabase { database: huge });
     let submission = Submission { actor: person("user:admin"), at: world.now, command };
     let events = decide(&world.state, &submission, &|_| Ok(())).expect("decided");
     let refused = seal(&world.state, &submission, events).expect_err("too large");
@@ -212,7 +212,7 @@ fn no_event_is_made_that_the_lake_could_not_keep() {
 #[test]
 fn an_edge_reports_only_what_it_serves_and_saw() {
     let mut world = World::new();
-    let staging = Command::Databases(databases::Command::SetEnvironment {
+    let staging = Command::Databases(databases::DatabaseCommand::SetEnvironment {
         environment: environment("staging"),
     });
     world.ok(person("user:admin"), staging);
@@ -255,7 +255,7 @@ fn a_node_serves_under_plain_names() {
     world.ok(person("user:admin"), issue);
     for names in [vec![], vec!["*.example".to_owned()], vec!["x".repeat(254)]] {
         let mut enroll = enroll_command("l", NodeKind::Lake, None, hash);
-        if let Command::Fleet(fleet::Command::Enroll { host_names, .. }) = &mut enroll {
+        if let Command::Fleet(fleet::FleetCommand::Enroll { host_names, .. }) = &mut enroll {
             *host_names = names;
         }
         assert!(matches!(world.refused(node("l"), enroll), Refusal::Invalid(_)));
@@ -267,7 +267,7 @@ fn a_node_serves_under_plain_names() {
 fn a_removed_edge_reports_nothing() {
     let mut world = World::new();
     world.ok(node("edge-1"), report(vec![]));
-    let remove = Command::Fleet(fleet::Command::RemoveNode { name: "edge-1".parse().expect("id") });
+    let remove = Command::Fleet(fleet::FleetCommand::RemoveNode { name: "edge-1".parse().expect("id") });
     world.ok(person("user:admin"), remove.clone());
     assert!(matches!(world.refused(person("user:admin"), remove), Refusal::NotFound { .. }));
     assert!(matches!(world.refused(node("edge-1"), report(vec![])), Refusal::Forbidden { .. }));
@@ -278,12 +278,12 @@ fn a_database_needs_its_environment_and_stays_in_it() {
     let mut world = World::new();
     let mut elsewhere = database("crm");
     elsewhere.environment = "mars".parse().expect("id");
-    let set = |database| Command::Databases(databases::Command::SetDatabase { database });
+    let set = |database| Command::Databases(databases::DatabaseCommand::SetDatabase { database });
     let refusal = world.refused(person("user:admin"), set(elsewhere));
     assert!(matches!(refusal, Refusal::NotFound { what: "environment", .. }));
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::Command::SetEnvironment {
+        Command::Databases(databases::DatabaseCommand::SetEnvironment {
             environment: environment("staging"),
         }),
     );
@@ -308,7 +308,7 @@ fn a_database_needs_its_environment_and_stays_in_it() {
     let owners = [("dba".parse().expect("id"), ["shop".parse().expect("id")].into())];
     assert_eq!(world.state.edge_config(None).owners, owners.into());
     assert!(world.state.edge_config(Some(&prod)).owners.is_empty());
-    let remove = Command::Databases(databases::Command::RemoveDatabase {
+    let remove = Command::Databases(databases::DatabaseCommand::RemoveDatabase {
         name: "shop".parse().expect("id"),
     });
     world.ok(person("user:admin"), remove);

@@ -9,7 +9,7 @@ use crate::world::*;
 fn only_administrators_change_things() {
     let mut world = World::new();
     let add = || {
-        Command::Identity(identity::Command::AddPrincipal {
+        Command::Identity(identity::IdentityCommand::AddPrincipal {
             principal: principal("user:eve", &["x"], None),
         })
     };
@@ -34,7 +34,7 @@ fn an_agent_has_somebody_behind_it_and_nobody_else_has() {
         ("user:x", Some("user:dana")),
         ("service:x", Some("user:dana")),
     ] {
-        let add = Command::Identity(identity::Command::AddPrincipal {
+        let add = Command::Identity(identity::IdentityCommand::AddPrincipal {
             principal: principal(id, &[], behind),
         });
         world.refused(person("user:admin"), add);
@@ -48,7 +48,7 @@ fn delegation_has_a_depth() {
     let mut depth = 0;
     let refusal = loop {
         let id = format!("agent:n{depth}");
-        let add = Command::Identity(identity::Command::AddPrincipal {
+        let add = Command::Identity(identity::IdentityCommand::AddPrincipal {
             principal: principal(&id, &[], Some(&behind)),
         });
         match world.try_run(person("user:admin"), add) {
@@ -65,25 +65,25 @@ fn delegation_has_a_depth() {
 fn somebody_must_stay_administrator() {
     let mut world = World::new();
     let id = || "user:admin".parse().expect("id");
-    let disable = || Command::Identity(identity::Command::DisablePrincipal { id: id() });
+    let disable = || Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id() });
     let demote =
-        || Command::Identity(identity::Command::SetGroups { id: id(), groups: groups(&["dba"]) });
+        || Command::Identity(identity::IdentityCommand::SetGroups { id: id(), groups: groups(&["dba"]) });
     assert!(matches!(world.refused(person("user:admin"), disable()), Refusal::Conflict(_)));
     assert!(matches!(world.refused(person("user:admin"), demote()), Refusal::Conflict(_)));
     // An agent of the same person would fall with it.
     let agent = principal("agent:ops", &["admins"], Some("user:admin"));
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::AddPrincipal { principal: agent }),
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: agent }),
     );
     assert!(matches!(world.refused(person("user:admin"), disable()), Refusal::Conflict(_)));
-    let second = Command::Identity(identity::Command::SetGroups {
+    let second = Command::Identity(identity::IdentityCommand::SetGroups {
         id: "user:ben".parse().expect("id"),
         groups: groups(&["dba", "admins"]),
     });
     world.ok(person("user:admin"), second);
     world.ok(person("user:admin"), disable());
-    let enable = Command::Identity(identity::Command::EnablePrincipal { id: id() });
+    let enable = Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id() });
     let refusal = world.refused(person("user:admin"), enable.clone());
     assert!(matches!(refusal, Refusal::Actor(_)), "disabled is refused everywhere: {refusal}");
     world.ok(person("user:ben"), enable);
@@ -93,7 +93,7 @@ fn somebody_must_stay_administrator() {
 fn policies_that_do_not_compile_change_nothing() {
     let mut world = World::new();
     let apply = |text: &str| {
-        Command::Policy(policy::Command::ApplyPolicies {
+        Command::Policy(policy::PolicySetCommand::ApplyPolicies {
             files: vec![PolicyFile { name: "a.cedar".into(), text: text.into() }],
         })
     };
@@ -132,7 +132,7 @@ fn there_is_one_beginning() {
 fn a_name_that_passes_for_another_is_refused() {
     let mut world = World::new();
     let add = |name: &str| {
-        Command::Identity(identity::Command::AddPrincipal { principal: principal(name, &[], None) })
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: principal(name, &[], None) })
     };
     let refused = world.refused(person("user:admin"), add("user:b\u{435}n"));
     assert!(refused.to_string().contains("mixes letters of several scripts"), "{refused}");
@@ -140,17 +140,17 @@ fn a_name_that_passes_for_another_is_refused() {
     let id = "user:dana".parse().expect("id");
     world.refused(
         person("user:admin"),
-        Command::Identity(identity::Command::SetGroups { id, groups }),
+        Command::Identity(identity::IdentityCommand::SetGroups { id, groups }),
     );
     world.refused(
         person("user:admin"),
-        Command::Databases(databases::Command::SetEnvironment {
+        Command::Databases(databases::DatabaseCommand::SetEnvironment {
             environment: environment("pr\u{43e}d"),
         }),
     );
     world.refused(
         person("user:admin"),
-        Command::Databases(databases::Command::SetDatabase { database: database("sh\u{43e}p") }),
+        Command::Databases(databases::DatabaseCommand::SetDatabase { database: database("sh\u{43e}p") }),
     );
     world.ok(person("user:admin"), add("user:анна"));
 }

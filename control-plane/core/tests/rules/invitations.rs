@@ -21,18 +21,18 @@ fn key(number: u8) -> TokenKey {
 
 pub(crate) fn set_groups(who: &str, groups: &[&str]) -> Command {
     let groups = groups.iter().map(|g| g.parse().expect("group")).collect();
-    Command::Identity(identity::Command::SetGroups { id: id(who), groups })
+    Command::Identity(identity::IdentityCommand::SetGroups { id: id(who), groups })
 }
 
 pub(crate) fn issue_token(who: &str, expires_at: Timestamp) -> Command {
     let (id, principal, audience) = ("tok-1".to_owned(), id(who), "lake".to_owned());
-    Command::Identity(identity::Command::IssueToken {
+    Command::Identity(identity::IdentityCommand::IssueToken {
         token: IssuedToken { id, principal, audience, expires_at },
     })
 }
 
 fn vote(approval: &str) -> Command {
-    Command::Approvals(approvals::Command::Vote {
+    Command::Approvals(approvals::ApprovalCommand::Vote {
         id: approval.parse().expect("id"),
         approve: true,
         sessions: None,
@@ -42,7 +42,7 @@ fn vote(approval: &str) -> Command {
 }
 
 pub(crate) fn confirm(number: u8) -> Command {
-    Command::Identity(identity::Command::ConfirmInvitation {
+    Command::Identity(identity::IdentityCommand::ConfirmInvitation {
         invitation: invitation_name(&hash(number)),
     })
 }
@@ -52,7 +52,7 @@ impl World {
         let expires_at = self.now.plus(DurationMs(60_000));
         self.ok(
             person(by),
-            Command::Identity(identity::Command::Invite {
+            Command::Identity(identity::IdentityCommand::Invite {
                 hash: hash(number),
                 principal: id(who),
                 expires_at,
@@ -61,7 +61,7 @@ impl World {
     }
 
     pub(crate) fn redeem(&mut self, who: &str, number: u8) -> Result<Vec<Event>, Refusal> {
-        let command = Command::Identity(identity::Command::UseInvitation {
+        let command = Command::Identity(identity::IdentityCommand::UseInvitation {
             hash: hash(number),
             key: key(number),
         });
@@ -79,7 +79,7 @@ impl World {
         let ada = principal("user:ada", &["admins"], None);
         world.ok(
             person("user:admin"),
-            Command::Identity(identity::Command::AddPrincipal { principal: ada }),
+            Command::Identity(identity::IdentityCommand::AddPrincipal { principal: ada }),
         );
         for (who, number) in [("user:admin", 101), ("user:ada", 102)] {
             world.invite("user:admin", who, number);
@@ -111,7 +111,7 @@ fn only_administrators_in_person_invite_and_only_people() {
     let expires_at = Timestamp(world.now.0 + 1);
     let invite = |who: &str, expires_at| {
         let principal = id(who);
-        Command::Identity(identity::Command::Invite { hash: hash(1), principal, expires_at })
+        Command::Identity(identity::IdentityCommand::Invite { hash: hash(1), principal, expires_at })
     };
     world.refused(person("user:ben"), invite("user:dana", expires_at));
     world.ok(person("user:admin"), set_groups("service:batch", &["admins"]));
@@ -131,11 +131,11 @@ fn whoever_was_disabled_needs_a_new_invitation() {
     world.invite("user:admin", "user:dana", 2);
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::DisablePrincipal { id: id("user:dana") }),
+        Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:dana") }),
     );
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::EnablePrincipal { id: id("user:dana") }),
+        Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:dana") }),
     );
     assert_eq!(world.keys("user:dana"), []);
     assert!(matches!(world.redeem("user:dana", 2), Err(Refusal::Invitation(_))));
@@ -170,7 +170,7 @@ fn one_administrator_meets_no_quorum_of_two_by_making_people() {
     for (who, number) in [("user:f1", 1), ("user:f2", 2)] {
         world.ok(
             ada(),
-            Command::Identity(identity::Command::AddPrincipal {
+            Command::Identity(identity::IdentityCommand::AddPrincipal {
                 principal: principal(who, &[], None),
             }),
         );
@@ -184,7 +184,7 @@ fn one_administrator_meets_no_quorum_of_two_by_making_people() {
     // They stand for nobody, and nobody whom they invite is let in by ada's word alone.
     world.refused(person("user:f1"), confirm(2));
     let expires_at = world.now.plus(DurationMs(1));
-    let invite = Command::Identity(identity::Command::Invite {
+    let invite = Command::Identity(identity::IdentityCommand::Invite {
         hash: hash(9),
         principal: id("user:ben"),
         expires_at,
@@ -198,7 +198,7 @@ fn one_administrator_meets_no_quorum_of_two_by_making_people() {
     world.refused(person("user:carol"), vote("apr-1"));
     // Programs.
     let service = principal("service:approver", &["dba"], None);
-    world.ok(ada(), Command::Identity(identity::Command::AddPrincipal { principal: service }));
+    world.ok(ada(), Command::Identity(identity::IdentityCommand::AddPrincipal { principal: service }));
     world.refused(person("service:approver"), vote("apr-1"));
     // Control: the other administrator stands for one of them, and ben is who he always was.
     world.ok(person("user:admin"), confirm(1));
@@ -225,7 +225,7 @@ fn tokens_of_programs_are_for_who_answers_for_them() {
     let sub = principal("agent:sub", &[], Some("agent:copilot"));
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::AddPrincipal { principal: sub }),
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: sub }),
     );
     let issue = |who: &str| issue_token(who, Timestamp(9));
     for (by, whose, may) in [

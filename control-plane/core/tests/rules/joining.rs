@@ -31,12 +31,12 @@ fn pooled(n: u16) -> ApprovalRequest {
 
 fn asks(n: u16) -> Command {
     let id = format!("apr-{n}").parse().expect("id");
-    Command::Approvals(approvals::Command::RequestApproval { id, request: Box::new(pooled(n)) })
+    Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: Box::new(pooled(n)) })
 }
 
 fn uses(id: &ApprovalId, key: u16, binding: u16) -> Command {
     let key = format!("st-{key}");
-    Command::Approvals(approvals::Command::UseGrant {
+    Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
         key,
         binding_digest: digest(binding),
@@ -45,7 +45,7 @@ fn uses(id: &ApprovalId, key: u16, binding: u16) -> Command {
 }
 
 fn gives_up(id: &ApprovalId, n: u16) -> Command {
-    Command::Approvals(approvals::Command::CancelApproval {
+    Command::Approvals(approvals::ApprovalCommand::CancelApproval {
         id: id.clone(),
         key: format!("st-{n}"),
         reason: "Ctrl-C".into(),
@@ -101,7 +101,7 @@ fn a_grant_is_its_sessions_own() {
         let refusal = world.refused(node(edge), uses(&id, key, binding));
         assert!(matches!(refusal, Refusal::Forbidden { .. }), "{refusal}");
     }
-    let nameless = Command::Approvals(approvals::Command::UseGrant {
+    let nameless = Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
         key: String::new(),
         binding_digest: digest(1),
@@ -122,7 +122,7 @@ fn only_what_is_the_same_in_everything_but_the_session_joins() {
     let admin = || person("user:admin");
     world.ok(
         admin(),
-        Command::Databases(databases::Command::SetDatabase { database: database("crm") }),
+        Command::Databases(databases::DatabaseCommand::SetDatabase { database: database("crm") }),
     );
     let changes: [fn(&mut ApprovalRequest); 14] = [
         |_| (), // the control
@@ -153,7 +153,7 @@ fn only_what_is_the_same_in_everything_but_the_session_joins() {
         change(&mut other);
         let same = other == pooled(n);
         let id = format!("apr-{n}").parse().expect("id");
-        let asked = Command::Approvals(approvals::Command::RequestApproval {
+        let asked = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
             id,
             request: Box::new(other),
         });
@@ -173,7 +173,7 @@ fn another_epoch_is_no_other_request() {
         let request = Box::new(later.clone());
         world.ok(
             node("edge-1"),
-            Command::Approvals(approvals::Command::RequestApproval {
+            Command::Approvals(approvals::ApprovalCommand::RequestApproval {
                 id: "apr-2".parse().expect("id"),
                 request,
             }),
@@ -228,7 +228,7 @@ fn what_somebody_approved_does_not_grow() {
         let mut request = pooled(n);
         request.quorum = 2;
         let id = format!("apr-{n}").parse().expect("id");
-        Command::Approvals(approvals::Command::RequestApproval { id, request: Box::new(request) })
+        Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: Box::new(request) })
     };
     for n in 1..=4 {
         world.ok(node("edge-1"), two(n));
@@ -269,7 +269,7 @@ fn all_get_the_answer_no_and_the_time_out() {
     world.ok(node("edge-1"), asks(4));
     world.ok(node("edge-1"), asks(5));
     world.later(30_000);
-    world.ok(ActorName::System, Command::Approvals(approvals::Command::ExpireDue));
+    world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue));
     assert_eq!(statuses(&world, &id("apr-4")), ["expired"; 2]);
     for (request, n) in [("apr-1", 2), ("apr-4", 5)] {
         let refusal = world.refused(node("edge-1"), uses(&id(request), n, n));
@@ -307,11 +307,11 @@ fn a_grant_that_some_did_not_use_in_time_can_still_be_revoked_for_those_who_did(
     world.ok(person("user:ben"), vote_for(&id, true, Some(2)));
     world.ok(node("edge-1"), uses(&id, 1, 1));
     world.later(60_000);
-    world.ok(ActorName::System, Command::Approvals(approvals::Command::ExpireDue));
+    world.ok(ActorName::System, Command::Approvals(approvals::ApprovalCommand::ExpireDue));
     assert_eq!(statuses(&world, &id), ["used", "expired"]);
     let late = world.refused(node("edge-1"), uses(&id, 2, 2));
     assert!(matches!(late, Refusal::ApprovalState { status: "expired", .. }), "{late}");
-    let revoke = Command::Approvals(approvals::Command::RevokeApproval {
+    let revoke = Command::Approvals(approvals::ApprovalCommand::RevokeApproval {
         id: id.clone(),
         reason: "stop".into(),
     });
@@ -338,7 +338,7 @@ fn a_request_is_joined_by_so_many_and_only_while_there_is_time() {
 fn disabling_the_principal_ends_all_of_it() {
     let mut world = World::new();
     let id = pool(&mut world, 3);
-    let disable = Command::Identity(identity::Command::DisablePrincipal {
+    let disable = Command::Identity(identity::IdentityCommand::DisablePrincipal {
         id: "user:dana".parse().expect("id"),
     });
     let events = world.ok(person("user:admin"), disable);

@@ -11,7 +11,7 @@ const TOKEN: EventHash = EventHash([9; 32]);
 
 /// How ada stops being an administrator.
 const WAYS: [fn() -> Command; 2] = [
-    || Command::Identity(identity::Command::DisablePrincipal { id: id("user:ada") }),
+    || Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:ada") }),
     || set_groups("user:ada", &["developers"]),
 ];
 

@@ -1,7 +1,7 @@
 //! C1 and C2.
 
 use expect_test::expect;
-use writ_control_core::{ChainError, Event, EventEnvelope, State};
+use writ_control_core::{ChainError, Event, EventEnvelope, ControlState};
 
 use crate::world::*;
 
@@ -13,8 +13,8 @@ fn full_log() -> World {
     world
 }
 
-fn replay(log: &[EventEnvelope]) -> Result<State, ChainError> {
-    let mut state = State::default();
+fn replay(log: &[EventEnvelope]) -> Result<ControlState, ChainError> {
+    let mut state = ControlState::default();
     log.iter().try_for_each(|envelope| state.apply(envelope))?;
     Ok(state)
 }
@@ -32,7 +32,7 @@ fn replay_gives_the_same_state_byte_for_byte() {
     assert_eq!(state, world.state);
     let bytes = serde_json::to_vec(&state).expect("json");
     assert_eq!(bytes, serde_json::to_vec(&world.state).expect("json"));
-    let back: State = serde_json::from_slice(&bytes).expect("a state");
+    let back: ControlState = serde_json::from_slice(&bytes).expect("a state");
     assert_eq!(back, state);
 }
 

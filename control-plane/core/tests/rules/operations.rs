@@ -15,7 +15,7 @@ fn kill(reason: &str) -> Command {
         principal: "user:dana".parse().expect("id"),
         database: "shop".parse().expect("id"),
     };
-    Command::Fleet(fleet::Command::KillSession { target, reason: reason.into() })
+    Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.into() })
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn administrators_and_the_owners_group_end_sessions() {
     owned.owner = "dba".into();
     world.ok(
         person("user:admin"),
-        Command::Databases(databases::Command::SetDatabase { database: owned }),
+        Command::Databases(databases::DatabaseCommand::SetDatabase { database: owned }),
     );
     world.ok(person("user:ben"), kill("it is our database"));
     let refused = world.refused(person("user:dana"), kill("mine now"));
@@ -56,7 +56,7 @@ fn ending_a_session_takes_a_reason() {
 
 fn drain(name: &str, deadline_ms: u64) -> Command {
     let deadline = DurationMs(deadline_ms);
-    Command::Fleet(fleet::Command::DrainEdge {
+    Command::Fleet(fleet::FleetCommand::DrainEdge {
         name: name.parse().expect("id"),
         deadline,
         reason: "new kernel".into(),
@@ -69,7 +69,7 @@ fn an_edge_is_drained_until_it_is_resumed() {
     let epoch = world.state.epoch;
     let edge = "edge-1".parse().expect("id");
     let resume =
-        || Command::Fleet(fleet::Command::ResumeEdge { name: "edge-1".parse().expect("id") });
+        || Command::Fleet(fleet::FleetCommand::ResumeEdge { name: "edge-1".parse().expect("id") });
     assert!(world.ok(person("user:admin"), resume()).is_empty(), "it is not drained");
     for command in [drain("edge-1", 1_000), resume()] {
         let refused = world.refused(person("user:ben"), command);

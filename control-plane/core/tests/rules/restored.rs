@@ -1,7 +1,7 @@
 //! C4, C6: a log that was restored from an older copy gives nothing back that ended since.
 
 use writ_control_core::{
-    ApprovalStatus, Command, EventHash, Held, NodeKind, Refusal, databases, fleet,
+    ApprovalStatus, Command, EventHash, HeldConfigVersion, NodeKind, Refusal, databases, fleet,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification, EdgeConfig};
 use writ_model::{ColumnRef, Epoch, EventSeq};
@@ -26,8 +26,8 @@ fn giving() -> World {
 }
 
 fn pass(epoch: Epoch, event: Option<u64>, known: Option<EdgeConfig>) -> Command {
-    let held = Held { epoch, event: event.map(EventSeq) };
-    Command::Fleet(fleet::Command::PassEpoch { held, known: known.map(Box::new) })
+    let held = HeldConfigVersion { epoch, event: event.map(EventSeq) };
+    Command::Fleet(fleet::FleetCommand::PassEpoch { held, known: known.map(Box::new) })
 }
 
 fn edge_config(world: &World) -> EdgeConfig {
@@ -44,7 +44,7 @@ fn what_was_given_before_the_copy_opens_nothing() {
     control.redeem("user:dana", 1).expect("control");
     control.ok(node("edge-2"), enroll());
 
-    let copied = Command::Fleet(fleet::Command::GoOnFromCopy);
+    let copied = Command::Fleet(fleet::FleetCommand::GoOnFromCopy);
     let held = giving().state.epoch;
     let passed = pass(Epoch(held.0 + 1), None, None);
     assert!(matches!(
@@ -73,7 +73,7 @@ fn a_node_that_knows_another_past_is_heard_whatever_the_epoch() {
     let known = EdgeConfig { policies: Vec::new(), ..edge_config(&world) };
     let policies = |text: &str| {
         let file = writ_model::config::PolicyFile { name: "a".into(), text: text.into() };
-        Command::Policy(writ_control_core::policy::Command::ApplyPolicies { files: vec![file] })
+        Command::Policy(writ_control_core::policy::PolicySetCommand::ApplyPolicies { files: vec![file] })
     };
     for n in 0..5 {
         world.ok(person("user:admin"), policies(&n.to_string()));
@@ -114,16 +114,16 @@ fn a_removed_edge_and_a_harmless_column_do_not_come_back() {
     let detected = |name, tag| column(name, tag, ClassificationSource::Detected);
     let report = |columns| {
         let database = "shop".parse().expect("id");
-        Command::Databases(databases::Command::ReportClassification { database, columns })
+        Command::Databases(databases::DatabaseCommand::ReportClassification { database, columns })
     };
     let seen = vec![detected("email", None), detected("notes", None), detected("tier", None)];
     copy.ok(node("edge-1"), report(seen));
     let mut later = copy.clone();
     let edge = "edge-2".parse().expect("id");
-    later.ok(person("user:admin"), Command::Fleet(fleet::Command::RemoveNode { name: edge }));
+    later.ok(person("user:admin"), Command::Fleet(fleet::FleetCommand::RemoveNode { name: edge }));
     later.ok(
         person("user:ben"),
-        Command::Databases(databases::Command::OverrideClassification {
+        Command::Databases(databases::DatabaseCommand::OverrideClassification {
             database: "shop".parse().expect("id"),
             column: detected("notes", None).column,
             tag: Some("pii.custom".parse().expect("tag")),

@@ -20,7 +20,7 @@ fn account(world: &World, who: &str, keep: bool) -> ReviewedAccount {
 
 fn review(accounts: impl IntoIterator<Item = ReviewedAccount>) -> Command {
     let accounts = accounts.into_iter().collect();
-    Command::Identity(identity::Command::Review { accounts })
+    Command::Identity(identity::IdentityCommand::Review { accounts })
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn nobody_signs_for_themselves_or_without_the_right() {
     let mut world = World::new();
     let admins = |who: &str| {
         let groups = groups(&["admins"]);
-        Command::Identity(identity::Command::SetGroups { id: id(who), groups })
+        Command::Identity(identity::IdentityCommand::SetGroups { id: id(who), groups })
     };
     for who in ["user:dana", "agent:copilot"] {
         world.ok(person("user:admin"), admins(who));
@@ -75,9 +75,9 @@ fn a_list_that_is_old_or_no_list_is_refused() {
     let admin = || person("user:admin");
     let (shown, gone) = (account(&world, "user:ben", true), account(&world, "user:carol", true));
     let groups = groups(&["developers"]);
-    let set = identity::Command::SetGroups { id: id("user:ben"), groups };
+    let set = identity::IdentityCommand::SetGroups { id: id("user:ben"), groups };
     world.ok(admin(), Command::Identity(set));
-    let disable = identity::Command::DisablePrincipal { id: id("user:carol") };
+    let disable = identity::IdentityCommand::DisablePrincipal { id: id("user:carol") };
     world.ok(admin(), Command::Identity(disable));
     for old in [shown, gone] {
         assert!(matches!(world.refused(admin(), review([old])), Refusal::Conflict(_)));
@@ -94,7 +94,7 @@ fn a_list_that_is_old_or_no_list_is_refused() {
 fn a_refused_command_is_an_event_that_changes_nothing() {
     let mut world = World::new();
     let before = world.state.clone();
-    let note = identity::Command::NoteRefused {
+    let note = identity::IdentityCommand::NoteRefused {
         command: "set groups".to_owned(),
         reason: "no".to_owned(),
         unnamed: 0,

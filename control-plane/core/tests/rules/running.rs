@@ -11,7 +11,7 @@ fn begins(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> Approva
     let id: ApprovalId = format!("apr-{n}").parse().expect("id");
     let mut asked = request("user:dana", &[]);
     asked.idempotency_key = format!("st-{n}");
-    let ask = Command::Approvals(approvals::Command::RequestApproval {
+    let ask = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
         id: id.clone(),
         request: Box::new(asked),
     });
@@ -20,7 +20,7 @@ fn begins(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> Approva
     let (key, binding_digest) = (format!("st-{n}"), BindingDigest([3; 32]));
     world.ok(
         node(edge),
-        Command::Approvals(approvals::Command::UseGrant {
+        Command::Approvals(approvals::ApprovalCommand::UseGrant {
             id: id.clone(),
             key,
             binding_digest,
@@ -31,14 +31,14 @@ fn begins(world: &mut World, edge: &str, n: usize, end_is_told: bool) -> Approva
 }
 
 fn ends(id: &ApprovalId, n: usize) -> Command {
-    Command::Approvals(approvals::Command::FinishApproval {
+    Command::Approvals(approvals::ApprovalCommand::FinishApproval {
         id: Some(id.clone()),
         key: format!("st-{n}"),
     })
 }
 
 fn revoke(id: &ApprovalId) -> Command {
-    Command::Approvals(approvals::Command::RevokeApproval { id: id.clone(), reason: "stop".into() })
+    Command::Approvals(approvals::ApprovalCommand::RevokeApproval { id: id.clone(), reason: "stop".into() })
 }
 
 /// So many statements begin and end that no other one that ended is remembered, or that ended in a revocation.
@@ -72,7 +72,7 @@ fn what_runs_can_be_revoked_however_many_ran_since() {
     assert_eq!(kinds(&world.ok(person("user:carol"), revoke(&runs))), ["approval_revoked"]);
     // A process that begins anew runs nothing yet.
     let began =
-        || Command::Approvals(approvals::Command::FinishApproval { id: None, key: String::new() });
+        || Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: None, key: String::new() });
     let over = world.ok(node("edge-1"), began());
     assert_eq!(kinds(&over), ["approval_finished", "approval_finished"]);
     assert!(world.ok(node("edge-1"), began()).is_empty());
@@ -92,13 +92,13 @@ fn nothing_runs_at_an_edge_that_is_gone() {
         match is_removed {
             true => {
                 let name = "edge-2".parse().expect("id");
-                world.ok(person("user:admin"), Command::Fleet(fleet::Command::RemoveNode { name }));
+                world.ok(person("user:admin"), Command::Fleet(fleet::FleetCommand::RemoveNode { name }));
             }
             // It never came for another certificate.
             false => {
                 world.later(CERTIFICATE_ENDS.since(world.now).0);
                 let certificate_expires_at = CERTIFICATE_ENDS.plus(DurationMs(86_400_000));
-                let renew = Command::Fleet(fleet::Command::RenewNode {
+                let renew = Command::Fleet(fleet::FleetCommand::RenewNode {
                     certificate_expires_at,
                     key: key_of(HASH),
                 });
@@ -119,7 +119,7 @@ fn only_its_own_edge_says_that_it_is_over() {
         assert!(matches!(world.refused(actor, ends(&id, 0)), Refusal::Forbidden { .. }));
     }
     let all =
-        Command::Approvals(approvals::Command::FinishApproval { id: None, key: String::new() });
+        Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: None, key: String::new() });
     assert!(world.ok(node("edge-2"), all.clone()).is_empty());
     assert!(matches!(world.refused(person("user:admin"), all), Refusal::Forbidden { .. }));
     assert_eq!(world.state.approvals[&id].running().count(), 1);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use writ_control_core::{
-    ApprovalStatus, Event, EventEnvelope, EventHash, ReadError, Recorded, STATE_FORMAT, State,
+    ApprovalStatus, Event, EventEnvelope, EventHash, EventReadError, RecordedEvent, STATE_FORMAT, ControlState,
 };
 use writ_model::Epoch;
 
@@ -16,8 +16,8 @@ const BEFORE_LEVELS: &str = include_str!("../data/log_2026_12_24.jsonl");
 /// Kinds that came later, without a chain.
 const LATER: &str = include_str!("../data/events.jsonl");
 
-fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<State, String> {
-    let mut state = State::default();
+fn replay<'a>(lines: impl IntoIterator<Item = &'a str>) -> Result<ControlState, String> {
+    let mut state = ControlState::default();
     for line in lines {
         let envelope = EventEnvelope::read(line).map_err(|e| e.to_string())?;
         state.apply(&envelope).map_err(|e| e.to_string())?;
@@ -42,7 +42,7 @@ fn the_same_logs_give_the_same_states() {
     let digest = |log: &str| {
         let state = replay(log.lines()).expect("replayed");
         let text = serde_json::to_vec(&state).expect("json");
-        assert_eq!(serde_json::from_slice::<State>(&text).expect("a state"), state);
+        assert_eq!(serde_json::from_slice::<ControlState>(&text).expect("a state"), state);
         format!("{:?}", EventHash::of(&text))
     };
     let digests = [NOVEMBER, DECEMBER, BEFORE_LEVELS].map(digest);
@@ -85,14 +85,14 @@ fn a_recorded_event_gives_what_was_stored() {
         for line in log.lines() {
             let envelope = EventEnvelope::read(line).expect("an event");
             let actor = envelope.actor.to_string();
-            let recorded = Recorded {
+            let recorded = RecordedEvent {
                 seq: envelope.seq,
                 at: envelope.at,
                 actor: &actor,
                 payload_json: envelope.payload_json(),
                 hash: envelope.hash(),
             };
-            let other = Recorded { actor: "user:eve", ..recorded };
+            let other = RecordedEvent { actor: "user:eve", ..recorded };
             assert_eq!(other.stored(epoch, previous), None, "another event");
             let stored = recorded.stored(epoch, previous);
             assert_eq!(stored, Some((line.to_owned(), envelope.epoch)));
@@ -135,9 +135,9 @@ fn what_a_newer_version_wrote_is_told_from_damage() {
     assert_eq!(rewritten(line, "", ""), line, "control");
     for (from, to) in [("group_added", "group_painted"), (r#""name":"#, r#""colour":3,"name":"#)] {
         let newer = EventEnvelope::read(&rewritten(line, from, to)).expect_err("not known here");
-        assert!(matches!(newer, ReadError::Newer(_)), "{newer}");
+        assert!(matches!(newer, EventReadError::Newer(_)), "{newer}");
         let damaged = EventEnvelope::read(&line.replacen(from, to, 1)).expect_err("not written so");
-        assert!(matches!(damaged, ReadError::Damaged(_)), "{damaged}");
+        assert!(matches!(damaged, EventReadError::Damaged(_)), "{damaged}");
     }
 }
 

@@ -11,7 +11,7 @@ fn issue(world: &World, token: &str, to: &str) -> Command {
     let expires_at = world.now.plus(DurationMs(60_000));
     let (principal, audience) = (id(to), "edge/prod".to_owned());
     let token = IssuedToken { id: token.to_owned(), principal, audience, expires_at };
-    Command::Identity(identity::Command::IssueToken { token })
+    Command::Identity(identity::IdentityCommand::IssueToken { token })
 }
 
 fn give(world: &mut World, by: &str, token: &str, to: &str) {
@@ -20,7 +20,7 @@ fn give(world: &mut World, by: &str, token: &str, to: &str) {
 }
 
 fn revoke(token: &str) -> Command {
-    Command::Identity(identity::Command::RevokeToken { id: token.to_owned() })
+    Command::Identity(identity::IdentityCommand::RevokeToken { id: token.to_owned() })
 }
 
 fn out(world: &World) -> Vec<&str> {
@@ -65,7 +65,7 @@ fn all_tokens_of_somebody_end_at_once() {
     let mut world = World::new();
     give(&mut world, "user:dana", "tok-1", "agent:copilot");
     give(&mut world, "user:admin", "tok-2", "service:batch");
-    let end = |who: &str| Command::Identity(identity::Command::EndTokens { id: id(who) });
+    let end = |who: &str| Command::Identity(identity::IdentityCommand::EndTokens { id: id(who) });
     assert!(matches!(
         world.refused(person("user:ben"), end("user:dana")),
         Refusal::Forbidden { .. }
@@ -82,7 +82,7 @@ fn an_administrator_ends_what_a_lost_machine_has() {
     let mut world = World::with_two_administrators();
     world.invite("user:ada", "user:dana", 1);
     world.redeem("user:dana", 1).expect("she is new");
-    let end = || Command::Identity(identity::Command::EndTokens { id: id("user:dana") });
+    let end = || Command::Identity(identity::IdentityCommand::EndTokens { id: id("user:dana") });
     let keys = |world: &World| world.state.login_keys(&id("user:dana"), world.now).len();
     world.ok(person("user:dana"), end());
     assert_eq!(keys(&world), 1, "by herself: she logs in again");

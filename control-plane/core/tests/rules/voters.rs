@@ -1,6 +1,6 @@
 //! C4: whose yes counts. Not who may be the requester, and nobody's who may not say it any more.
 
-use writ_control_core::identity::givers::SESSION_OUTLASTS;
+use writ_control_core::identity::credential_issuers::SESSION_OUTLASTS;
 use writ_control_core::{Command, Refusal, identity};
 
 use crate::invitations::{confirm, id, issue_token, set_groups};
@@ -54,7 +54,7 @@ fn who_gave_a_service_its_token_does_not_approve_what_its_agent_asks_for() {
     let agent = principal("agent:of-batch", &[], Some("service:batch"));
     world.ok(
         person("user:admin"),
-        Command::Identity(identity::Command::AddPrincipal { principal: agent }),
+        Command::Identity(identity::IdentityCommand::AddPrincipal { principal: agent }),
     );
     world.ok(person("user:admin"), issue_token("service:batch", world.now));
     let asked = world.request("apr-agent", request("agent:of-batch", &[]));
@@ -85,17 +85,17 @@ const WAYS: [Way; 3] = [
     ("disabled", |world| {
         world.ok(
             person("user:admin"),
-            Command::Identity(identity::Command::DisablePrincipal { id: id("user:ben") }),
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:ben") }),
         );
     }),
     ("disabled and enabled again", |world| {
         world.ok(
             person("user:admin"),
-            Command::Identity(identity::Command::DisablePrincipal { id: id("user:ben") }),
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id: id("user:ben") }),
         );
         world.ok(
             person("user:admin"),
-            Command::Identity(identity::Command::EnablePrincipal { id: id("user:ben") }),
+            Command::Identity(identity::IdentityCommand::EnablePrincipal { id: id("user:ben") }),
         );
     }),
     ("out of the group", |world| {
@@ -110,7 +110,7 @@ fn a_yes_does_not_outlive_its_voters_right_to_it() {
         let eve = principal("user:eve", &["dba"], None);
         world.ok(
             person("user:admin"),
-            Command::Identity(identity::Command::AddPrincipal { principal: eve }),
+            Command::Identity(identity::IdentityCommand::AddPrincipal { principal: eve }),
         );
         let mut two = request("user:dana", &[]);
         two.quorum = 2;

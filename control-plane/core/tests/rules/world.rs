@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use writ_control_core::{
-    ActorName, ApprovalRequest, Command, Event, EventEnvelope, EventHash, NodeKind, Refusal, State,
+    ActorName, ApprovalRequest, Command, Event, EventEnvelope, EventHash, NodeKind, Refusal, ControlState,
     Submission, approvals, databases, decide, fleet, identity, seal,
 };
 use writ_model::config::{
@@ -18,7 +18,7 @@ pub(crate) const CERTIFICATE_ENDS: Timestamp = Timestamp(2_592_000_000_000);
 /// State, log and clock.
 #[derive(Clone)]
 pub(crate) struct World {
-    pub(crate) state: State,
+    pub(crate) state: ControlState,
     pub(crate) log: Vec<EventEnvelope>,
     pub(crate) now: Timestamp,
 }
@@ -51,7 +51,7 @@ fn check_policies(files: &[PolicyFile]) -> Result<(), String> {
 
 impl World {
     pub(crate) fn empty() -> Self {
-        Self { state: State::default(), log: Vec::new(), now: Timestamp(1_000_000) }
+        Self { state: ControlState::default(), log: Vec::new(), now: Timestamp(1_000_000) }
     }
 
     pub(crate) fn new() -> Self {
@@ -73,17 +73,17 @@ impl World {
             principal("service:batch", &["developers"], None),
         ] {
             world
-                .ok(admin(), Command::Identity(identity::Command::AddPrincipal { principal: new }));
+                .ok(admin(), Command::Identity(identity::IdentityCommand::AddPrincipal { principal: new }));
         }
         world.ok(
             admin(),
-            Command::Databases(databases::Command::SetEnvironment {
+            Command::Databases(databases::DatabaseCommand::SetEnvironment {
                 environment: environment("prod"),
             }),
         );
         world.ok(
             admin(),
-            Command::Databases(databases::Command::SetDatabase { database: database("shop") }),
+            Command::Databases(databases::DatabaseCommand::SetDatabase { database: database("shop") }),
         );
         world.enroll("edge-1", NodeKind::Edge, Some("prod"), HASH).expect("enrolled");
         world
@@ -139,7 +139,7 @@ impl World {
     ) -> Command {
         let expires_at = self.now.plus(DurationMs(60_000));
         let replaces = replaces.map(|name| name.parse().expect("id"));
-        Command::Fleet(fleet::Command::IssueJoinToken {
+        Command::Fleet(fleet::FleetCommand::IssueJoinToken {
             hash,
             kind,
             environment,
@@ -158,7 +158,7 @@ impl World {
 
     pub(crate) fn request(&mut self, id: &str, request: ApprovalRequest) -> ApprovalId {
         let id: ApprovalId = id.parse().expect("id");
-        let command = Command::Approvals(approvals::Command::RequestApproval {
+        let command = Command::Approvals(approvals::ApprovalCommand::RequestApproval {
             id: id.clone(),
             request: Box::new(request),
         });
@@ -178,7 +178,7 @@ pub(crate) fn enroll_command(
     environment: Option<writ_model::EnvironmentName>,
     token_hash: EventHash,
 ) -> Command {
-    Command::Fleet(fleet::Command::Enroll {
+    Command::Fleet(fleet::FleetCommand::Enroll {
         token_hash,
         name: name.parse().expect("id"),
         kind,
@@ -258,7 +258,7 @@ pub(crate) fn vote(id: &ApprovalId, approve: bool) -> Command {
 
 pub(crate) fn vote_for(id: &ApprovalId, approve: bool, sessions: Option<u32>) -> Command {
     let follow_up = format!("{id}-next").parse().expect("id");
-    Command::Approvals(approvals::Command::Vote {
+    Command::Approvals(approvals::ApprovalCommand::Vote {
         id: id.clone(),
         approve,
         sessions,
@@ -270,7 +270,7 @@ pub(crate) fn vote_for(id: &ApprovalId, approve: bool, sessions: Option<u32>) ->
 pub(crate) fn use_grant(id: &ApprovalId) -> Command {
     let binding_digest = BindingDigest([3; 32]);
     let key = "st-1".into();
-    Command::Approvals(approvals::Command::UseGrant {
+    Command::Approvals(approvals::ApprovalCommand::UseGrant {
         id: id.clone(),
         key,
         binding_digest,

@@ -7,17 +7,17 @@ use writ_model::pre_approval::{PreApproval, FOOTING_MAX, STATEMENTS_MAX};
 use writ_model::{ApprovalId, DurationMs, EdgeId, EnvironmentName, Timestamp};
 
 use super::approval::{Approval, ApprovalRequest, ApprovalStatus};
-use super::seats::WaitingSession;
+use super::waiters::WaitingSession;
 use crate::event::Event;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 
 /// How long a pre-approval request waits for votes. No session is held open meanwhile.
 pub const AHEAD_EXPIRES: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
 pub use writ_model::pre_approval::USABLE as AHEAD_USABLE;
 
 /// The position that an edge claims for a statement within a pre-approved change.
-pub(crate) struct Place<'a> {
+pub(crate) struct ChangePosition<'a> {
     pub(crate) change: &'a ApprovalId,
     pub(crate) number: u32,
     /// The number of following statements that are in the same query string.
@@ -34,7 +34,7 @@ pub(crate) fn check(ahead: &PreApproval) -> Result<(), Refusal> {
     )))
 }
 
-impl State {
+impl ControlState {
     /// Returns the pending or granted, still unused request for the same change, so that a repeated
     /// request creates no duplicate.
     #[must_use]
@@ -81,10 +81,10 @@ impl Approval {
 /// Claims a statement's position in a pre-approved change. The statement gets its own grant, which
 /// can be used immediately. A refusal says why the change does not cover it.
 pub(crate) fn take_place(
-    state: &State,
+    state: &ControlState,
     at: Timestamp,
     edge: &EdgeId,
-    place: &Place<'_>,
+    place: &ChangePosition<'_>,
     request: &ApprovalRequest,
 ) -> Result<Vec<Event>, Refusal> {
     let no = |why| Err(Refusal::NotCovered(place.change.to_string(), why));

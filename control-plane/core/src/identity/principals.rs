@@ -9,9 +9,9 @@ use super::{administrators, invitation, tokens};
 use crate::decide::short;
 use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
-use crate::names;
+use crate::confusable_names;
 use crate::refusal::Refusal;
-use crate::state::State;
+use crate::state::ControlState;
 use crate::{GROUP_ADMINS, GROUPS_AT_START};
 
 /// The maximum number of principals.
@@ -20,7 +20,7 @@ pub const PRINCIPALS_MAX: usize = 100_000;
 pub const GROUPS_OF_PRINCIPAL_MAX: usize = 256;
 
 pub(crate) fn bootstrap(
-    state: &State,
+    state: &ControlState,
     cluster: &str,
     admin: &Principal,
     token_key: &TokenKey,
@@ -39,7 +39,7 @@ pub(crate) fn bootstrap(
     Ok(events)
 }
 
-fn new_groups(state: &State, groups: &BTreeSet<GroupName>) -> Result<Vec<Event>, Refusal> {
+fn new_groups(state: &ControlState, groups: &BTreeSet<GroupName>) -> Result<Vec<Event>, Refusal> {
     if groups.len() > GROUPS_OF_PRINCIPAL_MAX {
         return Err(Refusal::Invalid(format!(
             "a principal can be in at most {GROUPS_OF_PRINCIPAL_MAX} groups, not {}",
@@ -48,12 +48,12 @@ fn new_groups(state: &State, groups: &BTreeSet<GroupName>) -> Result<Vec<Event>,
     }
     let unknown = groups.difference(&state.groups);
     for name in unknown.clone() {
-        names::is_distinct(name.as_str(), state.groups.iter().map(GroupName::as_str))?;
+        confusable_names::is_distinct(name.as_str(), state.groups.iter().map(GroupName::as_str))?;
     }
     Ok(unknown.map(|name| Event::GroupAdded { name: name.clone() }).collect())
 }
 
-pub(crate) fn add_principal(state: &State, new: &Principal) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn add_principal(state: &ControlState, new: &Principal) -> Result<Vec<Event>, Refusal> {
     short("the display name", &new.display_name)?;
     let new = &Principal { token_generation: 0, ..new.clone() };
     if let Some(known) = state.principals.get(&new.id) {
@@ -65,7 +65,7 @@ pub(crate) fn add_principal(state: &State, new: &Principal) -> Result<Vec<Event>
             new.id, new.id
         )));
     }
-    names::is_distinct(new.id.name(), state.principals.keys().map(PrincipalId::name))?;
+    confusable_names::is_distinct(new.id.name(), state.principals.keys().map(PrincipalId::name))?;
     if state.principals.len() >= PRINCIPALS_MAX {
         return Err(Refusal::Conflict(format!("the limit of {PRINCIPALS_MAX} principals is reached")));
     }
@@ -91,7 +91,7 @@ pub(crate) fn add_principal(state: &State, new: &Principal) -> Result<Vec<Event>
     Ok(events)
 }
 
-pub(crate) fn disable(state: &State, id: &PrincipalId) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn disable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Event>, Refusal> {
     let known = principal(state, id)?;
     if known.disabled {
         return Ok(Vec::new());
@@ -111,7 +111,7 @@ pub(crate) fn disable(state: &State, id: &PrincipalId) -> Result<Vec<Event>, Ref
     Ok(events)
 }
 
-pub(crate) fn enable(state: &State, id: &PrincipalId) -> Result<Vec<Event>, Refusal> {
+pub(crate) fn enable(state: &ControlState, id: &PrincipalId) -> Result<Vec<Event>, Refusal> {
     if principal(state, id)?.disabled {
         return Ok(vec![Event::PrincipalEnabled { id: id.clone() }]);
     }
@@ -119,7 +119,7 @@ pub(crate) fn enable(state: &State, id: &PrincipalId) -> Result<Vec<Event>, Refu
 }
 
 pub(crate) fn set_groups(
-    state: &State,
+    state: &ControlState,
     at: Timestamp,
     id: &PrincipalId,
     groups: &BTreeSet<GroupName>,
@@ -142,7 +142,7 @@ pub(crate) fn set_groups(
 }
 
 /// Returns an error if no administrator would remain without `leaving`.
-fn keeps_an_admin(state: &State, leaving: &PrincipalId) -> Result<(), Refusal> {
+fn keeps_an_admin(state: &ControlState, leaving: &PrincipalId) -> Result<(), Refusal> {
     if !state.is_member(leaving, &[GROUP_ADMINS]) {
         return Ok(());
     }
@@ -157,7 +157,7 @@ fn keeps_an_admin(state: &State, leaving: &PrincipalId) -> Result<(), Refusal> {
     Err(Refusal::Conflict(format!("{leaving} is the last member of {GROUP_ADMINS}; add another first")))
 }
 
-pub(crate) fn principal<'s>(state: &'s State, id: &PrincipalId) -> Result<&'s Principal, Refusal> {
+pub(crate) fn principal<'s>(state: &'s ControlState, id: &PrincipalId) -> Result<&'s Principal, Refusal> {
     state.principals.get(id).ok_or_else(|| unknown_principal(id))
 }
 
@@ -166,7 +166,7 @@ fn unknown_principal(id: &PrincipalId) -> Refusal {
 }
 
 /// Applies a `PrincipalAdded` event.
-pub(crate) fn added(state: &mut State, envelope: &EventEnvelope, principal: &Principal) {
+pub(crate) fn added(state: &mut ControlState, envelope: &EventEnvelope, principal: &Principal) {
     // The first administrator begins with a token and has no key.
     if envelope.actor == ActorName::System {
         administrators::remember(state, envelope.at, &principal.id, true);
@@ -174,7 +174,7 @@ pub(crate) fn added(state: &mut State, envelope: &EventEnvelope, principal: &Pri
     state.principals.insert(principal.id.clone(), principal.clone());
 }
 
-pub(crate) fn disabled(state: &mut State, at: Timestamp, id: &PrincipalId) {
+pub(crate) fn disabled(state: &mut ControlState, at: Timestamp, id: &PrincipalId) {
     administrators::remember(state, at, id, false);
     invitation::shut_out(state, id);
     // C6: outstanding tokens are revoked for good, even if the principal is re-enabled.
@@ -184,14 +184,14 @@ pub(crate) fn disabled(state: &mut State, at: Timestamp, id: &PrincipalId) {
     }
 }
 
-pub(crate) fn enabled(state: &mut State, id: &PrincipalId) {
+pub(crate) fn enabled(state: &mut ControlState, id: &PrincipalId) {
     if let Some(principal) = state.principals.get_mut(id) {
         principal.disabled = false;
     }
 }
 
 pub(crate) fn groups_changed(
-    state: &mut State,
+    state: &mut ControlState,
     at: Timestamp,
     id: &PrincipalId,
     groups: &BTreeSet<GroupName>,
@@ -202,14 +202,14 @@ pub(crate) fn groups_changed(
     }
 }
 
-pub(crate) fn tokens_ended(state: &mut State, id: &PrincipalId) {
+pub(crate) fn tokens_ended(state: &mut ControlState, id: &PrincipalId) {
     tokens::forget(state, id);
     if let Some(principal) = state.principals.get_mut(id) {
         principal.token_generation = principal.token_generation.saturating_add(1);
     }
 }
 
-pub(crate) fn token_key_added(state: &mut State, key: &TokenKey) {
+pub(crate) fn token_key_added(state: &mut ControlState, key: &TokenKey) {
     state.token_keys.retain(|known| known.id != key.id);
     state.token_keys.push(key.clone());
 }

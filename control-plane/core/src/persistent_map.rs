@@ -17,17 +17,17 @@ use writ_model::{Principal, PrincipalId};
 const PIECE_ENTRIES_MAX: usize = 64;
 
 /// A chunk of entries, sorted by key and never empty.
-type Piece<K, V> = Vec<(K, Arc<V>)>;
+type MapChunk<K, V> = Vec<(K, Arc<V>)>;
 
 /// A map sorted by key, like a [`BTreeMap`], that clones in constant time.
-pub struct Table<K, V>(Arc<Vec<Arc<Piece<K, V>>>>);
+pub struct PersistentMap<K, V>(Arc<Vec<Arc<MapChunk<K, V>>>>);
 
 /// The chunk index and the binary search result for a key.
-type Place = (usize, Result<usize, usize>);
+type KeyPosition = (usize, Result<usize, usize>);
 
-impl<K: Ord, V> Table<K, V> {
-    fn place(&self, key: &K) -> Place {
-        let is_before = |piece: &Arc<Piece<K, V>>| piece.last().is_some_and(|(last, _)| last < key);
+impl<K: Ord, V> PersistentMap<K, V> {
+    fn place(&self, key: &K) -> KeyPosition {
+        let is_before = |piece: &Arc<MapChunk<K, V>>| piece.last().is_some_and(|(last, _)| last < key);
         let number = self.0.partition_point(is_before);
         let found = self.0.get(number).map(|piece| piece.binary_search_by(|(k, _)| k.cmp(key)));
         (number, found.unwrap_or(Err(0)))
@@ -49,7 +49,7 @@ impl<K: Ord, V> Table<K, V> {
     /// Returns the entries that may differ from those in `before`, an earlier clone. Chunks that
     /// both maps still share are skipped.
     pub fn since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
-        let is_shared = move |number: usize, piece: &Arc<Piece<K, V>>| {
+        let is_shared = move |number: usize, piece: &Arc<MapChunk<K, V>>| {
             let is_at = |at: usize| before.0.get(at).is_some_and(|then| Arc::ptr_eq(then, piece));
             is_at(number) || piece.first().is_some_and(|(key, _)| is_at(before.place(key).0))
         };
@@ -58,7 +58,7 @@ impl<K: Ord, V> Table<K, V> {
     }
 }
 
-impl<K, V> Table<K, V> {
+impl<K, V> PersistentMap<K, V> {
     /// Returns true if both maps are unmodified clones of each other. This implies equality, and
     /// takes constant time.
     #[must_use]
@@ -104,7 +104,7 @@ impl<K, V> Table<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Table<K, V> {
+impl<K: Ord + Clone, V: Clone> PersistentMap<K, V> {
     /// Returns a mutable reference to the value for `key`.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         // Search first, so that a missing key copies nothing.
@@ -183,33 +183,33 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     }
 }
 
-impl<K, V> Clone for Table<K, V> {
+impl<K, V> Clone for PersistentMap<K, V> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<K, V> Default for Table<K, V> {
+impl<K, V> Default for PersistentMap<K, V> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for PersistentMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<K: PartialEq, V: PartialEq> PartialEq for Table<K, V> {
+impl<K: PartialEq, V: PartialEq> PartialEq for PersistentMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.iter().eq(other.iter())
     }
 }
 
-impl<K: Eq, V: Eq> Eq for Table<K, V> {}
+impl<K: Eq, V: Eq> Eq for PersistentMap<K, V> {}
 
-impl<K: Ord, V> Index<&K> for Table<K, V> {
+impl<K: Ord, V> Index<&K> for PersistentMap<K, V> {
     type Output = V;
     /// Panics if the key is missing, like a [`BTreeMap`]. Intended for tests.
     #[allow(clippy::expect_used)]
@@ -218,7 +218,7 @@ impl<K: Ord, V> Index<&K> for Table<K, V> {
     }
 }
 
-impl<K: Ord, V> FromIterator<(K, V)> for Table<K, V> {
+impl<K: Ord, V> FromIterator<(K, V)> for PersistentMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let sorted: BTreeMap<K, V> = entries.into_iter().collect();
         let mut entries = sorted.into_iter().map(|(key, value)| (key, Arc::new(value))).peekable();
@@ -231,19 +231,19 @@ impl<K: Ord, V> FromIterator<(K, V)> for Table<K, V> {
     }
 }
 
-impl<K: Serialize, V: Serialize> Serialize for Table<K, V> {
+impl<K: Serialize, V: Serialize> Serialize for PersistentMap<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.iter())
     }
 }
 
-impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Deserialize<'de> for Table<K, V> {
+impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Deserialize<'de> for PersistentMap<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         BTreeMap::deserialize(deserializer).map(Self::from_iter)
     }
 }
 
-impl PrincipalLookup for Table<PrincipalId, Principal> {
+impl PrincipalLookup for PersistentMap<PrincipalId, Principal> {
     fn principal(&self, id: &PrincipalId) -> Option<&Principal> {
         self.get(id)
     }
@@ -251,23 +251,23 @@ impl PrincipalLookup for Table<PrincipalId, Principal> {
 
 /// A copy-on-write value. Clones share it until one of them modifies it.
 #[derive(Debug, Default)]
-pub struct Shared<T>(Arc<T>);
+pub struct CopyOnWrite<T>(Arc<T>);
 
-impl<T> Clone for Shared<T> {
+impl<T> Clone for CopyOnWrite<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T: PartialEq> PartialEq for Shared<T> {
+impl<T: PartialEq> PartialEq for CopyOnWrite<T> {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
     }
 }
 
-impl<T: Eq> Eq for Shared<T> {}
+impl<T: Eq> Eq for CopyOnWrite<T> {}
 
-impl<T: Clone> Shared<T> {
+impl<T: Clone> CopyOnWrite<T> {
     /// Returns an owned copy of the value.
     #[must_use]
     pub fn to_value(&self) -> T {
@@ -275,32 +275,32 @@ impl<T: Clone> Shared<T> {
     }
 }
 
-impl<T> From<T> for Shared<T> {
+impl<T> From<T> for CopyOnWrite<T> {
     fn from(value: T) -> Self {
         Self(Arc::new(value))
     }
 }
 
-impl<T> Deref for Shared<T> {
+impl<T> Deref for CopyOnWrite<T> {
     type Target = T;
     fn deref(&self) -> &T {
         &self.0
     }
 }
 
-impl<T: Clone> DerefMut for Shared<T> {
+impl<T: Clone> DerefMut for CopyOnWrite<T> {
     fn deref_mut(&mut self) -> &mut T {
         Arc::make_mut(&mut self.0)
     }
 }
 
-impl<T: Serialize> Serialize for Shared<T> {
+impl<T: Serialize> Serialize for CopyOnWrite<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         T::serialize(self, serializer)
     }
 }
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shared<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for CopyOnWrite<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::deserialize(deserializer).map(Self::from)
     }
@@ -332,7 +332,7 @@ mod tests {
         ]
     }
 
-    fn take(table: &mut Table<u16, u8>, map: &mut BTreeMap<u16, u8>, step: &Step) {
+    fn take(table: &mut PersistentMap<u16, u8>, map: &mut BTreeMap<u16, u8>, step: &Step) {
         match *step {
             Step::Insert(key, value) => {
                 table.insert(key, value);
@@ -355,7 +355,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_is_a_map_and_copies_stay_as_they_were(steps in prop::collection::vec(step(), 0..900)) {
-            let (mut table, mut map) = (Table::default(), BTreeMap::new());
+            let (mut table, mut map) = (PersistentMap::default(), BTreeMap::new());
             let mut before = (table.clone(), map.clone());
             for (number, step) in steps.iter().enumerate() {
                 take(&mut table, &mut map, step);
@@ -373,7 +373,7 @@ mod tests {
             prop_assert!(table.0.iter().all(|piece| (1..=PIECE_ENTRIES_MAX).contains(&piece.len())));
             let json = serde_json::to_string(&table).expect("json");
             prop_assert_eq!(&json, &serde_json::to_string(&map).expect("json"));
-            prop_assert_eq!(serde_json::from_str::<Table<u16, u8>>(&json).expect("a table"), table);
+            prop_assert_eq!(serde_json::from_str::<PersistentMap<u16, u8>>(&json).expect("a table"), table);
         }
     }
 
@@ -389,7 +389,7 @@ mod tests {
         }
         let copied = Arc::default();
         let all = (0..10_000).map(|key| (key, Counted(Arc::clone(&copied))));
-        let mut table: Table<u32, Counted> = all.collect();
+        let mut table: PersistentMap<u32, Counted> = all.collect();
         let before = table.clone();
         table.update(&7_000, |_| {});
         table.insert(10_001, Counted::default());

@@ -11,8 +11,8 @@ use writ_model::{DurationMs, EdgeId, Principal, PrincipalId, Timestamp};
 use crate::GROUP_ADMINS;
 use crate::databases::classifications;
 use crate::event::{Event, EventHash};
-use crate::identity::people;
-use crate::state::State;
+use crate::identity::principals;
+use crate::state::ControlState;
 
 /// How long a revocation is kept if only the token's id is known. This is the longest lifetime of a
 /// token.
@@ -25,7 +25,7 @@ fn administers(principal: &Principal) -> bool {
 /// Returns events that remove from `state` the access which the newer configuration `known` no
 /// longer grants, and adopt its policies and sensitive tags. Principals and databases added since
 /// the backup are not restored.
-pub(super) fn taken_away(state: &State, at: Timestamp, known: &EdgeConfig) -> Vec<Event> {
+pub(super) fn taken_away(state: &ControlState, at: Timestamp, known: &EdgeConfig) -> Vec<Event> {
     let both = || {
         let there = |id: &PrincipalId| known.principals.get(id);
         state.principals.iter().filter_map(move |(id, here)| Some((here, there(id)?)))
@@ -36,7 +36,7 @@ pub(super) fn taken_away(state: &State, at: Timestamp, known: &EdgeConfig) -> Ve
     let mut events = Vec::new();
     for (here, there) in both().filter(|(here, _)| !spared || !administers(here)) {
         let id = &here.id;
-        let disabled = there.disabled.then(|| people::disable(state, id).unwrap_or_default());
+        let disabled = there.disabled.then(|| principals::disable(state, id).unwrap_or_default());
         let disabled = disabled.unwrap_or_default();
         let generation = here.token_generation.saturating_add((!disabled.is_empty()).into());
         events.extend(disabled);
@@ -69,7 +69,7 @@ pub(super) fn taken_away(state: &State, at: Timestamp, known: &EdgeConfig) -> Ve
 /// Returns the display names of the principals and databases that are in `known` but not in
 /// `state`. They must be added again.
 #[must_use]
-pub fn missing(state: &State, known: &EdgeConfig) -> Vec<String> {
+pub fn missing(state: &ControlState, known: &EdgeConfig) -> Vec<String> {
     let people = known.principals.keys().filter(|id| !state.principals.contains_key(id));
     let databases = known.databases.keys().filter(|name| !state.databases.contains_key(name));
     let databases = databases.map(|name| format!("database {name}"));

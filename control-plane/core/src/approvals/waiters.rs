@@ -1,4 +1,4 @@
-//! The sessions that wait in an approval request. Each has a `Seat`, and gets its own single-use
+//! The sessions that wait in an approval request. Each has a `Waiter`, and gets its own single-use
 //! grant once the quorum is reached (C4).
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub struct WaitingSession {
     pub edge: EdgeId,
     /// The session.
     pub session: SessionId,
-    /// The statement id. Repeating a request with the same key creates no second `Seat`.
+    /// The statement id. Repeating a request with the same key creates no second `Waiter`.
     pub idempotency_key: String,
     /// The digest that the session's grant is bound to.
     pub binding_digest: BindingDigest,
@@ -77,7 +77,7 @@ impl WaitingSession {
 
 /// A session in an approval request, with the status of its own grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct Waiter {
     /// The session.
     pub who: WaitingSession,
     /// The time of the session's request.
@@ -92,7 +92,7 @@ pub struct Seat {
     pub runs: bool,
 }
 
-impl Seat {
+impl Waiter {
     pub(crate) fn new(who: WaitingSession, asked_at: Timestamp) -> Self {
         let status = ApprovalStatus::Pending;
         Self { who, asked_at, status, ended_reason: String::new(), runs: false }
@@ -106,23 +106,23 @@ impl Seat {
 /// All sessions of a request. The list is copy-on-write, because the state is cloned for each
 /// event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seats(Arc<Vec<Seat>>);
+pub struct WaiterList(Arc<Vec<Waiter>>);
 
-impl Serialize for Seats {
+impl Serialize for WaiterList {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Seats {
+impl<'de> Deserialize<'de> for WaiterList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Vec::deserialize(deserializer).map(|seats| Self(Arc::new(seats)))
     }
 }
 
-impl Seats {
+impl WaiterList {
     /// Iterates over the sessions in request order.
-    pub fn iter(&self) -> impl Iterator<Item = &Seat> {
+    pub fn iter(&self) -> impl Iterator<Item = &Waiter> {
         self.0.iter()
     }
 
@@ -147,7 +147,7 @@ impl Seats {
     /// Returns the session on `edge` with idempotency key `key`. Older edges that do not support
     /// joining send an empty key, which matches if the request has only one session.
     #[must_use]
-    pub fn find(&self, edge: &EdgeId, key: &str) -> Option<&Seat> {
+    pub fn find(&self, edge: &EdgeId, key: &str) -> Option<&Waiter> {
         match self.0.as_slice() {
             [only] if key.is_empty() => Some(only).filter(|seat| seat.who.edge == *edge),
             seats => seats.iter().find(|seat| seat.is(edge, key)),
@@ -156,8 +156,8 @@ impl Seats {
 
     /// Returns the first pending session after `seen` other pending ones, with its index.
     #[must_use]
-    pub fn unseen(&self, seen: usize) -> Option<(usize, &Seat)> {
-        let waiting = |(_, seat): &(usize, &Seat)| seat.status == ApprovalStatus::Pending;
+    pub fn unseen(&self, seen: usize) -> Option<(usize, &Waiter)> {
+        let waiting = |(_, seat): &(usize, &Waiter)| seat.status == ApprovalStatus::Pending;
         self.0.iter().enumerate().filter(waiting).nth(seen)
     }
 
@@ -167,7 +167,7 @@ impl Seats {
         self.iter().filter_map(|seat| seat.who.rows_estimate).max()
     }
 
-    pub(crate) fn push(&mut self, seat: Seat) {
+    pub(crate) fn push(&mut self, seat: Waiter) {
         Arc::make_mut(&mut self.0).push(seat);
     }
 
@@ -205,7 +205,7 @@ impl Seats {
         }
     }
 
-    fn get_mut(&mut self, edge: &EdgeId, key: &str) -> Option<&mut Seat> {
+    fn get_mut(&mut self, edge: &EdgeId, key: &str) -> Option<&mut Waiter> {
         Arc::make_mut(&mut self.0).iter_mut().find(|seat| seat.is(edge, key))
     }
 

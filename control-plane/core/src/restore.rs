@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use writ_model::{DurationMs, Epoch, EventSeq, Timestamp};
 
 use crate::event::Event;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// How long after a restore is first detected nodes may still report newer events. A node that
 /// reports later may be months out of date.
@@ -16,7 +16,7 @@ const REASON: &str = "the control plane was restored from an older copy; ask aga
 
 /// The configuration version that a node has proved it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldConfigVersion {
     /// The configuration's epoch.
     pub epoch: Epoch,
     /// The last event that the configuration reflects, if this log lacks that event or has a
@@ -26,14 +26,14 @@ pub struct Held {
 
 /// The events that this log is known to have lost in a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lost {
+pub struct LostEvents {
     /// The latest event that a node has proved it knows, or 0 if no node has reported yet.
     pub event: EventSeq,
     /// The time at which the loss was detected.
     pub since: Timestamp,
 }
 
-impl Lost {
+impl LostEvents {
     /// Returns `self` if nodes may still report newer events at `at`.
     fn lately(self, at: Timestamp) -> Option<Self> {
         (at < self.since.plus(NODES_ARE_HEARD_FOR)).then_some(self)
@@ -41,12 +41,12 @@ impl Lost {
 }
 
 /// Returns the known loss, if it was detected within `NODES_ARE_HEARD_FOR`.
-pub(crate) fn lately(state: &State, at: Timestamp) -> Option<Lost> {
+pub(crate) fn lately(state: &ControlState, at: Timestamp) -> Option<LostEvents> {
     state.log.lost.and_then(|lost| lost.lately(at))
 }
 
 /// Returns true if `held` is newer than both the log and the earlier reports of other nodes.
-pub(crate) fn is_news(state: &State, at: Timestamp, held: Held) -> bool {
+pub(crate) fn is_news(state: &ControlState, at: Timestamp, held: HeldConfigVersion) -> bool {
     let says_more = |event: EventSeq| match state.log.lost {
         None => true,
         Some(lost) => lost.lately(at).is_some_and(|lost| event > lost.event),
@@ -57,7 +57,7 @@ pub(crate) fn is_news(state: &State, at: Timestamp, held: Held) -> bool {
 
 /// Returns events that end all open approvals, invitations and join tokens. Any of them may have
 /// been used, denied or revoked after the backup.
-pub(crate) fn given_ends(state: &State) -> Vec<Event> {
+pub(crate) fn given_ends(state: &ControlState) -> Vec<Event> {
     let open = state.approvals.values().filter(|approval| approval.status.can_expire());
     let cancelled = open.map(|approval| Event::ApprovalCancelled {
         id: approval.id.clone(),
@@ -70,16 +70,16 @@ pub(crate) fn given_ends(state: &State) -> Vec<Event> {
 }
 
 /// Applies a `LogRestored` event: the events after the backup were not recovered.
-pub(crate) fn was_restored(state: &mut State, at: Timestamp) {
+pub(crate) fn was_restored(state: &mut ControlState, at: Timestamp) {
     // These invitations may have been used since the backup.
-    state.log.nodes.invitations = Table::default();
-    state.log.lost = Some(Lost { event: EventSeq(0), since: at });
+    state.log.nodes.invitations = PersistentMap::default();
+    state.log.lost = Some(LostEvents { event: EventSeq(0), since: at });
 }
 
 /// Applies an `EpochPassed` event: a node proved that it knows later events.
-pub(crate) fn was_passed(state: &mut State, at: Timestamp, event: Option<EventSeq>) {
+pub(crate) fn was_passed(state: &mut ControlState, at: Timestamp, event: Option<EventSeq>) {
     // Earlier versions did not record the event.
     let Some(event) = event else { return };
-    let lost = lately(state, at).unwrap_or(Lost { event, since: at });
-    state.log.lost = Some(Lost { event: lost.event.max(event), ..lost });
+    let lost = lately(state, at).unwrap_or(LostEvents { event, since: at });
+    state.log.lost = Some(LostEvents { event: lost.event.max(event), ..lost });
 }

@@ -13,8 +13,8 @@ use crate::envelope::EventEnvelope;
 use crate::event::{ActorName, Event};
 use crate::identity::administrators;
 use crate::refusal::Refusal;
-use crate::state::State;
-use crate::{GROUP_ADMINS, names};
+use crate::state::ControlState;
+use crate::{GROUP_ADMINS, confusable_names};
 
 /// The maximum size of an environment's client CA certificates, in bytes of PEM.
 pub const CLIENT_CA_BYTES_MAX: usize = 64 * 1024;
@@ -25,7 +25,7 @@ pub const LOGINS_WAIT_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 6
 
 /// A proposed change to an environment's login methods that awaits a second administrator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WaitingLogins {
+pub struct PendingLoginChange {
     /// The event that proposed the change.
     pub event: EventSeq,
     /// The administrator who proposed it.
@@ -36,7 +36,7 @@ pub struct WaitingLogins {
     pub expires_at: Timestamp,
 }
 
-impl WaitingLogins {
+impl PendingLoginChange {
     /// Returns the change's name. Every proposal has a different name, so that nobody confirms a
     /// change that they have not seen.
     #[must_use]
@@ -56,7 +56,7 @@ fn meanwhile(known: Option<&Environment>, new: &LoginOptions) -> LoginOptions {
 }
 
 pub(crate) fn set_environment(
-    state: &State,
+    state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     new: &Environment,
 ) -> Result<Vec<Event>, Refusal> {
@@ -64,7 +64,7 @@ pub(crate) fn set_environment(
     let known = state.environments.get(&new.name);
     if known.is_none() {
         let all = state.environments.keys().map(EnvironmentName::as_str);
-        names::is_distinct(new.name.as_str(), all)?;
+        confusable_names::is_distinct(new.name.as_str(), all)?;
     }
     let waiting = state.logins_waiting.get(&new.name);
     let closed = meanwhile(known, &new.logins);
@@ -77,7 +77,7 @@ pub(crate) fn set_environment(
     // A service's token is held by some person, who could then also confirm the change.
     administrators::in_person(state, actor, at)?;
     let environment = Environment { logins: closed, ..new.clone() };
-    let is_same = |w: &WaitingLogins| w.logins == new.logins && w.expires_at > at;
+    let is_same = |w: &PendingLoginChange| w.logins == new.logins && w.expires_at > at;
     let mut events = Vec::new();
     if known != Some(&environment) {
         events.push(Event::EnvironmentSet { environment });
@@ -92,7 +92,7 @@ pub(crate) fn set_environment(
 
 /// Confirms a proposed change as the second administrator.
 pub(crate) fn confirm(
-    state: &State,
+    state: &ControlState,
     (actor, at): (&ActorName, Timestamp),
     change: &str,
 ) -> Result<Vec<Event>, Refusal> {
@@ -121,12 +121,12 @@ pub(crate) fn confirm(
 }
 
 /// Applies a `LoginsProposed` event.
-pub(crate) fn proposed(state: &mut State, envelope: &EventEnvelope) {
+pub(crate) fn proposed(state: &mut ControlState, envelope: &EventEnvelope) {
     let Event::LoginsProposed { environment, logins, expires_at } = &envelope.event else {
         return;
     };
     let (event, by) = (envelope.seq, envelope.actor.clone());
-    let waiting = WaitingLogins { event, by, logins: logins.clone(), expires_at: *expires_at };
+    let waiting = PendingLoginChange { event, by, logins: logins.clone(), expires_at: *expires_at };
     state.logins_waiting.insert(environment.clone(), waiting);
 }
 

@@ -10,8 +10,8 @@ use writ_model::{DurationMs, PrincipalId, Timestamp};
 
 use super::invitation::LoginKey;
 use crate::event::ActorName;
-use crate::state::State;
-use crate::table::Table;
+use crate::state::ControlState;
+use crate::persistent_map::PersistentMap;
 
 /// How long a session is assumed to outlive the token or password that opened it. The log does not
 /// record when sessions close.
@@ -19,9 +19,9 @@ pub const SESSION_OUTLASTS: DurationMs = DurationMs::from_seconds(30 * 24 * 60 *
 
 /// The credential issuers of each service or agent, each with the time until which a session opened
 /// with that credential is assumed to be open.
-pub type Givers = Table<PrincipalId, BTreeMap<PrincipalId, Timestamp>>;
+pub type CredentialIssuers = PersistentMap<PrincipalId, BTreeMap<PrincipalId, Timestamp>>;
 
-impl State {
+impl ControlState {
     /// Returns true if `person` could have opened a session as `program`, which may be a service,
     /// an agent or another user.
     pub(crate) fn may_be_behind(
@@ -47,7 +47,7 @@ impl State {
 
 /// Records that `by` gave `program` a credential that is valid until `ends`.
 pub(crate) fn gave(
-    state: &mut State,
+    state: &mut ControlState,
     at: Timestamp,
     (program, by): (&PrincipalId, &ActorName),
     ends: Timestamp,
