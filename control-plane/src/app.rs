@@ -24,27 +24,30 @@ use writ_model::{DurationMs, EventSeq, Principal, PrincipalId, Timestamp};
 use writ_proto::node::{Clock, private_directory};
 use writ_proto::token::{Audience, TokenError};
 
-use crate::admin::Admin;
-use crate::ca::{CaError, Presented, Subject};
-use crate::cluster::Cluster;
-use crate::edges::Edges;
-use crate::expiry::expire;
-use crate::fleet::Fleet;
-use crate::keys::{Keys, write_private};
-use crate::leader::{Leader, PolicyPort, SubmitError};
-use crate::lines::Lines;
-use crate::member::Member;
-use crate::nodes::Nodes;
-use crate::push::Publisher;
-use crate::raft::{Durability, Raft, Replication, Store, StoreError, Threads};
-use crate::relay::Relay;
-use crate::ship::{Recording, Shipper, Stream};
-use crate::tokens::sign;
-use crate::visible::Visible;
-use crate::{backup, double, message_size, raft, revocations, server};
+use crate::grpc::admin_service::AdminHandler;
+use crate::pki::ca::{CaError, ServerCertificateResolver, CertificateSubject};
+use crate::grpc::cluster_service::ClusterHandler;
+use crate::grpc::edge_service::EdgeHandler;
+use crate::approval_expiry::expire;
+use crate::fleet::FleetTracker;
+use crate::pki::keys::{ControlPlaneKeys, write_private};
+use crate::leader::{LeaderHandle, PolicyPort, SubmitError};
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::membership::member_identity::MemberIdentity;
+use crate::membership::peer_connector::PeerConnector;
+use crate::push::ConfigPublisher;
+use crate::raft::{Durability, Raft, ReplicationHandler, RaftStore, StoreError, RaftRuntime};
+use crate::grpc::leader_forwarding::LeaderForwarder;
+use crate::event_shipper::{ShippingStatus, EventShipper, ShippingCursor};
+use crate::grpc::tokens::sign;
+use crate::grpc::visibility::DatabaseVisibility;
+use crate::{backup, raft};
+use crate::membership::clone_detection;
+use crate::grpc::{message_size, listener};
+use crate::fleet::revocations;
 
-pub use crate::keys::KeysError;
-pub use crate::tokens::TOKEN_VALID_MAX;
+pub use crate::pki::keys::KeysError;
+pub use crate::grpc::tokens::TOKEN_VALID_MAX;
 
 /// Default lifetime of a token.
 pub const TOKEN_VALID: DurationMs = DurationMs::from_seconds(12 * 60 * 60);
@@ -53,7 +56,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Time that open streams are given to finish during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which this process renews its own certificate, which is valid for
-/// [`OWN_CERTIFICATE_VALID`](crate::ca::OWN_CERTIFICATE_VALID).
+/// [`OWN_CERTIFICATE_VALID`](crate::pki::ca::OWN_CERTIFICATE_VALID).
 const OWN_CERTIFICATE_EVERY: DurationMs = DurationMs::from_seconds(8 * 60 * 60);
 /// Interval at which the clock is polled for a due renewal. One long timer would not do: after the
 /// machine resumes from suspend, it would still be pending although the certificate has expired.
@@ -61,11 +64,11 @@ const OWN_CERTIFICATE_LOOK: Duration = Duration::from_secs(10);
 const ADMIN: &str = "user:admin";
 
 /// Fills a buffer with random bytes.
-pub type Random = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
+pub type RandomSource = Arc<dyn Fn(&mut [u8]) + Send + Sync>;
 
 /// The configuration of a control plane node.
 #[derive(Debug, Clone)]
-pub struct Config {
+pub struct ControlPlaneConfig {
     /// This node's id in the cluster, starting at 1.
     pub node_id: u64,
     /// The directory that holds all persistent data.
@@ -80,7 +83,7 @@ pub struct Config {
     pub token_valid: DurationMs,
 }
 
-impl Config {
+impl ControlPlaneConfig {
     /// Returns the address at which other control plane nodes reach this node, given that it
     /// listens on `bound`.
     fn address(&self, bound: SocketAddr) -> String {
@@ -104,18 +107,18 @@ impl Config {
 
 /// The injected dependencies of the control plane.
 #[derive(Clone)]
-pub struct Ports {
+pub struct ControlPlanePorts {
     /// The current time.
     pub clock: Clock,
     /// Random bytes.
-    pub random: Random,
+    pub random: RandomSource,
     /// Checks that a policy set compiles, and reports the location of any error.
     pub check_policies: PolicyPort,
     /// C3: always [`Durability::Synced`], except in tests of data loss.
     pub durability: Durability,
 }
 
-impl Ports {
+impl ControlPlanePorts {
     /// Returns the production dependencies: the system clock, system randomness and the policy
     /// compiler.
     #[must_use]
@@ -150,11 +153,11 @@ pub fn compiles(files: &[PolicyFile]) -> Result<(), String> {
 
 /// A generator of ids and secrets.
 #[derive(Clone)]
-pub(crate) struct Ids {
-    pub(crate) random: Random,
+pub(crate) struct IdGenerator {
+    pub(crate) random: RandomSource,
 }
 
-impl Ids {
+impl IdGenerator {
     /// Returns `prefix-` followed by a ULID, which sorts by time and is unique without
     /// coordination.
     pub(crate) fn fresh(&self, prefix: &str, now: Timestamp) -> String {
@@ -235,7 +238,7 @@ pub enum StartError {
 }
 
 /// A running control plane.
-pub struct Running {
+pub struct RunningControlPlane {
     /// The address that it listens on.
     pub address: SocketAddr,
     /// The file with the CA certificate, in PEM format.
@@ -246,16 +249,16 @@ pub struct Running {
     closed: watch::Receiver<()>,
     stop: CancellationToken,
     tasks: TaskTracker,
-    _threads: Threads,
+    _threads: RaftRuntime,
 }
 
-impl fmt::Debug for Running {
+impl fmt::Debug for RunningControlPlane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Running").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("RunningControlPlane").field("address", &self.address).finish_non_exhaustive()
     }
 }
 
-impl Running {
+impl RunningControlPlane {
     /// Returns the URL `https://host:port` for `host` and the port that the control plane listens
     /// on.
     #[must_use]
@@ -263,7 +266,7 @@ impl Running {
         format!("https://{host}:{}", self.address.port())
     }
 
-    /// Waits until the control plane has stopped, on its own or through [`Running::shutdown`].
+    /// Waits until the control plane has stopped, on its own or through [`RunningControlPlane::shutdown`].
     pub async fn wait(&self) {
         self.stop.cancelled().await;
     }
@@ -289,10 +292,10 @@ impl Running {
 /// Creates the initial state if there is none, and writes `ca.pem` and the first administrator's
 /// token. Returns the paths of both files.
 async fn bootstrap(
-    config: &Config,
-    keys: &Keys,
-    ids: &Ids,
-    leader: &Leader,
+    config: &ControlPlaneConfig,
+    keys: &ControlPlaneKeys,
+    ids: &IdGenerator,
+    leader: &LeaderHandle,
 ) -> Result<(PathBuf, PathBuf), StartError> {
     let admin: PrincipalId = ADMIN.parse()?;
     let first = leader.state().last.0 == 0 && leader.standing().borrow().is_alone();
@@ -336,7 +339,7 @@ async fn bootstrap(
 }
 
 /// Starts the control plane and returns once it serves requests.
-pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> {
+pub async fn start(config: ControlPlaneConfig, ports: ControlPlanePorts) -> Result<RunningControlPlane, StartError> {
     // Another part of this process may already have installed the same provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let dir = config.data_dir.clone();
@@ -348,20 +351,20 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
     let listen = |source| StartError::Listen { address: config.listen, source };
     let listener = TcpListener::bind(config.listen).await.map_err(listen)?;
     let address = listener.local_addr().map_err(listen)?;
-    let store = Arc::new(Store::open(&config.data_dir.join("raft"), ports.durability)?);
+    let store = Arc::new(RaftStore::open(&config.data_dir.join("raft"), ports.durability)?);
     let now = (ports.clock)();
-    let keys = Arc::new(Keys::load_or_make(&config.data_dir.join("keys"), now, &ports.random)?);
-    let ids = Ids { random: Arc::clone(&ports.random) };
-    let own = Member::load_or_begin(&config.data_dir, &store, config.node_id, &ids)?;
-    let nodes = Nodes { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
-    let threads = Threads::new()?;
+    let keys = Arc::new(ControlPlaneKeys::load_or_make(&config.data_dir.join("keys"), now, &ports.random)?);
+    let ids = IdGenerator { random: Arc::clone(&ports.random) };
+    let own = MemberIdentity::load_or_begin(&config.data_dir, &store, config.node_id, &ids)?;
+    let nodes = PeerConnector { keys: Arc::clone(&keys), clock: ports.clock.clone(), own };
+    let threads = RaftRuntime::new()?;
     let log = raft::start(Arc::clone(&store), nodes.clone(), config.address(address));
     let node = threads.run(log).await?;
     let (raft, unchecked) = (node.raft.clone(), node.unchecked);
-    let leader = Arc::new(Leader::start(node, ports.clock.clone(), ports.check_policies));
+    let leader = Arc::new(LeaderHandle::start(node, ports.clock.clone(), ports.check_policies));
     let (ca_file, admin_token_file) = bootstrap(&config, &keys, &ids, &leader).await?;
     let stop = CancellationToken::new();
-    let parts = Parts {
+    let parts = AppComponents {
         config,
         keys,
         ids,
@@ -371,31 +374,31 @@ pub async fn start(config: Config, ports: Ports) -> Result<Running, StartError> 
         clock: ports.clock,
         stop,
         tasks: TaskTracker::new(),
-        recording: watch::Sender::new(Recording::default()),
+        recording: watch::Sender::new(ShippingStatus::default()),
     };
     parts.serve(listener)?;
     parts.keep_going();
     parts.check_log(unchecked);
     tracing::info!(%address, "the control plane is serving requests");
-    let Parts { store, stop, tasks, .. } = parts;
+    let AppComponents { store, stop, tasks, .. } = parts;
     let closed = store.closed();
-    Ok(Running { address, ca_file, admin_token_file, raft, closed, stop, tasks, _threads: threads })
+    Ok(RunningControlPlane { address, ca_file, admin_token_file, raft, closed, stop, tasks, _threads: threads })
 }
 
-struct Parts {
-    config: Config,
-    keys: Arc<Keys>,
-    ids: Ids,
-    nodes: Nodes,
-    leader: Arc<Leader>,
-    store: Arc<Store>,
+struct AppComponents {
+    config: ControlPlaneConfig,
+    keys: Arc<ControlPlaneKeys>,
+    ids: IdGenerator,
+    nodes: PeerConnector,
+    leader: Arc<LeaderHandle>,
+    store: Arc<RaftStore>,
     clock: Clock,
     stop: CancellationToken,
     tasks: TaskTracker,
-    recording: watch::Sender<Recording>,
+    recording: watch::Sender<ShippingStatus>,
 }
 
-impl Parts {
+impl AppComponents {
     /// Runs `task` until it finishes or the control plane stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
@@ -408,15 +411,15 @@ impl Parts {
     }
 
     fn serve(&self, listener: TcpListener) -> Result<(), StartError> {
-        let subject = Subject::ControlPlane(self.nodes.own.id);
+        let subject = CertificateSubject::ControlPlane(self.nodes.own.id);
         let own = self.keys.ca.own(&subject, &self.config.host_names, (self.clock)())?;
-        let presented = Arc::new(Presented::new(own)?);
-        let tls = server::tls(&self.keys.ca, Arc::clone(&presented))?;
-        let strangers = server::strangers();
-        let incoming = server::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
+        let presented = Arc::new(ServerCertificateResolver::new(own)?);
+        let tls = listener::tls(&self.keys.ca, Arc::clone(&presented))?;
+        let strangers = listener::strangers();
+        let incoming = listener::incoming(listener, tls, Arc::clone(&strangers), self.stop.clone());
         let edges = self.edges();
         let (fleet, lines) = (Arc::clone(&edges.fleet), Arc::clone(&edges.lines));
-        let admin = Admin {
+        let admin = AdminHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
@@ -424,12 +427,12 @@ impl Parts {
             store: Arc::clone(&self.store),
             ids: self.ids.clone(),
             token_valid: self.config.token_valid,
-            visible: Visible::default(),
+            visible: DatabaseVisibility::default(),
             recording: self.recording.subscribe(),
             readers: Arc::default(),
             stop: self.stop.clone(),
         };
-        let relay = Arc::new(Relay {
+        let relay = Arc::new(LeaderForwarder {
             nodes: self.nodes.clone(),
             raft: self.leader.raft().clone(),
             standing: self.leader.standing(),
@@ -462,13 +465,13 @@ impl Parts {
     }
 
     /// Builds the service for edges and lakes, and starts the tasks that push changes to them.
-    fn edges(&self) -> Edges {
-        let fleet = Arc::new(Fleet::default());
-        let lines = Arc::new(Lines::new(u64::try_from((self.clock)().0).unwrap_or(0)));
-        let publisher = Arc::new(Publisher::new(Arc::clone(&self.keys)));
+    fn edges(&self) -> EdgeHandler {
+        let fleet = Arc::new(FleetTracker::default());
+        let lines = Arc::new(EdgeConnections::new(u64::try_from((self.clock)().0).unwrap_or(0)));
+        let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&self.keys)));
         self.spawn(Arc::clone(&publisher).run(self.leader.watch()));
         self.spawn(revocations::tell(self.leader.watch(), Arc::clone(&fleet), Arc::clone(&lines)));
-        Edges {
+        EdgeHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             fleet,
@@ -481,8 +484,8 @@ impl Parts {
         }
     }
 
-    fn cluster(&self) -> Cluster {
-        Cluster {
+    fn cluster(&self) -> ClusterHandler {
+        ClusterHandler {
             leader: Arc::clone(&self.leader),
             keys: Arc::clone(&self.keys),
             ids: self.ids.clone(),
@@ -491,8 +494,8 @@ impl Parts {
         }
     }
 
-    fn replication(&self, process: Vec<u8>) -> Replication {
-        Replication {
+    fn replication(&self, process: Vec<u8>) -> ReplicationHandler {
+        ReplicationHandler {
             raft: self.leader.raft().clone(),
             store: Arc::clone(&self.store),
             own: self.nodes.own.clone(),
@@ -509,14 +512,14 @@ impl Parts {
         let (leader, nodes, stop) =
             (Arc::clone(&self.leader), self.nodes.clone(), self.stop.clone());
         self.spawn(async move {
-            let address = double::find(&leader, &nodes, &process).await;
+            let address = clone_detection::find(&leader, &nodes, &process).await;
             let id = nodes.own.id;
             tracing::error!(%address, "another process is running as node {id}; stopping. If this machine runs a copy of that node's disk, join it as a new node");
             stop.cancel();
         });
     }
 
-    fn renew_own(&self, presented: Arc<Presented>, subject: Subject) {
+    fn renew_own(&self, presented: Arc<ServerCertificateResolver>, subject: CertificateSubject) {
         let (keys, clock) = (Arc::clone(&self.keys), self.clock.clone());
         let host_names = self.config.host_names.clone();
         let mut renew_at = clock().plus(OWN_CERTIFICATE_EVERY);
@@ -569,13 +572,13 @@ impl Parts {
             }
         });
         let Some(lake) = self.config.lake_ingest.clone() else { return };
-        let shipper = Shipper {
+        let shipper = EventShipper {
             nodes: self.nodes.clone(),
             lake,
             store: Arc::clone(&self.store),
             leader: Arc::clone(&self.leader),
             recording: self.recording.clone(),
-            stream: Stream::kept(&self.store),
+            stream: ShippingCursor::kept(&self.store),
             foreign: BTreeMap::new(),
         };
         self.spawn(shipper.run());

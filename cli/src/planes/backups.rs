@@ -17,11 +17,11 @@ pub(crate) async fn make(
     file: &Path,
     renewed: bool,
 ) -> Result<Answer> {
-    use writ_control_plane::backup::{Backup, keep_recovery_key};
+    use writ_control_plane::backup::{BackupWriter, keep_recovery_key};
     use writ_proto::v1;
 
     let failed = |error: &dyn std::fmt::Display| crate::failure::Failure::no(error.to_string());
-    let mut backup = Backup::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
+    let mut backup = BackupWriter::begin(file, &config.data_dir, renewed).map_err(|e| failed(&e))?;
     let proof = writ_control_plane::backup_proof(&config.data_dir, super::glue::now());
     let machine = super::with_proof(config, proof.map_err(|e| failed(&e))?);
     let mut log = crate::client::connect(&machine).await?.backup(v1::Empty {}).await?.into_inner();
@@ -61,20 +61,20 @@ pub(crate) async fn restore(
 ) -> Result<Answer> {
     use crate::failure::Failure;
     use crate::output::moment;
-    use writ_control_plane::app::Ports;
-    use writ_control_plane::backup::{Lake, Restored, Unproven, restore};
+    use writ_control_plane::app::ControlPlanePorts;
+    use writ_control_plane::backup::{LakeEndpoint, RestoreSummary, UnprovenEvents, restore};
 
     let key = crate::commands::identity::paste("recovery key")?;
     let key = key
         .parse()
-        .map_err(|e: writ_control_plane::backup::NoRecoveryKey| Failure::usage(e.to_string()))?;
+        .map_err(|e: writ_control_plane::backup::InvalidRecoveryKey| Failure::usage(e.to_string()))?;
     let (address, node_id) = (config.lake_ingest.clone().filter(|_| !without_lake), config.node_id);
-    let lake = address.map(|address| Lake { address, node_id });
-    let restored = restore(file, &key, &config.data_dir, lake.as_ref(), &Ports::standard()).await;
+    let lake = address.map(|address| LakeEndpoint { address, node_id });
+    let restored = restore(file, &key, &config.data_dir, lake.as_ref(), &ControlPlanePorts::standard()).await;
     let restored = restored.map_err(|e| Failure::no(e.to_string()))?;
-    let Restored { cluster, last, at, epoch, later, unproven } = restored;
+    let RestoreSummary { cluster, last, at, epoch, later, unproven } = restored;
     let (at, dir) = (moment(at.0), config.data_dir.display());
-    let missing = unproven.as_ref().map(|Unproven { source, first, last }| {
+    let missing = unproven.as_ref().map(|UnprovenEvents { source, first, last }| {
         serde_json::json!({ "source": source, "first_event": first, "last_event": last })
     });
     let value = serde_json::json!({
@@ -90,7 +90,7 @@ pub(crate) async fn restore(
                 "{later} events were recovered from the lake: nothing that was recorded is missing"
             )
         }
-        (Some(_), Some(Unproven { source, first, last })) => format!(
+        (Some(_), Some(UnprovenEvents { source, first, last })) => format!(
             "{later} events were recovered from the lake. The lake also has events {first} to {last} of {source}, but nothing proves that this control plane made them: review them with `writ audit sql`, and repeat the legitimate changes"
         ),
     };

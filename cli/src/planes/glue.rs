@@ -15,7 +15,7 @@ use super::{ControlPlaneFile, EdgeFile};
 /// A plane that runs in this process.
 pub(crate) enum Running {
     #[cfg(feature = "control-plane")]
-    ControlPlane(Box<writ_control_plane::app::Running>),
+    ControlPlane(Box<writ_control_plane::app::RunningControlPlane>),
     #[cfg(feature = "edge")]
     Edge(Box<writ_edge_proxy::app::Running>),
     #[cfg(feature = "lake")]
@@ -77,8 +77,8 @@ pub(super) fn now() -> Timestamp {
 /// Starts a control-plane node.
 #[cfg(feature = "control-plane")]
 pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Running> {
-    use writ_control_plane::app::{Config, Ports, start};
-    let config = Config {
+    use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
+    let config = ControlPlaneConfig {
         node_id: file.node_id,
         data_dir: file.data_dir,
         listen: file.listen,
@@ -86,7 +86,7 @@ pub(super) async fn start_control_plane(file: ControlPlaneFile) -> Result<Runnin
         lake_ingest: file.lake_ingest,
         token_valid: writ_model::DurationMs::from_seconds(file.token_valid_seconds),
     };
-    let running = start(config, Ports::standard())
+    let running = start(config, ControlPlanePorts::standard())
         .await
         .map_err(|e| Failure::no(format!("control plane: {e}")))?;
     Ok(Running::ControlPlane(Box::new(running)))
@@ -130,7 +130,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
         }),
         _ => return Err(Failure::usage("vault_address and vault_token_file must be set together")),
     };
-    let config = Config {
+    let config = ControlPlaneConfig {
         traces,
         name: file.name.parse().map_err(|_| name(&file.name))?,
         environment: file.environment.parse().map_err(|_| name(&file.environment))?,
@@ -158,7 +158,7 @@ pub(super) async fn start_edge(file: EdgeFile) -> Result<Running> {
         },
         mask_key_file: file.mask_key_file,
     };
-    let ports = Ports {
+    let ports = ControlPlanePorts {
         clock: clock(),
         session_id: Arc::new(session_id),
         random: Arc::new(|bytes: &mut [u8]| rand::RngCore::fill_bytes(&mut rand::rng(), bytes)),

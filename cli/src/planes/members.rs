@@ -30,13 +30,13 @@ pub(crate) async fn invite(settings: &Settings, config: &ControlPlaneFile) -> Re
 #[cfg(feature = "control-plane")]
 pub(crate) async fn join(settings: &Settings, config: &ControlPlaneFile) -> Result<Answer> {
     use crate::failure::Failure;
-    use writ_control_plane::Joining;
+    use writ_control_plane::PendingJoin;
 
     let failed = |error: writ_control_plane::JoinError| Failure::no(error.to_string());
     let host = config.host_names.first().ok_or_else(|| {
         Failure::usage("host_names is empty: set the name at which the other nodes reach this node")
     })?;
-    let joining = Joining::new(&config.data_dir).map_err(failed)?;
+    let joining = PendingJoin::new(&config.data_dir).map_err(failed)?;
     let token = crate::commands::identity::paste("join token")?;
     let request = joining.request(token, format!("{host}:{}", config.listen.port()));
     let reply = crate::client::joining(settings).await?.join_cluster(request).await?.into_inner();

@@ -16,7 +16,7 @@ use writ_proto::v1;
 use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command;
 
-use crate::nodes::Node;
+use crate::nodes::NodeProcess;
 use crate::{Result, joining};
 
 /// The timeout for the first node to start, and for a leader to be elected.
@@ -25,19 +25,19 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
-pub(crate) struct Bearer(MetadataValue<Ascii>);
+pub(crate) struct BearerInterceptor(MetadataValue<Ascii>);
 
-impl tonic::service::Interceptor for Bearer {
+impl tonic::service::Interceptor for BearerInterceptor {
     fn call(&mut self, mut request: Request<()>) -> std::result::Result<Request<()>, Status> {
         request.metadata_mut().insert("authorization", self.0.clone());
         Ok(request)
     }
 }
 
-pub(crate) type Admin = AdminServiceClient<InterceptedService<RetryingChannel, Bearer>>;
+pub(crate) type AuthenticatedAdminClient = AdminServiceClient<InterceptedService<RetryingChannel, BearerInterceptor>>;
 
 /// The credentials and node URLs from which clients are created.
-pub(crate) struct Clients {
+pub(crate) struct ClientFactory {
     ca: PathBuf,
     token: String,
     urls: Vec<String>,
@@ -57,9 +57,9 @@ async fn until<T, F: Future<Output = Option<T>>>(
     Err(format!("{what}: not within {READY_WITHIN:?}").into())
 }
 
-impl Clients {
+impl ClientFactory {
     /// Waits for the first node of a new control plane to start, and reads its credentials.
-    pub(crate) async fn of_first(node: &Node) -> Result<Self> {
+    pub(crate) async fn of_first(node: &NodeProcess) -> Result<Self> {
         let (ca, token) = (node.dir.join("ca.pem"), node.dir.join("admin.token"));
         until("the first node", || async { (ca.exists() && token.exists()).then_some(()) }).await?;
         let token = std::fs::read_to_string(token)?;
@@ -70,8 +70,8 @@ impl Clients {
     }
 
     /// Returns the same credentials with the URLs of `nodes`.
-    pub(crate) fn at(self, nodes: &[Node]) -> Self {
-        Self { urls: nodes.iter().map(Node::url).collect(), ..self }
+    pub(crate) fn at(self, nodes: &[NodeProcess]) -> Self {
+        Self { urls: nodes.iter().map(NodeProcess::url).collect(), ..self }
     }
 
     /// Returns a channel that tries the node at index `first` before the others.
@@ -94,21 +94,21 @@ impl Clients {
         }))
     }
 
-    fn bearer(token: &str) -> Result<Bearer> {
-        Ok(Bearer(format!("Bearer {token}").parse()?))
+    fn bearer(token: &str) -> Result<BearerInterceptor> {
+        Ok(BearerInterceptor(format!("Bearer {token}").parse()?))
     }
 
-    fn connect(&self, first: usize) -> Result<Admin> {
+    fn connect(&self, first: usize) -> Result<AuthenticatedAdminClient> {
         Ok(AdminServiceClient::with_interceptor(self.channel(first)?, Self::bearer(&self.token)?))
     }
 
     /// Returns a client that tries the node at index `first` before the others.
-    pub(crate) fn admin(&self, first: usize) -> Admin {
+    pub(crate) fn admin(&self, first: usize) -> AuthenticatedAdminClient {
         self.connect(first).expect("the CA and the token were good before")
     }
 
     /// Joins `node` to the cluster and initializes its data directory.
-    pub(crate) async fn join(&self, first: &Node, node: &Node) -> Result<()> {
+    pub(crate) async fn join(&self, first: &NodeProcess, node: &NodeProcess) -> Result<()> {
         joining::join(self.channel(0)?, &first.dir, &node.dir, node.address()).await.map(drop)
     }
 
@@ -158,7 +158,7 @@ impl Clients {
 }
 
 /// Adds a user. Returns the event number and the epoch from the reply.
-pub(crate) async fn add(admin: &mut Admin, id: &str) -> std::result::Result<(u64, u64), Status> {
+pub(crate) async fn add(admin: &mut AuthenticatedAdminClient, id: &str) -> std::result::Result<(u64, u64), Status> {
     let principal = v1::Principal { id: id.to_owned(), ..v1::Principal::default() };
     let add = Command::AddPrincipal(v1::AddPrincipal { principal: Some(principal) });
     let done = admin.submit(v1::Command { command: Some(add) }).await?.into_inner();
@@ -166,7 +166,7 @@ pub(crate) async fn add(admin: &mut Admin, id: &str) -> std::result::Result<(u64
 }
 
 /// Reads the last event number and the epoch.
-pub(crate) async fn look(admin: &mut Admin) -> std::result::Result<(u64, u64), Status> {
+pub(crate) async fn look(admin: &mut AuthenticatedAdminClient) -> std::result::Result<(u64, u64), Status> {
     let status = admin.cluster_status(v1::Empty {}).await?.into_inner();
     match status.leader {
         // Without a leader, the node's answer may be stale.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tonic::Code;
-use writ_control_plane::raft::{Durability, Store};
+use writ_control_plane::raft::{Durability, RaftStore};
 use writ_model::EventSeq;
 
 mod clients;
@@ -22,10 +22,10 @@ mod joining;
 mod nodes;
 mod relay;
 
-use clients::Clients;
+use clients::ClientFactory;
 use history::{Told, faults};
-use nodes::Node;
-use relay::Links;
+use nodes::NodeProcess;
+use relay::SimulatedNetwork;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -41,7 +41,7 @@ const WRITES_ALONE: usize = 20;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
+enum InjectedFault {
     KillLeader,
     StopLeader,
     CutOff,
@@ -54,20 +54,20 @@ enum Fault {
     FullDisk,
 }
 
-const FAULTS: [Fault; 7] = [
-    Fault::KillLeader,
-    Fault::StopLeader,
-    Fault::CutOff,
-    Fault::NothingArrives,
-    Fault::NothingLeaves,
-    Fault::KillAll,
-    Fault::StartFromCopies,
+const FAULTS: [InjectedFault; 7] = [
+    InjectedFault::KillLeader,
+    InjectedFault::StopLeader,
+    InjectedFault::CutOff,
+    InjectedFault::NothingArrives,
+    InjectedFault::NothingLeaves,
+    InjectedFault::KillAll,
+    InjectedFault::StartFromCopies,
 ];
 
-struct Cluster {
-    nodes: Vec<Node>,
-    links: Links,
-    clients: Clients,
+struct ClusterUnderTest {
+    nodes: Vec<NodeProcess>,
+    links: SimulatedNetwork,
+    clients: ClientFactory,
     durability: Durability,
     begun: Instant,
     history: Arc<Mutex<Vec<Told>>>,
@@ -77,19 +77,19 @@ struct Cluster {
     refused: Arc<Mutex<Vec<String>>>,
 }
 
-impl Cluster {
+impl ClusterUnderTest {
     async fn new(
         root: &Path,
         durability: Durability,
         takes: Duration,
         small_disks: bool,
     ) -> Result<Self> {
-        let links = Links::new(takes);
-        let mut nodes = vec![Node::new(1, root, &links, small_disks).await?];
+        let links = SimulatedNetwork::new(takes);
+        let mut nodes = vec![NodeProcess::new(1, root, &links, small_disks).await?];
         nodes[0].start(&links, Durability::Synced)?;
-        let clients = Clients::of_first(&nodes[0]).await?;
+        let clients = ClientFactory::of_first(&nodes[0]).await?;
         for id in 2..=3 {
-            let mut node = Node::new(id, root, &links, small_disks).await?;
+            let mut node = NodeProcess::new(id, root, &links, small_disks).await?;
             clients.join(&nodes[0], &node).await?;
             node.start(&links, Durability::Synced)?;
             clients.promote(id).await?;
@@ -187,7 +187,7 @@ impl Cluster {
 
     /// Injects one fault and waits for recovery. Returns the time until the next write, if a
     /// majority of nodes survived.
-    async fn suffer(&mut self, fault: Fault) -> Result<Option<Duration>> {
+    async fn suffer(&mut self, fault: InjectedFault) -> Result<Option<Duration>> {
         let leader = self.clients.leader().await?;
         let place = self.nodes.iter().position(|node| node.id == leader).ok_or("no such node")?;
         let others = self.nodes.iter().map(|node| node.id).filter(|id| *id != leader);
@@ -196,23 +196,23 @@ impl Cluster {
         let leaves = others.iter().map(|id| (leader, *id));
         let (links, durability) = (self.links.clone(), self.durability);
         let answered = match fault {
-            Fault::KillLeader => {
+            InjectedFault::KillLeader => {
                 self.nodes[place].kill()?;
                 let answered = self.next_answer().await?;
                 self.nodes[place].start(&links, durability)?;
                 Some(answered)
             }
-            Fault::StopLeader => {
+            InjectedFault::StopLeader => {
                 self.nodes[place].stop()?;
                 let answered = self.next_answer().await?;
                 tokio::time::sleep(FAULT_LASTS).await;
                 self.nodes[place].go_on()?;
                 Some(answered)
             }
-            Fault::CutOff | Fault::NothingArrives | Fault::NothingLeaves => {
+            InjectedFault::CutOff | InjectedFault::NothingArrives | InjectedFault::NothingLeaves => {
                 match fault {
-                    Fault::NothingArrives => links.set(arrives),
-                    Fault::NothingLeaves => links.set(leaves),
+                    InjectedFault::NothingArrives => links.set(arrives),
+                    InjectedFault::NothingLeaves => links.set(leaves),
                     _ => links.set(arrives.chain(leaves)),
                 }
                 let answered = self.next_answer().await?;
@@ -220,15 +220,15 @@ impl Cluster {
                 links.set([]);
                 Some(answered)
             }
-            Fault::FullDisk => {
+            InjectedFault::FullDisk => {
                 let answered = self.without_room(place).await?;
                 Some(answered)
             }
-            Fault::KillAll => {
+            InjectedFault::KillAll => {
                 self.begin_again()?;
                 None
             }
-            Fault::StartFromCopies => {
+            InjectedFault::StartFromCopies => {
                 self.start_from_copies()?;
                 None
             }
@@ -264,7 +264,7 @@ impl Cluster {
     /// Simulates a simultaneous power loss by restarting all nodes from copies of their
     /// directories.
     fn start_from_copies(&mut self) -> Result<()> {
-        self.nodes.iter().try_for_each(Node::stop)?;
+        self.nodes.iter().try_for_each(NodeProcess::stop)?;
         for node in &mut self.nodes {
             let copy = node.dir.with_extension("copy");
             copied(&node.dir, &copy)?;
@@ -279,15 +279,15 @@ impl Cluster {
     fn begin_again(&mut self) -> Result<()> {
         let (links, durability) = (self.links.clone(), self.durability);
         links.set([]);
-        self.nodes.iter_mut().try_for_each(Node::kill)?;
+        self.nodes.iter_mut().try_for_each(NodeProcess::kill)?;
         self.nodes.iter_mut().try_for_each(|node| node.start(&links, durability))
     }
 
     /// Kills the nodes and checks that their logs are identical up to the last event that all have
     /// (C1). Returns that event's number.
     fn compare(&mut self) -> Result<u64> {
-        self.nodes.iter_mut().try_for_each(Node::kill)?;
-        let open = |node: &Node| Store::open(&node.dir.join("raft"), Durability::Synced);
+        self.nodes.iter_mut().try_for_each(NodeProcess::kill)?;
+        let open = |node: &NodeProcess| RaftStore::open(&node.dir.join("raft"), Durability::Synced);
         let stores = self.nodes.iter().map(open).collect::<std::result::Result<Vec<_>, _>>()?;
         let mut common = 1;
         while stores
@@ -296,7 +296,7 @@ impl Cluster {
         {
             common += 1;
         }
-        let hash = |store: &Store| -> Result<_> {
+        let hash = |store: &RaftStore| -> Result<_> {
             let events = store.events(EventSeq(common), 1)?;
             Ok(events.first().ok_or("no event")?.hash())
         };
@@ -333,11 +333,11 @@ fn figures(mut times: Vec<Duration>) -> String {
 }
 
 /// Injects each fault in `rounds`, and returns the violations found.
-async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
+async fn run(rounds: &[InjectedFault], durability: Durability) -> Result<Vec<String>> {
     let root = tempfile::tempdir()?;
     eprintln!("{}", root.path().display());
-    let small_disks = rounds.contains(&Fault::FullDisk);
-    let mut cluster = Cluster::new(root.path(), durability, Duration::ZERO, small_disks).await?;
+    let small_disks = rounds.contains(&InjectedFault::FullDisk);
+    let mut cluster = ClusterUnderTest::new(root.path(), durability, Duration::ZERO, small_disks).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut work = cluster.load(CLIENTS, &stop);
     cluster.next_answer().await?;
@@ -388,7 +388,7 @@ async fn run(rounds: &[Fault], durability: Durability) -> Result<Vec<String>> {
 /// Measures write and read latency with a one-way delay of `takes` between nodes.
 async fn far_apart(takes: Duration, clients: usize, lasts: Duration) -> Result<()> {
     let root = tempfile::tempdir()?;
-    let cluster = Cluster::new(root.path(), Durability::Synced, takes, false).await?;
+    let cluster = ClusterUnderTest::new(root.path(), Durability::Synced, takes, false).await?;
     let (term, stop) = (cluster.clients.term().await?, Arc::new(AtomicBool::new(false)));
     let mut work = cluster.load(clients, &stop);
     tokio::time::sleep(lasts).await;
@@ -432,7 +432,7 @@ async fn main() -> Result<()> {
         }
         // Control experiment: without fsync, killing all nodes loses writes, and the check must
         // detect that.
-        ["control"] => match run(&[Fault::KillAll], Durability::Lost).await?.first() {
+        ["control"] => match run(&[InjectedFault::KillAll], Durability::Lost).await?.first() {
             Some(fault) => Ok(println!("control: {fault}")),
             None => Err("nothing is lost without fsync: the check is blind".into()),
         },
@@ -442,10 +442,10 @@ async fn main() -> Result<()> {
         }
         [rounds, ref only @ ..] => {
             let is_wanted =
-                |fault: &Fault| only.is_empty() || only.contains(&&*format!("{fault:?}"));
-            let mut wanted: Vec<Fault> = FAULTS.into_iter().filter(is_wanted).collect();
-            wanted.extend(only.contains(&"FullDisk").then_some(Fault::FullDisk));
-            let rounds: Vec<Fault> = wanted.into_iter().cycle().take(rounds.parse()?).collect();
+                |fault: &InjectedFault| only.is_empty() || only.contains(&&*format!("{fault:?}"));
+            let mut wanted: Vec<InjectedFault> = FAULTS.into_iter().filter(is_wanted).collect();
+            wanted.extend(only.contains(&"FullDisk").then_some(InjectedFault::FullDisk));
+            let rounds: Vec<InjectedFault> = wanted.into_iter().cycle().take(rounds.parse()?).collect();
             match &run(&rounds, Durability::Synced).await?[..] {
                 [] => Ok(()),
                 found => Err(found[..found.len().min(20)].join("\n").into()),

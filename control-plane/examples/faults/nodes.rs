@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
-use writ_control_plane::app::{Config, Ports, start};
+use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
 use writ_control_plane::raft::Durability;
 
 use crate::Result;
-use crate::relay::Links;
+use crate::relay::SimulatedNetwork;
 
 /// One node of the control plane.
-pub(crate) struct Node {
+pub(crate) struct NodeProcess {
     pub(crate) id: u64,
     pub(crate) dir: PathBuf,
     pub(crate) port: u16,
@@ -59,11 +59,11 @@ impl Drop for SmallDisk {
     }
 }
 
-impl Node {
+impl NodeProcess {
     pub(crate) async fn new(
         id: u64,
         root: &Path,
-        links: &Links,
+        links: &SimulatedNetwork,
         with_small_disk: bool,
     ) -> Result<Self> {
         let disk = root.join(format!("disk-{id}"));
@@ -112,7 +112,7 @@ impl Node {
         format!("{}:{}", host(self.id), self.port)
     }
 
-    pub(crate) fn start(&mut self, links: &Links, durability: Durability) -> Result<()> {
+    pub(crate) fn start(&mut self, links: &SimulatedNetwork, durability: Durability) -> Result<()> {
         let log = self.dir.with_extension("log");
         let log = std::fs::File::options().create(true).append(true).open(log)?;
         let process = Command::new(std::env::current_exe()?)
@@ -156,7 +156,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for NodeProcess {
     fn drop(&mut self) {
         let _ = self.kill();
     }
@@ -181,9 +181,9 @@ pub(crate) async fn serve(id: u64, port: u16, durability: Durability, dir: PathB
         std::io::stdin().lines().for_each(drop);
         std::process::exit(0);
     });
-    let own = Config::loopback(dir, port);
+    let own = ControlPlaneConfig::loopback(dir, port);
     let host_names = std::iter::once(host(id)).chain(own.host_names).collect();
-    let ports = Ports { durability, ..Ports::standard() };
-    start(Config { host_names, ..own }, ports).await?.wait().await;
+    let ports = ControlPlanePorts { durability, ..Ports::standard() };
+    start(ControlPlaneConfig { host_names, ..own }, ports).await?.wait().await;
     Ok(())
 }

@@ -23,21 +23,21 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_ON_THE_WAY: usize = 256;
 
 /// The blocked links, as pairs of sender and receiver.
-type Cut = BTreeSet<(u64, u64)>;
+type BlockedLinks = BTreeSet<(u64, u64)>;
 
 /// The links between all nodes.
 #[derive(Clone)]
-pub(crate) struct Links {
-    cut: watch::Sender<Cut>,
+pub(crate) struct SimulatedNetwork {
+    cut: watch::Sender<BlockedLinks>,
     /// The process id of each node, used to identify the source of a connection.
     processes: Arc<Mutex<Vec<(u64, u32)>>>,
     /// The one-way delay between nodes.
     takes: Duration,
 }
 
-impl Links {
+impl SimulatedNetwork {
     pub(crate) fn new(takes: Duration) -> Self {
-        Self { cut: watch::Sender::new(Cut::new()), processes: Arc::default(), takes }
+        Self { cut: watch::Sender::new(BlockedLinks::new()), processes: Arc::default(), takes }
     }
 
     pub(crate) fn set(&self, cut: impl IntoIterator<Item = (u64, u64)>) {

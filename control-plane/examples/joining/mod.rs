@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use tonic::Request;
-use writ_control_plane::app::Ports;
-use writ_control_plane::{Joining, node_proof};
+use writ_control_plane::app::ControlPlanePorts;
+use writ_control_plane::{PendingJoin, node_proof};
 use writ_proto::idempotent_retry::RetryingChannel;
 use writ_proto::v1;
 use writ_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -25,10 +25,10 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Result<Request<T>> {
 /// directory of an existing node.
 pub(crate) async fn join(channel: RetryingChannel, first: &Path, dir: &Path, address: String) -> Result<u64> {
     let mut cluster = ClusterServiceClient::new(channel);
-    let proof = node_proof(first, (Ports::standard().clock)())?;
+    let proof = node_proof(first, (ControlPlanePorts::standard().clock)())?;
     let invited =
         cluster.invite_node(with_token(&proof, v1::InviteNodeRequest::default())?).await?;
-    let joining = Joining::new(dir)?;
+    let joining = PendingJoin::new(dir)?;
     let reply =
         cluster.join_cluster(joining.request(invited.into_inner().join_token, address)).await?;
     Ok(joining.finish(&reply.into_inner())?)

@@ -13,7 +13,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-use crate::{Client, PRINCIPALS, Plane, Result, fill, groups, joining};
+use crate::{LoadClient, PRINCIPALS, ControlPlaneProcess, Result, fill, groups, joining};
 
 const ROUNDS: u64 = 7;
 /// The number of writes per system and round.
@@ -23,7 +23,7 @@ const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// The fields of etcd's `PutRequest` that are used here.
 #[derive(prost::Message)]
-struct Put {
+struct EtcdPutRequest {
     #[prost(bytes, tag = "1")]
     key: Vec<u8>,
     #[prost(bytes, tag = "2")]
@@ -32,23 +32,23 @@ struct Put {
 
 /// The fields of etcd's `StatusResponse` that are used here.
 #[derive(prost::Message)]
-struct Standing {
+struct EtcdStatusResponse {
     #[prost(message, optional, tag = "1")]
-    header: Option<Header>,
+    header: Option<EtcdResponseHeader>,
     #[prost(uint64, tag = "4")]
     leader: u64,
 }
 
 #[derive(prost::Message)]
-struct Header {
+struct EtcdResponseHeader {
     #[prost(uint64, tag = "2")]
     member: u64,
 }
 
 /// An etcd process, which is killed on drop.
-struct Member(Child);
+struct EtcdProcess(Child);
 
-impl Drop for Member {
+impl Drop for EtcdProcess {
     fn drop(&mut self) {
         let _ = (self.0.kill(), self.0.wait());
     }
@@ -69,7 +69,7 @@ where
 }
 
 /// Starts three etcd members. Returns them and a client of the leader.
-async fn start_etcd(root: &Path) -> Result<(Vec<Member>, Grpc<Channel>)> {
+async fn start_etcd(root: &Path) -> Result<(Vec<EtcdProcess>, Grpc<Channel>)> {
     let url = || Result::Ok(format!("http://127.0.0.1:{}", free_port()?));
     let urls = (0..3).map(|_| Ok((url()?, url()?))).collect::<Result<Vec<_>>>()?;
     let all = urls.iter().enumerate().map(|(name, (peer, _))| format!("m{name}={peer}"));
@@ -80,13 +80,13 @@ async fn start_etcd(root: &Path) -> Result<(Vec<Member>, Grpc<Channel>)> {
         etcd.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         etcd.args(["--listen-client-urls", client, "--advertise-client-urls", client]);
         etcd.arg("--data-dir").arg(root.join(format!("etcd-{name}")));
-        etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Member)
+        etcd.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(EtcdProcess)
     };
     let members = urls.iter().enumerate().map(start).collect::<std::io::Result<_>>()?;
     let begun = Instant::now();
     for (_, client) in urls.iter().cycle().take_while(|_| begun.elapsed() < READY_WITHIN) {
         let mut etcd = Grpc::new(Endpoint::from_shared(client.clone())?.connect_lazy());
-        if let Ok(Standing { header: Some(header), leader }) =
+        if let Ok(EtcdStatusResponse { header: Some(header), leader }) =
             call(&mut etcd, "/etcdserverpb.Maintenance/Status", ()).await
             && header.member == leader
         {
@@ -98,16 +98,16 @@ async fn start_etcd(root: &Path) -> Result<(Vec<Member>, Grpc<Channel>)> {
 }
 
 /// Starts three voting control plane nodes. Returns them and a client of the leader.
-async fn start_ours(root: &Path) -> Result<(Vec<Plane>, Client)> {
+async fn start_ours(root: &Path) -> Result<(Vec<ControlPlaneProcess>, LoadClient)> {
     let first = root.join("1");
-    let mut planes = vec![Plane::start(&first, 0)?];
+    let mut planes = vec![ControlPlaneProcess::start(&first, 0)?];
     let client = fill(&first, &planes[0]).await?.swap_remove(0);
     let token = std::fs::read_to_string(first.join("admin.token"))?;
     for name in ["2", "3"] {
         let (dir, port) = (root.join(name), free_port()?);
         let channel = || client.channel.clone().into();
         let id = joining::join(channel(), &first, &dir, format!("localhost:{port}")).await?;
-        planes.push(Plane::start(&dir, port)?);
+        planes.push(ControlPlaneProcess::start(&dir, port)?);
         joining::promote(channel(), &token, id).await?;
     }
     Ok((planes, client))
@@ -138,7 +138,7 @@ pub(crate) async fn compare() -> Result<()> {
     for number in 0..ROUNDS {
         let put = async |person: u64| {
             let (key, value) = (format!("user:p{person}").into(), b"developers,dba".to_vec());
-            call(&mut etcd, "/etcdserverpb.KV/Put", Put { key, value }).await
+            call(&mut etcd, "/etcdserverpb.KV/Put", EtcdPutRequest { key, value }).await
         };
         let theirs = round(number, put).await?;
         let set = async |person| ours.order(groups(person, &["developers", "dba"])).await;
@@ -147,5 +147,5 @@ pub(crate) async fn compare() -> Result<()> {
         ratios.push(own / theirs);
     }
     println!("\nThe median round: {:.2} times etcd's.", median(ratios));
-    planes.into_iter().try_for_each(Plane::stop)
+    planes.into_iter().try_for_each(ControlPlaneProcess::stop)
 }

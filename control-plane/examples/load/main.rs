@@ -14,8 +14,8 @@ use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use writ_control_core::{ActorName, Command, Event, Submission, approvals, seal};
-use writ_control_plane::app::{Config, Ports, start};
-use writ_control_plane::raft::{Batch, Durability, LogStore, Machine, Raft, Store};
+use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, start};
+use writ_control_plane::raft::{EventBatch, Durability, LogStore, EventStateMachine, Raft, RaftStore};
 use writ_model::Timestamp;
 use writ_proto::node::{NodeConfig, enroll_or_load};
 use writ_proto::peer::PeerRole;
@@ -24,12 +24,12 @@ use writ_proto::v1::admin_service_client::AdminServiceClient;
 use writ_proto::v1::command::Command as Order;
 use writ_proto::v1::edge_service_client::EdgeServiceClient;
 
-mod alone;
+mod single_node;
 mod etcd;
 #[path = "../joining/mod.rs"]
 mod joining;
 
-use alone::Alone;
+use single_node::SingleNodeNetwork;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -50,13 +50,13 @@ const MEASURED: Duration = Duration::from_secs(10);
 const ENTRY_EVENTS: usize = 5_000;
 
 /// A control plane in its own process, so that its CPU time is separate from the clients'.
-struct Plane {
+struct ControlPlaneProcess {
     process: Child,
     url: String,
     started_in: Duration,
 }
 
-impl Plane {
+impl ControlPlaneProcess {
     /// Starts the process. A `port` of 0 selects a free port.
     fn start(dir: &Path, port: u16) -> Result<Self> {
         let begun = Instant::now();
@@ -93,7 +93,7 @@ impl Plane {
 }
 
 async fn serve(dir: &Path, port: u16) -> Result<()> {
-    let running = start(Config::loopback(dir.to_owned(), port), Ports::standard()).await?;
+    let running = start(ControlPlaneConfig::loopback(dir.to_owned(), port), ControlPlanePorts::standard()).await?;
     println!("{}", running.url("localhost"));
     let ended = || std::io::stdin().lines().for_each(drop);
     tokio::task::spawn_blocking(ended).await?;
@@ -103,13 +103,13 @@ async fn serve(dir: &Path, port: u16) -> Result<()> {
 
 /// An admin client with its own connection.
 #[derive(Clone)]
-struct Client {
+struct LoadClient {
     channel: Channel,
     admin: AdminServiceClient<Channel>,
     token: MetadataValue<tonic::metadata::Ascii>,
 }
 
-impl Client {
+impl LoadClient {
     fn new(dir: &Path, url: &str) -> Result<Self> {
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(std::fs::read(dir.join("ca.pem"))?));
@@ -153,7 +153,7 @@ fn add(person: u64) -> Order {
 }
 
 /// Submits `order(n)` for every `n` below `count`, spread across the clients.
-async fn each(clients: &[Client], count: u64, order: impl Fn(u64) -> Order) -> Result<()> {
+async fn each(clients: &[LoadClient], count: u64, order: impl Fn(u64) -> Order) -> Result<()> {
     let next = AtomicU64::new(0);
     let (next, order) = (&next, &order);
     let work = clients.iter().cloned().map(|mut client| async move {
@@ -173,7 +173,7 @@ async fn each(clients: &[Client], count: u64, order: impl Fn(u64) -> Order) -> R
 async fn fill_edge(
     dir: &Path,
     url: &str,
-    client: &mut Client,
+    client: &mut LoadClient,
 ) -> Result<EdgeServiceClient<Channel>> {
     let environment = v1::Environment {
         name: "prod".into(),
@@ -258,8 +258,8 @@ async fn fill_approvals(edge: &mut EdgeServiceClient<Channel>) -> Result<()> {
 
 async fn measure(
     name: &str,
-    plane: &Plane,
-    clients: &[Client],
+    plane: &ControlPlaneProcess,
+    clients: &[LoadClient],
     order: impl Fn(u64) -> Order,
 ) -> Result<()> {
     let (mut observer, number) = (clients[0].clone(), AtomicU64::new(0));
@@ -282,11 +282,11 @@ async fn measure(
 /// Grows the log of a stopped control plane to `LONG_LOG_EVENTS` events, by writing through its
 /// Raft log.
 async fn lengthen(dir: &Path) -> Result<()> {
-    let store = Arc::new(Store::open(&dir.join("raft"), Durability::Synced)?);
-    let machine = Machine::open(Arc::clone(&store))?;
+    let store = Arc::new(RaftStore::open(&dir.join("raft"), Durability::Synced)?);
+    let machine = EventStateMachine::open(Arc::clone(&store))?;
     let state = machine.watch();
     let settings = Arc::new(openraft::Config::default().validate()?);
-    let raft = Raft::new(1, settings, Alone, LogStore::new(store), machine).await?;
+    let raft = Raft::new(1, settings, SingleNodeNetwork, LogStore::new(store), machine).await?;
     raft.wait(Some(Duration::from_secs(60))).current_leader(1, "leads").await?;
     let submission = Submission {
         actor: ActorName::System,
@@ -302,16 +302,16 @@ async fn lengthen(dir: &Path) -> Result<()> {
         };
         let numbers = now.last.0..now.last.0 + ENTRY_EVENTS as u64;
         let events = seal(&now, &submission, numbers.map(event).collect::<Result<_>>()?)?;
-        raft.client_write(Batch { after: now.last, events, answered: Vec::new() }).await?;
+        raft.client_write(EventBatch { after: now.last, events, answered: Vec::new() }).await?;
     }
     raft.shutdown().await?;
     Ok(())
 }
 
 /// Fills a new control plane with a large state, and returns the clients.
-async fn fill(dir: &Path, plane: &Plane) -> Result<Vec<Client>> {
-    let clients: Vec<Client> =
-        (0..CLIENTS).map(|_| Client::new(dir, &plane.url)).collect::<Result<_>>()?;
+async fn fill(dir: &Path, plane: &ControlPlaneProcess) -> Result<Vec<LoadClient>> {
+    let clients: Vec<LoadClient> =
+        (0..CLIENTS).map(|_| LoadClient::new(dir, &plane.url)).collect::<Result<_>>()?;
     each(&clients, PRINCIPALS, add).await?;
     let mut edge = fill_edge(dir, &plane.url, &mut clients[0].clone()).await?;
     fill_approvals(&mut edge).await?;
@@ -321,7 +321,7 @@ async fn fill(dir: &Path, plane: &Plane) -> Result<Vec<Client>> {
 async fn run() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
-    let plane = Plane::start(dir, 0)?;
+    let plane = ControlPlaneProcess::start(dir, 0)?;
     let clients = fill(dir, &plane).await?;
     println!("| commands | events a second | ms of CPU an event |\n|---|---|---|");
     let change = |number: u64| match number / PRINCIPALS % 2 {
@@ -339,7 +339,7 @@ async fn run() -> Result<()> {
     plane.stop()?;
     lengthen(dir).await?;
     for start in ["the first", "the second"] {
-        let plane = Plane::start(dir, 0)?;
+        let plane = ControlPlaneProcess::start(dir, 0)?;
         println!(
             "{start} start with {LONG_LOG_EVENTS} events: {:.1} s",
             plane.started_in.as_secs_f64()

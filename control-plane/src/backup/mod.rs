@@ -13,18 +13,18 @@ use prost::Message;
 use writ_control_core::{ChainLinks, EventReadError};
 use writ_model::EventSeq;
 
-use crate::keys::{KeysError, write_private};
+use crate::pki::keys::{KeysError, write_private};
 use crate::raft::StoreError;
 
-mod later;
+mod lake_recovery;
 mod restore;
-mod sealed;
+mod file_format;
 
-pub use later::{Lake, Unproven};
-pub use restore::{Restored, restore};
-pub(crate) use restore::{Target, is_unfinished};
-pub use sealed::{KeyName, NoRecoveryKey, RecoveryKey, SealError};
-use sealed::{Opener, Recipient, Sealer};
+pub use lake_recovery::{LakeEndpoint, UnprovenEvents};
+pub use restore::{RestoreSummary, restore};
+pub(crate) use restore::{ClaimedDataDir, is_unfinished};
+pub use file_format::{RecoveryKeyName, InvalidRecoveryKey, RecoveryKey, SealError};
+use file_format::{PartOpener, RecoveryPublicKey, PartSealer};
 
 /// The key directory, relative to the data directory.
 const KEYS: &str = "keys";
@@ -99,7 +99,7 @@ pub enum BackupError {
 
 /// One separately encrypted unit of a backup. Empty fields are unused.
 #[derive(Clone, PartialEq, Eq, Message)]
-struct Part {
+struct BackupPart {
     /// The control plane's key files.
     #[prost(message, repeated, tag = "1")]
     keys: Vec<KeyFile>,
@@ -122,28 +122,28 @@ pub(crate) struct KeyFile {
 /// Returns all keys under `data_dir`, encrypted to `recipient`, for a node that joins the control
 /// plane.
 pub(crate) fn sealed_keys(data_dir: &Path, recipient: &str) -> Result<Vec<u8>, String> {
-    let recipient = Recipient::read(recipient).ok_or("the public key to encrypt the keys to is invalid")?;
+    let recipient = RecoveryPublicKey::read(recipient).ok_or("the public key to encrypt the keys to is invalid")?;
     // The new node's backups use the same recovery key.
     let known = known_recipient(data_dir);
     let mut keys = key_files(data_dir, &known.unwrap_or(recipient)).map_err(|e| e.to_string())?;
     keys.retain(|file| file.name != RECIPIENT || known.is_some());
     let mut sealed = Vec::new();
-    let sealer = Sealer::new(&mut sealed, &recipient);
-    let part = Part { keys, ..Part::default() };
+    let sealer = PartSealer::new(&mut sealed, &recipient);
+    let part = BackupPart { keys, ..Part::default() };
     sealer.and_then(|mut sealer| sealer.put(&part)).map_err(|e| e.to_string())?;
     Ok(sealed)
 }
 
 /// Decrypts the output of [`sealed_keys`] with `key`.
 pub(crate) fn keys_for(key: &RecoveryKey, sealed: &[u8]) -> Result<Vec<KeyFile>, SealError> {
-    let mut opener = Opener::new(sealed, key)?;
-    let Part { keys, .. } = opener.part()?;
+    let mut opener = PartOpener::new(sealed, key)?;
+    let BackupPart { keys, .. } = opener.part()?;
     opener.end()?;
     Ok(keys)
 }
 
 /// Reads all key files under `data_dir`, with `recipient` as the public recovery key.
-fn key_files(data_dir: &Path, recipient: &Recipient) -> Result<Vec<KeyFile>, KeysError> {
+fn key_files(data_dir: &Path, recipient: &RecoveryPublicKey) -> Result<Vec<KeyFile>, KeysError> {
     let dir = data_dir.join(KEYS);
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -164,8 +164,8 @@ fn key_files(data_dir: &Path, recipient: &Recipient) -> Result<Vec<KeyFile>, Key
 }
 
 /// Returns the public recovery key that earlier backups were encrypted to, if any.
-fn known_recipient(data_dir: &Path) -> Option<Recipient> {
-    Recipient::read(&fs::read_to_string(data_dir.join(KEYS).join(RECIPIENT)).ok()?)
+fn known_recipient(data_dir: &Path) -> Option<RecoveryPublicKey> {
+    RecoveryPublicKey::read(&fs::read_to_string(data_dir.join(KEYS).join(RECIPIENT)).ok()?)
 }
 
 /// Stores the public half of `key` for future backups. Call this only after the key has been shown
@@ -175,22 +175,22 @@ pub fn keep_recovery_key(data_dir: &Path, key: &RecoveryKey) -> Result<(), KeysE
 }
 
 /// A backup that is being written. Dropping it before it is finished removes the partial file.
-pub struct Backup {
+pub struct BackupWriter {
     path: PathBuf,
     /// The temporary file that is written until the backup is complete.
     beside: PathBuf,
-    sealer: Sealer<BufWriter<File>>,
+    sealer: PartSealer<BufWriter<File>>,
     recovery_key: Option<RecoveryKey>,
     last: ChainLinks,
 }
 
-impl std::fmt::Debug for Backup {
+impl std::fmt::Debug for BackupWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Backup").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("BackupWriter").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
-impl Backup {
+impl BackupWriter {
     /// Starts a backup at `path` with the keys under `data_dir`. It uses the same recovery key as
     /// the previous backup, unless `renewed` is true.
     pub fn begin(path: &Path, data_dir: &Path, renewed: bool) -> Result<Self, BackupError> {
@@ -217,11 +217,11 @@ impl Backup {
         // The directory may be writable by others, so never write to an existing file or symlink.
         options.write(true).create_new(true).mode(PRIVATE_FILE);
         let file = options.open(&beside).map_err(|error| failed(error.into()))?;
-        let sealer = Sealer::new(BufWriter::new(file), &recipient).map_err(failed);
+        let sealer = PartSealer::new(BufWriter::new(file), &recipient).map_err(failed);
         let sealer = sealer.inspect_err(|_| drop(fs::remove_file(&beside)))?;
         let (path, last) = (path.to_owned(), ChainLinks::default());
         let mut backup = Self { path, beside, sealer, recovery_key, last };
-        backup.put(&Part { keys, ..Part::default() })?;
+        backup.put(&BackupPart { keys, ..Part::default() })?;
         Ok(backup)
     }
 
@@ -229,14 +229,14 @@ impl Backup {
         BackupError::Backup { path: self.path.clone(), source: source.into() }
     }
 
-    fn put(&mut self, part: &Part) -> Result<(), BackupError> {
+    fn put(&mut self, part: &BackupPart) -> Result<(), BackupError> {
         self.sealer.put(part).map_err(|error| self.failed(error))
     }
 
     /// Appends the next events, in their stored form.
     pub fn add(&mut self, events: Vec<String>) -> Result<(), BackupError> {
         self.last = following(self.last, &events).map_err(BackupError::Log)?;
-        self.put(&Part { events, ..Part::default() })
+        self.put(&BackupPart { events, ..Part::default() })
     }
 
     /// Completes the backup, which must end at event `last`, and makes it durable. Returns the
@@ -246,7 +246,7 @@ impl Backup {
         if got != all {
             return Err(BackupError::Incomplete { got, all });
         }
-        self.put(&Part { end: all, ..Part::default() })?;
+        self.put(&BackupPart { end: all, ..Part::default() })?;
         self.keep().map_err(|error| self.failed(error))?;
         Ok(self.recovery_key.take())
     }
@@ -261,7 +261,7 @@ impl Backup {
     }
 }
 
-impl Drop for Backup {
+impl Drop for BackupWriter {
     fn drop(&mut self) {
         // A finished backup has been renamed, so this removes nothing.
         let _ = fs::remove_file(&self.beside);

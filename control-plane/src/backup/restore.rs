@@ -9,14 +9,15 @@ use writ_control_core::{ActorName, Command, ChainLinks, ControlState, Submission
 use writ_model::{Epoch, EventSeq, Timestamp};
 use writ_proto::node::private_directory;
 
-use super::later::{End, take_back};
-use super::sealed::Opener;
-use super::{BackupError, KEYS, KeyFile, Lake, Part, RecoveryKey, SealError, Unproven};
-use crate::app::Ports;
-use crate::keys::{Keys, known_token_key, write_private};
-use crate::member::{self, Member};
-use crate::nodes::Nodes;
-use crate::raft::{Durability, Machine, Store};
+use super::lake_recovery::{LogEnd, take_back};
+use super::file_format::PartOpener;
+use super::{BackupError, KEYS, KeyFile, LakeEndpoint, BackupPart, RecoveryKey, SealError, UnprovenEvents};
+use crate::app::ControlPlanePorts;
+use crate::pki::keys::{ControlPlaneKeys, known_token_key, write_private};
+use crate::membership::member_identity;
+use crate::membership::member_identity::MemberIdentity;
+use crate::membership::peer_connector::PeerConnector;
+use crate::raft::{Durability, EventStateMachine, RaftStore};
 
 /// The log directory, relative to the data directory.
 const LOG: &str = "raft";
@@ -28,7 +29,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 
 /// The summary of a completed restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// The cluster's name.
     pub cluster: String,
     /// The last restored event.
@@ -40,7 +41,7 @@ pub struct Restored {
     /// The number of events that were written after the backup and recovered from the lake.
     pub later: u64,
     /// Further events in the lake that could not be proven and were not restored.
-    pub unproven: Option<Unproven>,
+    pub unproven: Option<UnprovenEvents>,
 }
 
 /// Returns true if a restore into `data_dir` started and did not finish.
@@ -61,13 +62,13 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// A data directory that is being written. Dropping it before it is finished empties it again.
-pub(crate) struct Target {
+pub(crate) struct ClaimedDataDir {
     dir: PathBuf,
     /// The marker file. It is locked, because two concurrent restores would mix their backups.
     mark: File,
 }
 
-impl Target {
+impl ClaimedDataDir {
     /// The log directory, relative to the data directory.
     pub(crate) const LOG: &str = LOG;
 
@@ -105,7 +106,7 @@ impl Target {
     }
 
     fn clear(&self) -> io::Result<()> {
-        member::forget(&self.dir)?;
+        member_identity::forget(&self.dir)?;
         remove(&self.dir.join(LOG))?;
         remove(&self.dir.join(KEYS))
     }
@@ -137,7 +138,7 @@ impl Target {
     }
 }
 
-impl Drop for Target {
+impl Drop for ClaimedDataDir {
     fn drop(&mut self) {
         // Remove the marker last, so that leftover files are not mistaken for a complete directory.
         if is_unfinished(&self.dir) && self.clear().is_ok() {
@@ -148,8 +149,8 @@ impl Drop for Target {
 }
 
 /// Replays the log as startup would, so that errors surface during the restore.
-fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<ControlState>, BackupError> {
-    let machine = Machine::open(Arc::clone(store)).map_err(|error| match error.kind() {
+fn fold(store: &Arc<RaftStore>, log: &Path) -> Result<Arc<ControlState>, BackupError> {
+    let machine = EventStateMachine::open(Arc::clone(store)).map_err(|error| match error.kind() {
         ErrorKind::Unsupported => BackupError::TooOld(error),
         _ => failed(log)(error),
     })?;
@@ -159,7 +160,7 @@ fn fold(store: &Arc<Store>, log: &Path) -> Result<Arc<ControlState>, BackupError
 
 /// Revokes the access in `state` that may have been revoked after the backup, because the later
 /// events are unknown.
-fn go_on(store: &Store, state: &ControlState, now: Timestamp) -> io::Result<()> {
+fn go_on(store: &RaftStore, state: &ControlState, now: Timestamp) -> io::Result<()> {
     let submission = Submission {
         actor: ActorName::System,
         at: now.max(state.log.at),
@@ -178,20 +179,20 @@ pub async fn restore(
     path: &Path,
     key: &RecoveryKey,
     data_dir: &Path,
-    lake: Option<&Lake>,
-    ports: &Ports,
-) -> Result<Restored, BackupError> {
+    lake: Option<&LakeEndpoint>,
+    ports: &ControlPlanePorts,
+) -> Result<RestoreSummary, BackupError> {
     let refused = |source: SealError| BackupError::Backup { path: path.to_owned(), source };
     let file = File::open(path).map_err(|error| refused(error.into()))?;
-    let mut backup = Opener::new(BufReader::new(file), key).map_err(refused)?;
-    let Part { keys, .. } = backup.part().map_err(refused)?;
-    let target = Target::claim(data_dir)?;
+    let mut backup = PartOpener::new(BufReader::new(file), key).map_err(refused)?;
+    let BackupPart { keys, .. } = backup.part().map_err(refused)?;
+    let target = ClaimedDataDir::claim(data_dir)?;
     target.put_keys(&keys)?;
     let log = data_dir.join(LOG);
-    let store = Arc::new(Store::open(&log, Durability::Synced)?);
+    let store = Arc::new(RaftStore::open(&log, Durability::Synced)?);
     let mut last = ChainLinks::default();
     loop {
-        let Part { events, end, .. } = backup.part().map_err(refused)?;
+        let BackupPart { events, end, .. } = backup.part().map_err(refused)?;
         last = store.put_stored(last, &events).map_err(failed(&log))?;
         if end > 0 {
             let is_whole = end == last.seq().0;
@@ -209,10 +210,10 @@ pub async fn restore(
     }
     let (mut unproven, now) = (None, (ports.clock)());
     if let Some(lake) = lake {
-        let keys = Keys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?;
-        let end = End { links: last, epoch: state.epoch };
-        let own = Member { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
-        let nodes = Nodes { keys: Arc::new(keys), clock: ports.clock.clone(), own };
+        let keys = ControlPlaneKeys::load_or_make(&data_dir.join(KEYS), now, &ports.random)?;
+        let end = LogEnd { links: last, epoch: state.epoch };
+        let own = MemberIdentity { id: lake.node_id, log: String::new(), recorded_as: lake.node_id };
+        let nodes = PeerConnector { keys: Arc::new(keys), clock: ports.clock.clone(), own };
         let taken = take_back(&store, end, &nodes, lake).await;
         let failed = |reason| BackupError::Lake { address: lake.address.clone(), reason };
         unproven = taken.map_err(failed)?;
@@ -225,5 +226,5 @@ pub async fn restore(
     drop(store);
     target.finish()?;
     let (cluster, at, later) = (state.cluster.clone(), state.log.at, state.last.0 - last.seq().0);
-    Ok(Restored { cluster, last: state.last, at, epoch: state.epoch, later, unproven })
+    Ok(RestoreSummary { cluster, last: state.last, at, epoch: state.epoch, later, unproven })
 }

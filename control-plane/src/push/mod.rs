@@ -12,13 +12,13 @@ use writ_model::{ApprovalId, EdgeId, EnvironmentName};
 use writ_proto::config_store::{VerifiedEpoch, StoreError, proven};
 use writ_proto::v1;
 
-use crate::convert;
-use crate::keys::Keys;
+use crate::grpc::convert;
+use crate::pki::keys::ControlPlaneKeys;
 
 pub(crate) mod frames;
-mod set;
+mod config_set;
 
-pub(crate) use set::{Mark, Set};
+pub(crate) use config_set::{ConfigSetVersion, ConfigSet};
 
 /// Delay before a failed configuration build is retried.
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -28,9 +28,9 @@ const RECENT_EPOCHS_MAX: usize = 8;
 
 /// The data currently published to the nodes of one environment.
 #[derive(Clone, Default)]
-pub(crate) struct Feed {
+pub(crate) struct ConfigFeed {
     /// The configuration set, or `None` while the first one is being built.
-    pub(crate) set: Option<Arc<Set>>,
+    pub(crate) set: Option<Arc<ConfigSet>>,
     /// The pre-approved changes.
     pub(crate) changes: Arc<v1::ApprovedChanges>,
     /// The state at the last update, for detecting changes.
@@ -44,12 +44,12 @@ pub(crate) struct Feed {
 }
 
 /// The name, key digest and drain order of a node. Subscribers must be woken when these change.
-type Known<'a> = (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
+type PublishedNodeFields<'a> = (&'a EdgeId, Option<[u8; 32]>, Option<&'a writ_control_core::NodeDrain>);
 
 fn known<'a>(
     nodes: &'a PersistentMap<EdgeId, FleetNode>,
     environment: Option<&EnvironmentName>,
-) -> impl Iterator<Item = Known<'a>> {
+) -> impl Iterator<Item = PublishedNodeFields<'a>> {
     let here = move |(_, node): &(&EdgeId, &FleetNode)| node.environment.as_ref() == environment;
     let known = |(name, node): (&'a EdgeId, &'a FleetNode)| {
         (name, node.key.map(|key| key.0), node.drain.as_ref())
@@ -57,7 +57,7 @@ fn known<'a>(
     nodes.iter().filter(here).map(known)
 }
 
-impl Feed {
+impl ConfigFeed {
     /// Updates the fields that are cheap to compute. Returns true if the environment's nodes must
     /// be notified. A vote or another node's certificate renewal does not notify them.
     fn look(&mut self, state: &ControlState, environment: Option<&EnvironmentName>) -> bool {
@@ -87,7 +87,7 @@ impl Feed {
         is_news
     }
 
-    fn put(&mut self, set: Arc<Set>, environment: Option<&EnvironmentName>) {
+    fn put(&mut self, set: Arc<ConfigSet>, environment: Option<&EnvironmentName>) {
         let named = ControlState::peers(&set.state().nodes, environment);
         self.outdated = !named.eq(ControlState::peers(&self.nodes, environment))
             || ControlState::told_departures(&set.state().departures)
@@ -101,15 +101,15 @@ impl Feed {
 }
 
 /// Publishes the same feed to every node of an environment.
-pub(crate) struct Publisher {
-    keys: Arc<Keys>,
-    feeds: Mutex<HashMap<Option<EnvironmentName>, watch::Sender<Feed>>>,
+pub(crate) struct ConfigPublisher {
+    keys: Arc<ControlPlaneKeys>,
+    feeds: Mutex<HashMap<Option<EnvironmentName>, watch::Sender<ConfigFeed>>>,
     /// Signalled when a node subscribes.
     joined: Notify,
 }
 
-impl Publisher {
-    pub(crate) fn new(keys: Arc<Keys>) -> Self {
+impl ConfigPublisher {
+    pub(crate) fn new(keys: Arc<ControlPlaneKeys>) -> Self {
         Self { keys, feeds: Mutex::default(), joined: Notify::new() }
     }
 
@@ -121,11 +121,11 @@ impl Publisher {
     }
 
     /// Subscribes to the feed of `environment`, or to the feed for lakes if it is `None`.
-    pub(crate) fn subscribe(&self, environment: Option<&EnvironmentName>) -> watch::Receiver<Feed> {
+    pub(crate) fn subscribe(&self, environment: Option<&EnvironmentName>) -> watch::Receiver<ConfigFeed> {
         let mut feeds = self.feeds.lock();
         let feed = feeds
             .entry(environment.cloned())
-            .or_insert_with(|| watch::Sender::new(Feed::default()));
+            .or_insert_with(|| watch::Sender::new(ConfigFeed::default()));
         if feed.receiver_count() == 0 {
             feed.send_modify(|feed| feed.unheard = true);
         }
@@ -186,15 +186,15 @@ impl Publisher {
     /// Builds and publishes the set for the last of the `recent` states.
     async fn make(&self, environment: Option<EnvironmentName>, mut recent: VecDeque<Arc<ControlState>>) {
         let feed = self.feeds.lock().get(&environment).map(|feed| feed.borrow().clone());
-        let Feed { set: before, unheard, .. } = feed.unwrap_or_default();
+        let ConfigFeed { set: before, unheard, .. } = feed.unwrap_or_default();
         let Some(state) = recent.pop_back() else { return };
         let made = before.as_ref().map(|set| set.mark().epoch);
         recent.retain(|missed| unheard && Some(missed.epoch) > made);
         let (keys, of) = (Arc::clone(&self.keys), environment.clone());
         // Encoding thousands of principals is slow, and Raft needs the runtime's threads.
         let make = move || {
-            let next = |before: Option<Arc<Set>>, state| {
-                Arc::new(Set::make(&keys, of.as_ref(), state, before.as_deref()))
+            let next = |before: Option<Arc<ConfigSet>>, state| {
+                Arc::new(ConfigSet::make(&keys, of.as_ref(), state, before.as_deref()))
             };
             next(
                 recent.into_iter().fold(before, |before, missed| Some(next(before, missed))),

@@ -13,12 +13,12 @@ use writ_proto::config_store::ConfigStore;
 use writ_proto::v1::control_to_edge::Message as ToEdge;
 
 use super::*;
-use crate::app::Ports;
+use crate::app::ControlPlanePorts;
 
 const NOW: Timestamp = Timestamp(1_000_000);
 
 struct World {
-    keys: Arc<Keys>,
+    keys: Arc<ControlPlaneKeys>,
     state: ControlState,
     _dir: TempDir,
 }
@@ -41,8 +41,8 @@ fn person(id: &str) -> Principal {
 impl World {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let random = Ports::standard().random;
-        let keys = Keys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
+        let random = ControlPlanePorts::standard().random;
+        let keys = ControlPlaneKeys::load_or_make(&dir.path().join("keys"), NOW, &random).expect("keys");
         let mut world = Self { keys: Arc::new(keys), state: ControlState::default(), _dir: dir };
         let (cluster, admin) = ("c".to_owned(), person("user:admin"));
         let token_key = world.keys.token.token_key();
@@ -104,9 +104,9 @@ impl World {
         self.run(ActorName::Node(name), command);
     }
 
-    fn set(&self, before: Option<&Arc<Set>>) -> Arc<Set> {
+    fn set(&self, before: Option<&Arc<ConfigSet>>) -> Arc<ConfigSet> {
         let state = Arc::new(self.state.clone());
-        Arc::new(Set::make(&self.keys, Some(&prod()), state, before.map(|set| &**set)))
+        Arc::new(ConfigSet::make(&self.keys, Some(&prod()), state, before.map(|set| &**set)))
     }
 
     fn store(&self) -> ConfigStore {
@@ -168,7 +168,7 @@ async fn whatever_a_node_held_it_gets_to_the_newest() {
         let is_over = held.epoch < sets[4].mark().epoch;
         assert_eq!(newest.ended(&held).len(), usize::from(is_over), "{held:?}");
     }
-    let unknown = Mark { root: [0; 32], ..sets[0].mark() };
+    let unknown = ConfigSetVersion { root: [0; 32], ..sets[0].mark() };
     let messages = newest.messages(Some(unknown), &world.keys, NOW).await.expect("encoded");
     assert!(take(&mut world.store(), &messages).1, "control: who holds something else gets all");
 }
@@ -192,7 +192,7 @@ fn nodes_hear_of_what_concerns_them_alone() {
     let mut world = World::new();
     world.enroll("edge-2");
     let prod = prod();
-    let mut feed = Feed::default();
+    let mut feed = ConfigFeed::default();
     assert!(feed.look(&world.state, Some(&prod)));
     feed.put(world.set(None), Some(&prod));
     assert!(!feed.look(&world.state, Some(&prod)) && !feed.is_outdated(&world.state));
@@ -231,7 +231,7 @@ fn changes_are_kept_for_who_comes_back_and_have_a_bound() {
 async fn a_new_leader_sends_what_its_edges_lack() {
     let mut world = World::new();
     let (state, states) = watch::channel(Arc::new(world.state.clone()));
-    let publisher = Arc::new(Publisher::new(Arc::clone(&world.keys)));
+    let publisher = Arc::new(ConfigPublisher::new(Arc::clone(&world.keys)));
     let mut running = std::pin::pin!(Arc::clone(&publisher).run(states));
     // It follows the log, while the edges are told by another node.
     let mut told = Vec::new();

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use writ_control_core::{EventHash, ChainLinks, STATE_FORMAT, ControlState};
 use writ_model::EventSeq;
 
-use super::Store;
+use super::RaftStore;
 
 /// The number of events between checkpoints.
 const EVERY_EVENTS: u64 = 10_000;
@@ -22,7 +22,7 @@ const CHECKED_EVENTS: usize = 1_024;
 
 /// The first line of the file; the rest is the state, in JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Header {
+struct StateCheckpointHeader {
     /// The [`STATE_FORMAT`] of the version that wrote the file.
     format: u32,
     /// The SHA-256 of the rest of the file.
@@ -31,7 +31,7 @@ struct Header {
 
 /// The file that holds the newest checkpoint of the state.
 #[derive(Debug, Clone)]
-pub(super) struct Checkpoint {
+pub(super) struct StateCheckpoint {
     path: PathBuf,
     /// The event at which the newest checkpoint was, or is being, written.
     last: Arc<AtomicU64>,
@@ -41,7 +41,7 @@ fn damaged(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-impl Checkpoint {
+impl StateCheckpoint {
     pub(super) fn new(store: &Path) -> Self {
         Self { path: store.join("checkpoint"), last: Arc::default() }
     }
@@ -53,7 +53,7 @@ impl Checkpoint {
             bytes.iter().position(|byte| *byte == b'\n').ok_or_else(|| damaged("the file is truncated"))?;
         let (header, state) = bytes.split_at(end);
         let state = state.get(1..).unwrap_or_default();
-        let header: Header = serde_json::from_slice(header)?;
+        let header: StateCheckpointHeader = serde_json::from_slice(header)?;
         if header.format != STATE_FORMAT {
             return Err(damaged("the file was written by another version"));
         }
@@ -71,7 +71,7 @@ impl Checkpoint {
     /// Writes the file atomically. It is not synced, because the digest detects an incomplete file.
     fn write(&self, state: &ControlState) -> io::Result<()> {
         let text = serde_json::to_vec(state)?;
-        let header = Header { format: STATE_FORMAT, digest: EventHash::of(&text) };
+        let header = StateCheckpointHeader { format: STATE_FORMAT, digest: EventHash::of(&text) };
         let beside = self.path.with_extension("new");
         let mut file = File::create(&beside)?;
         serde_json::to_writer(&mut file, &header)?;
@@ -100,7 +100,7 @@ impl Checkpoint {
 
 /// Verifies the hash chain up to `end`, which a startup from a checkpoint skipped. Fails if an
 /// event is missing or was modified. Uses at most half of one CPU core.
-pub async fn check(store: Arc<Store>, end: EventSeq) -> io::Result<()> {
+pub async fn check(store: Arc<RaftStore>, end: EventSeq) -> io::Result<()> {
     let mut checked = ChainLinks::default();
     while checked.seq() < end {
         let (begun, store) = (Instant::now(), Arc::clone(&store));

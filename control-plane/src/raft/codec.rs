@@ -8,7 +8,7 @@ use openraft::{BasicNode, EntryPayload};
 use prost::Message;
 use writ_model::EventSeq;
 
-use super::{Batch, Entry, LogId, Membership, StoredMembership, Vote};
+use super::{EventBatch, RaftEntry, LogId, Membership, StoredMembership, RaftVote};
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct LogIdRow {
@@ -56,7 +56,7 @@ struct MembershipRow {
 struct EntryRow {
     #[prost(message, required, tag = "1")]
     log_id: LogIdRow,
-    /// A [`Batch`] in JSON. Its events are byte for byte what the event log stores.
+    /// A [`EventBatch`] in JSON. Its events are byte for byte what the event log stores.
     #[prost(bytes = "vec", optional, tag = "2")]
     batch: Option<Vec<u8>>,
     #[prost(message, optional, tag = "3")]
@@ -135,7 +135,7 @@ pub(super) fn decode_log_id(bytes: &[u8]) -> io::Result<LogId> {
     decode::<LogIdRow>(bytes).map(Into::into)
 }
 
-pub(super) fn encode_vote(vote: &Vote) -> Vec<u8> {
+pub(super) fn encode_vote(vote: &RaftVote) -> Vec<u8> {
     let row = VoteRow {
         term: vote.leader_id.term,
         node: vote.leader_id.node_id,
@@ -144,13 +144,13 @@ pub(super) fn encode_vote(vote: &Vote) -> Vec<u8> {
     row.encode_to_vec()
 }
 
-pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
+pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<RaftVote> {
     let VoteRow { term, node, committed } = decode(bytes)?;
     let leader_id = openraft::impls::leader_id_adv::LeaderId { term, node_id: node };
-    Ok(Vote { leader_id, committed })
+    Ok(RaftVote { leader_id, committed })
 }
 
-pub(super) fn encode_entry(entry: &Entry) -> io::Result<Vec<u8>> {
+pub(super) fn encode_entry(entry: &RaftEntry) -> io::Result<Vec<u8>> {
     let mut row = EntryRow { log_id: entry.log_id.into(), batch: None, membership: None };
     match &entry.payload {
         EntryPayload::Blank => {}
@@ -162,17 +162,17 @@ pub(super) fn encode_entry(entry: &Entry) -> io::Result<Vec<u8>> {
     Ok(row.encode_to_vec())
 }
 
-pub(super) fn decode_entry(bytes: &[u8]) -> io::Result<Entry> {
+pub(super) fn decode_entry(bytes: &[u8]) -> io::Result<RaftEntry> {
     let EntryRow { log_id, batch, membership } = decode(bytes)?;
     let payload = match (batch, membership) {
         (None, None) => EntryPayload::Blank,
         (Some(json), None) => {
-            EntryPayload::Normal(serde_json::from_slice::<Batch>(&json).map_err(damaged)?)
+            EntryPayload::Normal(serde_json::from_slice::<EventBatch>(&json).map_err(damaged)?)
         }
         (None, Some(row)) => EntryPayload::Membership(row.try_into()?),
         (Some(_), Some(_)) => return Err(damaged("an entry has both events and a membership")),
     };
-    Ok(Entry { log_id: log_id.into(), payload })
+    Ok(RaftEntry { log_id: log_id.into(), payload })
 }
 
 pub(super) fn encode_applied(
@@ -190,9 +190,9 @@ pub(super) fn encode_applied(
 }
 
 /// The last applied log id, the membership, and the last applied event.
-pub(super) type Position = (Option<LogId>, StoredMembership, Option<EventSeq>);
+pub(super) type AppliedPosition = (Option<LogId>, StoredMembership, Option<EventSeq>);
 
-pub(super) fn decode_applied(bytes: &[u8]) -> io::Result<Position> {
+pub(super) fn decode_applied(bytes: &[u8]) -> io::Result<AppliedPosition> {
     let AppliedRow { last, membership_at, membership, event } = decode(bytes)?;
     let stored = StoredMembership::new(membership_at.map(Into::into), membership.try_into()?);
     Ok((last.map(Into::into), stored, event.map(EventSeq)))

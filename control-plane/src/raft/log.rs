@@ -11,8 +11,8 @@ use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
-use super::store::{LOG, META, Store};
-use super::{Entry, LogId, Types, Vote, codec};
+use super::store::{LOG, META, RaftStore};
+use super::{RaftEntry, LogId, Types, RaftVote, codec};
 
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
@@ -28,12 +28,12 @@ const TAIL_ENTRY_BYTES_MAX: usize = 16 * 1024;
 /// A cache of the newest consecutive entries. Replication and the state machine read each entry
 /// right after it is written.
 #[derive(Debug, Default)]
-struct Tail(VecDeque<Entry>);
+struct LogTailCache(VecDeque<RaftEntry>);
 
-impl Tail {
+impl LogTailCache {
     /// Caches an entry that was just stored with a size of `bytes`.
-    fn push(&mut self, entry: Entry, bytes: usize) {
-        let follows = |last: &Entry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
+    fn push(&mut self, entry: RaftEntry, bytes: usize) {
+        let follows = |last: &RaftEntry| last.log_id.index.checked_add(1) == Some(entry.log_id.index);
         if bytes > TAIL_ENTRY_BYTES_MAX || !self.0.back().is_some_and(follows) {
             self.0.clear();
         }
@@ -44,7 +44,7 @@ impl Tail {
     }
 
     /// Returns the `wanted` entries, or `None` unless all of them are cached.
-    fn get(&self, wanted: Range<u64>) -> Option<Vec<Entry>> {
+    fn get(&self, wanted: Range<u64>) -> Option<Vec<RaftEntry>> {
         let (first, last) = (self.0.front()?.log_id.index, self.0.back()?.log_id.index);
         let entries = self.0.iter().filter(|entry| wanted.contains(&entry.log_id.index));
         (first <= wanted.start && wanted.end <= last.saturating_add(1))
@@ -55,14 +55,14 @@ impl Tail {
 /// The Raft log and vote. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LogStore {
-    store: Arc<Store>,
-    tail: Arc<Mutex<Tail>>,
+    store: Arc<RaftStore>,
+    tail: Arc<Mutex<LogTailCache>>,
 }
 
 impl LogStore {
     /// Creates a log backed by `store`.
     #[must_use]
-    pub fn new(store: Arc<Store>) -> Self {
+    pub fn new(store: Arc<RaftStore>) -> Self {
         Self { store, tail: Arc::default() }
     }
 
@@ -78,7 +78,7 @@ impl LogStore {
 }
 
 impl RaftLogReader<Types> for LogStore {
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         if let Some(entries) = self.tail.lock().get(start..end) {
             return Ok(entries);
         }
@@ -97,7 +97,7 @@ impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftEntry>> {
         let start = match range.start_bound() {
             Bound::Included(first) => *first,
             Bound::Excluded(before) => before.saturating_add(1),
@@ -119,7 +119,7 @@ impl RaftLogReader<Types> for LogStore {
         Ok(entries)
     }
 
-    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+    async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
         self.store.meta(VOTE)?.map(|bytes| codec::decode_vote(&bytes)).transpose()
     }
 }
@@ -139,7 +139,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+    async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         self.store.put_meta(VOTE, &codec::encode_vote(vote))?;
         // C3: a vote that is forgotten could elect two leaders of one term.
         self.synced().await
@@ -159,7 +159,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let (mut batch, mut written) = (WriteBatch::default(), Vec::new());
@@ -177,7 +177,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        *self.tail.lock() = Tail::default();
+        *self.tail.lock() = LogTailCache::default();
         let from = last_log_id.map_or(0, |id| id.index.saturating_add(1));
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(self.store.family(LOG)?, from.to_be_bytes(), u64::MAX.to_be_bytes());
@@ -186,7 +186,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        *self.tail.lock() = Tail::default();
+        *self.tail.lock() = LogTailCache::default();
         let upto = log_id.index.saturating_add(1);
         let mut batch = WriteBatch::default();
         // One atomic write, so that a crash never leaves a gap without the purge marker.

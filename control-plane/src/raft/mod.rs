@@ -1,18 +1,18 @@
 //! The replicated log: openraft on RocksDB, with Writ's own types and on-disk format.
 
-mod answered;
+mod request_dedup;
 mod checkpoint;
 mod codec;
-mod greetings;
-mod hand_over;
+mod peer_probes;
+mod leadership_transfer;
 mod log;
-mod machine;
+mod state_machine;
 mod network;
-mod serve;
+mod replication_service;
 mod start;
 mod store;
-mod succession;
-mod synced;
+mod fast_failover;
+mod sync_watermark;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -25,32 +25,32 @@ use tokio::sync::watch;
 use writ_control_core::{EventEnvelope, ControlState};
 use writ_model::EventSeq;
 
-pub use crate::contact::Contact;
-pub use crate::versions::KnownToAll;
-pub use answered::{Answer, Answered};
+pub use crate::membership::peer_tracker::PeerTracker;
+pub use crate::membership::feature_level::PeerFeatureLevel;
+pub use request_dedup::{DedupEntry, DedupCache};
 pub use checkpoint::check;
-pub(crate) use hand_over::hand_over;
+pub(crate) use leadership_transfer::hand_over;
 pub use log::LogStore;
-pub use machine::{Machine, Prepared, SnapshotRef};
-pub use network::Network;
-pub(crate) use serve::Replication;
-pub(crate) use start::{Threads, shorten, start};
-pub use store::{Durability, PAGE_BYTES_MAX, Store, StoreError};
+pub use state_machine::{EventStateMachine, PreparedStateSlot, SnapshotRef};
+pub use network::PeerNetwork;
+pub(crate) use replication_service::ReplicationHandler;
+pub(crate) use start::{RaftRuntime, shorten, start};
+pub use store::{Durability, PAGE_BYTES_MAX, RaftStore, StoreError};
 
 /// The payload of one Raft entry: the events of one or more commands, decided on the state that
 /// ends at `after`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
+pub struct EventBatch {
     /// The last event that the leader had seen when it decided.
     pub after: EventSeq,
     /// The events that follow `after`.
     pub events: Vec<EventEnvelope>,
     /// The results of the retryable requests in this batch, for deduplication.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub answered: Vec<Answer>,
+    pub answered: Vec<DedupEntry>,
 }
 
-impl fmt::Display for Batch {
+impl fmt::Display for EventBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} events after {}", self.events.len(), self.after)
     }
@@ -58,7 +58,7 @@ impl fmt::Display for Batch {
 
 /// The result of applying a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Applied {
+pub enum ApplyOutcome {
     /// The batch is in the event log.
     Done,
     /// Another batch was applied first, so none of this batch is in the event log.
@@ -68,37 +68,37 @@ pub enum Applied {
 openraft::declare_raft_types!(
     /// The openraft type configuration.
     pub Types:
-        D = Batch,
-        R = Applied,
+        D = EventBatch,
+        R = ApplyOutcome,
         NodeId = u64,
         Node = openraft::BasicNode,
 );
 
 /// A handle to the running Raft instance.
-pub type Raft = openraft::Raft<Types, Machine>;
+pub type Raft = openraft::Raft<Types, EventStateMachine>;
 
 /// The handles of a running Raft node.
-pub struct Node {
+pub struct RaftNode {
     /// The Raft instance.
     pub raft: Raft,
     /// The current state and its changes.
     pub state: watch::Receiver<Arc<ControlState>>,
     /// The slot where the writer stores precomputed states.
-    pub prepared: Prepared,
+    pub prepared: PreparedStateSlot,
     /// The last event that startup skipped. [`check`] verifies the events up to it.
     pub unchecked: EventSeq,
     /// The results of recent requests.
-    pub answered: Answered,
+    pub answered: DedupCache,
     /// The highest event level that all other nodes support.
-    pub known_to_all: KnownToAll,
+    pub known_to_all: PeerFeatureLevel,
     /// This node's observations of its peers.
-    pub contact: Contact,
+    pub contact: PeerTracker,
     /// The node's copy of the log.
-    pub store: Arc<Store>,
+    pub store: Arc<RaftStore>,
 }
 
 type LogId = openraft::alias::LogIdOf<Types>;
-type Entry = openraft::alias::EntryOf<Types>;
-type Vote = openraft::alias::VoteOf<Types>;
+type RaftEntry = openraft::alias::EntryOf<Types>;
+type RaftVote = openraft::alias::VoteOf<Types>;
 type Membership = openraft::Membership<u64, openraft::BasicNode>;
 type StoredMembership = openraft::alias::StoredMembershipOf<Types>;

@@ -24,10 +24,10 @@ use writ_proto::v1;
 use writ_proto::v1::append_reply::Outcome;
 use writ_proto::v1::replication_service_client::ReplicationServiceClient;
 
-use super::machine::Snapshot;
-use super::{SnapshotRef, Types, Vote, codec, wire};
-use crate::contact::Greeting;
-use crate::nodes::{CHANNEL_LASTS, Nodes};
+use super::state_machine::Snapshot;
+use super::{SnapshotRef, Types, RaftVote, codec, wire};
+use crate::membership::peer_tracker::PeerReport;
+use crate::membership::peer_connector::{CHANNEL_LASTS, PeerConnector};
 
 /// Timeout for another node to persist the entries sent to it.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,34 +42,34 @@ const NOTICE_WAITS: Duration = Duration::from_millis(10);
 /// Soft limit on the events in one snapshot message, in bytes. The last event may exceed it.
 const PART_BYTES: usize = 1024 * 1024;
 
-type Client = ReplicationServiceClient<Channel>;
-type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type ReplicationClient = ReplicationServiceClient<Channel>;
+type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// The kind of traffic on a connection. Separate connections keep large messages from delaying
 /// urgent ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Load {
+enum TrafficClass {
     Small,
     Large,
 }
 
 /// A cached client, with its address and creation time.
-type Open = (Client, String, Instant);
+type CachedPeerClient = (ReplicationClient, String, Instant);
 
 /// A cache of connections to the other nodes. They are kept open because a new leader has no time
 /// to connect across regions.
 #[derive(Clone)]
-pub struct Network {
-    nodes: Nodes,
-    open: Arc<Mutex<BTreeMap<(u64, Load), Open>>>,
+pub struct PeerNetwork {
+    nodes: PeerConnector,
+    open: Arc<Mutex<BTreeMap<(u64, TrafficClass), CachedPeerClient>>>,
 }
 
-impl Network {
-    pub(crate) fn new(nodes: Nodes) -> Self {
+impl PeerNetwork {
+    pub(crate) fn new(nodes: PeerConnector) -> Self {
         Self { nodes, open: Arc::default() }
     }
 
-    fn client(&self, id: u64, address: &str, load: Load) -> Result<Client, Unreachable<Types>> {
+    fn client(&self, id: u64, address: &str, load: TrafficClass) -> Result<ReplicationClient, Unreachable<Types>> {
         let mut open = self.open.lock();
         if let Some((client, to, at)) = open.get(&(id, load))
             && to == address
@@ -87,7 +87,7 @@ impl Network {
     async fn ask(
         &self,
         (id, address): (u64, &str),
-        load: Load,
+        load: TrafficClass,
         within: Duration,
     ) -> Option<Result<v1::EventsHeldReply, Status>> {
         let held = v1::EventsHeldRequest { call: Some(self.nodes.call(id)) };
@@ -97,33 +97,33 @@ impl Network {
     }
 
     /// Opens both connections to a node, and returns its feature level and clock offset.
-    pub(super) async fn greet(&self, id: u64, address: &str) -> Option<Greeting> {
+    pub(super) async fn greet(&self, id: u64, address: &str) -> Option<PeerReport> {
         let asked = (self.nodes.clock)();
         let ask = |load| self.ask((id, address), load, GREETED_WITHIN);
-        let (held, _) = tokio::join!(ask(Load::Small), ask(Load::Large));
+        let (held, _) = tokio::join!(ask(TrafficClass::Small), ask(TrafficClass::Large));
         let v1::EventsHeldReply { level, now_micros, .. } = held?.ok()?;
-        Some(Greeting::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)())))
+        Some(PeerReport::new(level, Timestamp(now_micros), (asked, (self.nodes.clock)())))
     }
 
     /// Returns true if a probe fails promptly, as when the machine refuses the connection. A slow
     /// or unreachable node yields false.
     pub(super) async fn is_gone(&self, id: u64, address: &str) -> bool {
-        matches!(self.ask((id, address), Load::Small, REFUSED_WITHIN).await, Some(Err(_)))
+        matches!(self.ask((id, address), TrafficClass::Small, REFUSED_WITHIN).await, Some(Err(_)))
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = ToNode;
+impl RaftNetworkFactory<Types> for PeerNetwork {
+    type Network = PeerRaftClient;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> ToNode {
-        ToNode { network: self.clone(), id: target, address: node.addr.clone() }
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> PeerRaftClient {
+        PeerRaftClient { network: self.clone(), id: target, address: node.addr.clone() }
     }
 }
 
 /// The Raft client for one other node.
 #[derive(Clone)]
-pub struct ToNode {
-    network: Network,
+pub struct PeerRaftClient {
+    network: PeerNetwork,
     id: u64,
     address: String,
 }
@@ -146,8 +146,8 @@ async fn answer<T>(
     }
 }
 
-impl ToNode {
-    fn client(&self, load: Load) -> Result<Client, Unreachable<Types>> {
+impl PeerRaftClient {
+    fn client(&self, load: TrafficClass) -> Result<ReplicationClient, Unreachable<Types>> {
         self.network.client(self.id, &self.address, load)
     }
 
@@ -165,7 +165,7 @@ impl ToNode {
         &self,
         requests: &mut (impl Stream<Item = AppendEntriesRequest<Types>> + Unpin),
         option: RPCOption,
-    ) -> Option<(Appended, bool)> {
+    ) -> Option<(AppendResult, bool)> {
         let mut request = requests.next().await?;
         loop {
             let previous = request.prev_log_id;
@@ -202,8 +202,8 @@ impl ToNode {
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = rpc;
         let (load, within) = match entries.is_empty() {
-            true => (Load::Small, option.hard_ttl()),
-            false => (Load::Large, APPEND_TIMEOUT),
+            true => (TrafficClass::Small, option.hard_ttl()),
+            false => (TrafficClass::Large, APPEND_TIMEOUT),
         };
         let encoded = entries.iter().map(codec::encode_entry).collect::<Result<_, _>>();
         let mut client = self.client(load)?;
@@ -237,7 +237,7 @@ impl ToNode {
         trial: bool,
         option: &RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let mut client = self.client(Load::Small)?;
+        let mut client = self.client(TrafficClass::Small)?;
         let request = v1::ElectRequest {
             call: Some(self.call()),
             vote: Some(wire::vote(&vote)),
@@ -254,10 +254,10 @@ impl ToNode {
     /// Installs a snapshot on the node: sends the events that it lacks, and their position in the
     /// Raft log.
     async fn install(
-        mut client: Client,
-        (call, vote): (v1::NodeCall, Vote),
+        mut client: ReplicationClient,
+        (call, vote): (v1::NodeCall, RaftVote),
         snapshot: Snapshot,
-    ) -> Result<Vote, Status> {
+    ) -> Result<RaftVote, Status> {
         let Snapshot { meta, snapshot } = snapshot;
         let held = v1::EventsHeldRequest { call: Some(call.clone()) };
         let v1::EventsHeldReply { event, hash, .. } = client.events_held(held).await?.into_inner();
@@ -301,7 +301,7 @@ impl ToNode {
     }
 }
 
-impl RaftNetworkV2<Types> for ToNode {
+impl RaftNetworkV2<Types> for PeerRaftClient {
     type SnapshotData = SnapshotRef;
 
     async fn append_entries(
@@ -316,7 +316,7 @@ impl RaftNetworkV2<Types> for ToNode {
         &'s mut self,
         requests: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -351,12 +351,12 @@ impl RaftNetworkV2<Types> for ToNode {
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote,
+        vote: RaftVote,
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let client = self.client(Load::Large)?;
+        let client = self.client(TrafficClass::Large)?;
         let install = Self::install(client, (self.call(), vote), snapshot);
         tokio::select! {
             installed = install => match installed {
@@ -372,7 +372,7 @@ impl RaftNetworkV2<Types> for ToNode {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        let mut client = self.client(Load::Small)?;
+        let mut client = self.client(TrafficClass::Small)?;
         let wire = v1::HandOverRequest {
             call: Some(self.call()),
             vote: Some(wire::vote(request.from_leader())),

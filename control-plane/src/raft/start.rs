@@ -10,12 +10,9 @@ use openraft::type_config::async_runtime::WatchReceiver;
 use openraft::{BasicNode, ChangeMembers, ReadPolicy};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{
-    Contact, KnownToAll, LogStore, Machine, Network, Node, Raft, Store, Types, greetings,
-    succession,
-};
+use super::{PeerTracker, PeerFeatureLevel, LogStore, EventStateMachine, PeerNetwork, RaftNode, Raft, RaftStore, Types, peer_probes, fast_failover};
 use crate::app::StartError;
-use crate::nodes::Nodes;
+use crate::membership::peer_connector::PeerConnector;
 
 /// Timeout for a single-node cluster to elect itself.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +38,7 @@ const THREADS_END_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout for building a snapshot, and for purging the Raft log after it.
 const SHORTENED_WITHIN: Duration = Duration::from_secs(10);
 
-type State = openraft::RaftState<Types>;
+type OpenraftState = openraft::RaftState<Types>;
 
 fn failed(error: impl Display) -> StartError {
     StartError::Raft(error.to_string())
@@ -65,9 +62,9 @@ fn settings() -> Result<openraft::Config, StartError> {
 
 /// A dedicated runtime for Raft, so that heartbeats are on time however busy the request handlers
 /// are.
-pub(crate) struct Threads(Option<Runtime>);
+pub(crate) struct RaftRuntime(Option<Runtime>);
 
-impl Threads {
+impl RaftRuntime {
     pub(crate) fn new() -> Result<Self, StartError> {
         let mut threads = Builder::new_multi_thread();
         threads.worker_threads(THREADS).thread_name("writ-raft").enable_all();
@@ -86,7 +83,7 @@ impl Threads {
     }
 }
 
-impl Drop for Threads {
+impl Drop for RaftRuntime {
     fn drop(&mut self) {
         if let Some(threads) = self.0.take() {
             // Wait for the shutdown, on a thread that may block. The store closes with its last
@@ -99,11 +96,11 @@ impl Drop for Threads {
 /// Starts Raft for the node at `address`. A single node is ready when this returns. A node in a
 /// cluster is ready once it learns of a leader.
 pub(crate) async fn start(
-    store: Arc<Store>,
-    nodes: Nodes,
+    store: Arc<RaftStore>,
+    nodes: PeerConnector,
     address: String,
-) -> Result<Node, StartError> {
-    let machine = Machine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
+) -> Result<RaftNode, StartError> {
+    let machine = EventStateMachine::open(Arc::clone(&store)).map_err(|error| match error.kind() {
         io::ErrorKind::Unsupported => StartError::TooOld(error),
         _ => StartError::Replay(error),
     })?;
@@ -111,16 +108,16 @@ pub(crate) async fn start(
     let (unchecked, answered) = (machine.unchecked(), machine.answered());
     let (own, log) = (nodes.own.clone(), LogStore::new(Arc::clone(&store)));
     let settings = Arc::new(settings()?);
-    let network = Network::new(nodes);
+    let network = PeerNetwork::new(nodes);
     let raft = Raft::new(own.id, settings, network.clone(), log, machine);
     let raft = raft.await.map_err(failed)?;
     if own.began() && !raft.is_initialized().await.map_err(failed)? {
         let members = BTreeMap::from([(own.id, BasicNode { addr: address.clone() })]);
         raft.initialize(members).await.map_err(failed)?;
     }
-    let known_to_all = KnownToAll::default();
+    let known_to_all = PeerFeatureLevel::default();
     // Query Raft's state directly, because its metrics lag.
-    let voters = |state: &State| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
+    let voters = |state: &OpenraftState| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
     if raft.with_raft_state(voters).await.map_err(failed)? != [own.id] {
         known_to_all.set(0);
     } else {
@@ -138,10 +135,10 @@ pub(crate) async fn start(
             moved.await.map_err(failed)?;
         }
     }
-    let contact = Contact::default();
-    tokio::spawn(succession::watch(raft.clone(), network.clone(), contact.clone()));
-    tokio::spawn(greetings::exchange(raft.clone(), network, contact.clone(), known_to_all.clone()));
-    Ok(Node { raft, state, prepared, unchecked, answered, known_to_all, contact, store })
+    let contact = PeerTracker::default();
+    tokio::spawn(fast_failover::watch(raft.clone(), network.clone(), contact.clone()));
+    tokio::spawn(peer_probes::exchange(raft.clone(), network, contact.clone(), known_to_all.clone()));
+    Ok(RaftNode { raft, state, prepared, unchecked, answered, known_to_all, contact, store })
 }
 
 /// Takes a snapshot and purges the Raft log, so that a new node receives the whole event log as a

@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use writ_control_core::{ChainError, EventEnvelope, EventHash, ChainLinks, EventReadError};
 use writ_model::EventSeq;
 
-use super::synced::{self, Synced};
+use super::sync_watermark;
+use super::sync_watermark::SyncWatermark;
 
 /// The column family of Raft log entries, keyed by index.
 pub(super) const LOG: &str = "log";
@@ -70,18 +71,18 @@ pub enum StoreError {
 }
 
 /// The open database.
-pub struct Store {
+pub struct RaftStore {
     db: DB,
     options: Options,
     durability: Durability,
-    synced: Synced,
+    synced: SyncWatermark,
     /// Dropped after the database: fields are dropped in this order.
     closed: watch::Sender<()>,
 }
 
-impl std::fmt::Debug for Store {
+impl std::fmt::Debug for RaftStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("path", &self.db.path()).finish_non_exhaustive()
+        f.debug_struct("RaftStore").field("path", &self.db.path()).finish_non_exhaustive()
     }
 }
 
@@ -139,13 +140,13 @@ fn recover(path: &Path) -> Result<(DB, Options), rocksdb::Error> {
     let readable = DB::open_cf_descriptors_read_only(&lenient, path, families(), false)?;
     let upto = readable.latest_sequence_number();
     drop(readable);
-    if synced::known(path).is_some_and(|synced| synced <= upto) {
+    if sync_watermark::known(path).is_some_and(|synced| synced <= upto) {
         return DB::open_cf_descriptors(&lenient, path, families()).map(|db| (db, lenient));
     }
     Err(damage)
 }
 
-impl Store {
+impl RaftStore {
     /// Opens or creates the store at `path`.
     pub fn open(path: &Path, durability: Durability) -> Result<Self, StoreError> {
         let damaged = |reason| StoreError::Damaged { path: path.to_owned(), reason };
@@ -159,10 +160,10 @@ impl Store {
             }
         })?;
         let found = db.latest_sequence_number();
-        if let Some(synced) = synced::known(path).filter(|synced| *synced > found) {
+        if let Some(synced) = sync_watermark::known(path).filter(|synced| *synced > found) {
             return Err(damaged(format!("it ends at write {found}, but {synced} writes were synced")));
         }
-        let synced = Synced::open(path).map_err(|error| StoreError::Open {
+        let synced = SyncWatermark::open(path).map_err(|error| StoreError::Open {
             path: path.to_owned(),
             reason: error.to_string(),
         })?;

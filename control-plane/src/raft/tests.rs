@@ -17,25 +17,25 @@ use writ_control_core::{
 use writ_model::config::{PolicyFile, TokenKey};
 use writ_model::{EventSeq, Principal, Timestamp};
 
-use crate::app::Ports;
-use crate::keys::Keys;
-use crate::leader::Leader;
-use crate::member::Member;
-use crate::nodes::Nodes;
+use crate::app::ControlPlanePorts;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::leader::LeaderHandle;
+use crate::membership::member_identity::MemberIdentity;
+use crate::membership::peer_connector::PeerConnector;
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::StateCheckpoint;
 use super::{
-    Applied, Batch, Durability, Entry, KnownToAll, LogId, LogStore, Machine, Network, Node,
-    PAGE_BYTES_MAX, Raft, Store, Types,
+    ApplyOutcome, EventBatch, Durability, RaftEntry, PeerFeatureLevel, LogId, LogStore, EventStateMachine, PeerNetwork, RaftNode,
+    PAGE_BYTES_MAX, Raft, RaftStore, Types,
 };
 
 struct OnDisk;
 
-impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for OnDisk {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, EventStateMachine, tempfile::TempDir> for OnDisk {
+    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, EventStateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().expect("a directory");
-        let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
-        let machine = Machine::open(Arc::clone(&store)).expect("a machine");
+        let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
+        let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
         Ok((dir, LogStore::new(store), machine))
     }
 }
@@ -45,11 +45,11 @@ async fn the_store_passes_openrafts_suite() {
     Suite::test_all(OnDisk).await.expect("passes");
 }
 
-fn entry(index: u64) -> Entry {
+fn entry(index: u64) -> RaftEntry {
     let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 1, node_id: 1 };
     let batch =
-        Batch { after: writ_model::EventSeq(index), events: Vec::new(), answered: Vec::new() };
-    Entry { log_id: LogId { leader_id, index }, payload: EntryPayload::Normal(batch) }
+        EventBatch { after: writ_model::EventSeq(index), events: Vec::new(), answered: Vec::new() };
+    RaftEntry { log_id: LogId { leader_id, index }, payload: EntryPayload::Normal(batch) }
 }
 
 async fn append(log: &mut LogStore, index: u64) {
@@ -71,7 +71,7 @@ fn copy(from: &Path, to: &Path) {
 /// Returns the number of acknowledged entries and votes that were lost, and the number of syncs.
 async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Store::open(dir.path(), durability).expect("opened"));
+    let store = Arc::new(RaftStore::open(dir.path(), durability).expect("opened"));
     let mut log = LogStore::new(Arc::clone(&store));
     let syncs_before = store.syncs();
     let mut lost = 0;
@@ -84,7 +84,7 @@ async fn lost_after_power_failure(durability: Durability) -> (usize, u64) {
         append(&mut log, index).await;
         let after = tempfile::tempdir().expect("a directory");
         copy(dir.path(), after.path());
-        let found = Arc::new(Store::open(after.path(), Durability::Synced).expect("opened"));
+        let found = Arc::new(RaftStore::open(after.path(), Durability::Synced).expect("opened"));
         let mut found = LogStore::new(found);
         let entries = found.try_get_log_entries(..).await.expect("read");
         lost += usize::from(entries.last().map(|e| e.log_id.index) != Some(index));
@@ -110,7 +110,7 @@ async fn a_store_that_does_not_sync_is_found_out() {
 /// Returns a closed store with five acknowledged entries, and the path of its write-ahead log.
 async fn closed() -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
+    let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let mut log = LogStore::new(Arc::clone(&store));
     for index in 0..5 {
         append(&mut log, index).await;
@@ -146,7 +146,7 @@ async fn damage_in_what_was_acknowledged_is_not_passed_over() {
             false,
         );
         assert!(entries(&silent.expect("control: it opens")) < 5);
-        let refused = Store::open(dir.path(), Durability::Synced).map(drop);
+        let refused = RaftStore::open(dir.path(), Durability::Synced).map(drop);
         assert!(matches!(refused, Err(super::StoreError::Damaged { .. })), "{refused:?}");
     }
 }
@@ -159,22 +159,22 @@ async fn a_torn_end_that_nobody_was_told_of_stops_nothing() {
     // A whole record with another checksum, then the beginning of one.
     torn.extend([1, 2, 3, 4, 4, 0, 1, 9, 9, 9, 9, 1, 2]);
     std::fs::write(&log, torn).expect("written");
-    let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
+    let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let found = LogStore::new(store).try_get_log_entries(..).await.expect("read");
     assert_eq!(found.len(), 5);
 }
 
 /// Returns the network of a node without peers.
-fn network(dir: &Path) -> Network {
-    let Ports { clock, random, .. } = Ports::standard();
-    let keys = Keys::load_or_make(&dir.join("keys"), clock(), &random).expect("keys");
-    let own = Member { id: 1, log: "one".to_owned(), recorded_as: 1 };
-    Network::new(Nodes { keys: Arc::new(keys), clock, own })
+fn network(dir: &Path) -> PeerNetwork {
+    let ControlPlanePorts { clock, random, .. } = ControlPlanePorts::standard();
+    let keys = ControlPlaneKeys::load_or_make(&dir.join("keys"), clock(), &random).expect("keys");
+    let own = MemberIdentity { id: 1, log: "one".to_owned(), recorded_as: 1 };
+    PeerNetwork::new(PeerConnector { keys: Arc::new(keys), clock, own })
 }
 
-async fn node(dir: &Path) -> Node {
-    let store = Arc::new(Store::open(dir, Durability::Synced).expect("opened"));
-    let machine = Machine::open(Arc::clone(&store)).expect("a machine");
+async fn node(dir: &Path) -> RaftNode {
+    let store = Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"));
+    let machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
     let (state, prepared) = (machine.watch(), machine.prepared());
     let (unchecked, answered) = (machine.unchecked(), machine.answered());
     let settings = openraft::Config { max_in_snapshot_log_to_keep: 0, ..Default::default() };
@@ -188,11 +188,11 @@ async fn node(dir: &Path) -> Node {
     let wait = raft.wait(Some(std::time::Duration::from_secs(20)));
     wait.current_leader(1, "leads").await.expect("a leader");
     raft.ensure_linearizable(openraft::raft::ReadPolicy::ReadIndex).await.expect("caught up");
-    let (known_to_all, contact) = (KnownToAll::default(), super::Contact::default());
-    Node { raft, state, prepared, unchecked, answered, known_to_all, contact, store }
+    let (known_to_all, contact) = (PeerFeatureLevel::default(), super::PeerTracker::default());
+    RaftNode { raft, state, prepared, unchecked, answered, known_to_all, contact, store }
 }
 
-fn group(state: &ControlState, name: &str) -> Batch {
+fn group(state: &ControlState, name: &str) -> EventBatch {
     let event = Event::GroupAdded { name: name.parse().expect("id") };
     let submission = Submission {
         actor: ActorName::System,
@@ -200,22 +200,22 @@ fn group(state: &ControlState, name: &str) -> Batch {
         command: Command::Approvals(approvals::ApprovalCommand::ExpireDue), // only who and when are used
     };
     let events = seal(state, &submission, vec![event]).expect("sealed");
-    Batch { after: state.last, events, answered: Vec::new() }
+    EventBatch { after: state.last, events, answered: Vec::new() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_log_still_gives_the_state_and_a_late_batch_does_not() {
     let dir = tempfile::tempdir().expect("a directory");
-    let Node { raft, state, store, .. } = node(dir.path()).await;
+    let RaftNode { raft, state, store, .. } = node(dir.path()).await;
     drop(store);
     let start = Arc::clone(&state.borrow());
     for name in ["a", "b", "c"] {
         let batch = group(&Arc::clone(&state.borrow()), name);
-        assert_eq!(raft.client_write(batch).await.expect("written").data, Applied::Done);
+        assert_eq!(raft.client_write(batch).await.expect("written").data, ApplyOutcome::Done);
     }
     // Decided on a state that is past: not a fact.
     let late = raft.client_write(group(&start, "d")).await.expect("written");
-    assert_eq!(late.data, Applied::Superseded);
+    assert_eq!(late.data, ApplyOutcome::Superseded);
     let before = Arc::clone(&state.borrow());
     assert_eq!(before.groups.len(), 3);
     let last = late.log_id;
@@ -229,30 +229,30 @@ async fn a_purged_log_still_gives_the_state_and_a_late_batch_does_not() {
     let mut reopened = None;
     while reopened.is_none() {
         tokio::task::yield_now().await;
-        reopened = Store::open(dir.path(), Durability::Synced).ok();
+        reopened = RaftStore::open(dir.path(), Durability::Synced).ok();
     }
     let left = reopened.expect("opened");
     assert_eq!(left.rows(super::store::LOG, 0).expect("read").count(), 0, "the Raft log is gone");
     drop(left);
-    let Node { raft, state, .. } = node(dir.path()).await;
+    let RaftNode { raft, state, .. } = node(dir.path()).await;
     assert_eq!(*state.borrow(), before);
     let more = group(&before, "e");
-    assert_eq!(raft.client_write(more).await.expect("written").data, Applied::Done);
+    assert_eq!(raft.client_write(more).await.expect("written").data, ApplyOutcome::Done);
     raft.shutdown().await.expect("stopped");
 }
 
 #[tokio::test]
 async fn a_store_has_one_owner() {
     let dir = tempfile::tempdir().expect("a directory");
-    let _first = Store::open(dir.path(), Durability::Synced).expect("opened");
-    let second = Store::open(dir.path(), Durability::Synced);
+    let _first = RaftStore::open(dir.path(), Durability::Synced).expect("opened");
+    let second = RaftStore::open(dir.path(), Durability::Synced);
     assert!(matches!(second, Err(super::StoreError::InUse(_))), "{second:?}");
 }
 
 #[tokio::test]
 async fn a_page_of_large_events_ends_early() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(dir.path(), Durability::Synced).expect("opened");
+    let store = RaftStore::open(dir.path(), Durability::Synced).expect("opened");
     let files = |name: &str| {
         let file = PolicyFile { name: name.to_owned(), text: "x".repeat(PAGE_BYTES_MAX / 4) };
         Event::PoliciesApplied { files: vec![file] }
@@ -280,7 +280,7 @@ async fn a_page_of_large_events_ends_early() {
 #[tokio::test]
 async fn a_newer_log_waits_for_a_newer_version() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
+    let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
@@ -292,7 +292,7 @@ async fn a_newer_log_waits_for_a_newer_version() {
         let mut write = rocksdb::WriteBatch::default();
         store.put_event(&mut write, &sealed[0]).expect("put");
         store.write(write).expect("written");
-        Machine::open(Arc::clone(&store)).map(drop)
+        EventStateMachine::open(Arc::clone(&store)).map(drop)
     };
     open(LEVEL).expect("control: one that is known");
     let refused = open(LEVEL + 1).expect_err("it would leave out what it does not know");
@@ -300,9 +300,9 @@ async fn a_newer_log_waits_for_a_newer_version() {
     assert!(refused.to_string().contains("Writ 7.1"), "{refused}");
 }
 
-fn leads(node: Node) -> Leader {
+fn leads(node: RaftNode) -> LeaderHandle {
     let clock = || Timestamp(1_800_000_000_000_000);
-    Leader::start(node, Arc::new(clock), Arc::new(|_| Ok(())))
+    LeaderHandle::start(node, Arc::new(clock), Arc::new(|_| Ok(())))
 }
 
 fn person(name: &str, groups: &[&str]) -> Principal {
@@ -353,9 +353,9 @@ async fn commands_that_wait_share_an_entry() {
     let mut reopened = None;
     while reopened.is_none() {
         tokio::task::yield_now().await;
-        reopened = Store::open(dir.path(), Durability::Synced).ok();
+        reopened = RaftStore::open(dir.path(), Durability::Synced).ok();
     }
-    let machine = Machine::open(Arc::new(reopened.expect("opened"))).expect("replayed");
+    let machine = EventStateMachine::open(Arc::new(reopened.expect("opened"))).expect("replayed");
     assert_eq!(*machine.watch().borrow(), state);
 }
 
@@ -394,7 +394,7 @@ async fn what_is_new_waits_until_all_nodes_know_it_and_an_administrator_says_so(
 }
 
 /// Writes enough events to trigger a checkpoint. They change only the state's position in the log.
-fn long_log(store: &Store) -> EventSeq {
+fn long_log(store: &RaftStore) -> EventSeq {
     let submission = Submission {
         actor: ActorName::System,
         at: Timestamp(1),
@@ -411,10 +411,10 @@ fn long_log(store: &Store) -> EventSeq {
 #[tokio::test]
 async fn a_start_reads_what_came_after_the_checkpoint() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
+    let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let end = long_log(&store);
     let open = || {
-        let machine = Machine::open(Arc::clone(&store)).expect("opened");
+        let machine = EventStateMachine::open(Arc::clone(&store)).expect("opened");
         let state = Arc::clone(&machine.watch().borrow());
         (machine.unchecked(), state)
     };
@@ -442,7 +442,7 @@ async fn a_start_reads_what_came_after_the_checkpoint() {
         ControlState { log: newer, ..(*first).clone() },
         ControlState { last_hash: EventHash([1; 32]), ..(*first).clone() },
     ] {
-        Checkpoint::new(dir.path()).make(&other);
+        StateCheckpoint::new(dir.path()).make(&other);
         assert_eq!(open(), (EventSeq(0), Arc::clone(&first)));
     }
 }
@@ -450,7 +450,7 @@ async fn a_start_reads_what_came_after_the_checkpoint() {
 #[tokio::test]
 async fn what_a_start_did_not_read_is_looked_through() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(Store::open(dir.path(), Durability::Synced).expect("opened"));
+    let store = Arc::new(RaftStore::open(dir.path(), Durability::Synced).expect("opened"));
     let end = long_log(&store);
     super::check(Arc::clone(&store), end).await.expect("control: nobody touched it");
     let row = store.events(EventSeq(5_000), 1).expect("read").remove(0);
@@ -463,13 +463,13 @@ async fn what_a_start_did_not_read_is_looked_through() {
     assert!(found.to_string().contains("5000"), "{found}");
 }
 
-fn kept(dir: &Path) -> Arc<Store> {
-    Arc::new(Store::open(dir, Durability::Synced).expect("opened"))
+fn kept(dir: &Path) -> Arc<RaftStore> {
+    Arc::new(RaftStore::open(dir, Durability::Synced).expect("opened"))
 }
 
 /// Returns a snapshot of a log with three groups, as a leader sends it to an empty node.
-async fn snapshot(store: &Arc<Store>) -> super::machine::Snapshot {
-    let mut machine = Machine::open(Arc::clone(store)).expect("a machine");
+async fn snapshot(store: &Arc<RaftStore>) -> super::state_machine::Snapshot {
+    let mut machine = EventStateMachine::open(Arc::clone(store)).expect("a machine");
     let mut state = ControlState::default();
     let mut write = rocksdb::WriteBatch::default();
     for name in ["a", "b", "c"] {
@@ -480,7 +480,7 @@ async fn snapshot(store: &Arc<Store>) -> super::machine::Snapshot {
     }
     store.write(write).expect("written");
     drop(machine);
-    machine = Machine::open(Arc::clone(store)).expect("a machine");
+    machine = EventStateMachine::open(Arc::clone(store)).expect("a machine");
     let mut builder = machine.get_snapshot_builder().await;
     builder.build_snapshot().await.expect("built")
 }
@@ -490,24 +490,24 @@ async fn a_log_that_was_not_sent_whole_is_not_in_force() {
     let (there, here) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("another"));
     let whole = snapshot(&kept(there.path())).await;
     let store = kept(here.path());
-    let mut machine = Machine::open(Arc::clone(&store)).expect("a machine");
+    let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
     // As after the first entry of a node that is new.
     machine.install_snapshot(&Default::default(), empty(&store)).await.expect("nothing yet");
     let events = whole.snapshot.store.stored(EventSeq(0), EventSeq(2), usize::MAX).expect("read");
     store.put_stored(Default::default(), &events).expect("put");
     drop(machine);
     // It was stopped there.
-    let mut machine = Machine::open(Arc::clone(&store)).expect("a machine");
+    let mut machine = EventStateMachine::open(Arc::clone(&store)).expect("a machine");
     assert_eq!(machine.watch().borrow().last, EventSeq(0));
     assert!(store.events(EventSeq(1), 10).expect("read").is_empty());
     machine.install_snapshot(&whole.meta, whole.snapshot).await.expect("installed");
     let state = Arc::clone(&machine.watch().borrow());
     assert_eq!((state.last, state.groups.len()), (EventSeq(3), 3));
     drop(machine);
-    let machine = Machine::open(store).expect("a machine");
+    let machine = EventStateMachine::open(store).expect("a machine");
     assert_eq!(*machine.watch().borrow(), state, "and after a start");
 }
 
-fn empty(store: &Arc<Store>) -> super::SnapshotRef {
+fn empty(store: &Arc<RaftStore>) -> super::SnapshotRef {
     super::SnapshotRef { store: Arc::clone(store), last: EventSeq(0), answered: Vec::new() }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use writ_audit::{RecordBody, ControlEvent, Record};
 use writ_control_core::{EventHash, RecordedEvent};
-use writ_control_plane::backup::{Backup, BackupError, Lake, RecoveryKey, Restored, restore};
+use writ_control_plane::backup::{BackupWriter, BackupError, LakeEndpoint, RecoveryKey, RestoreSummary, restore};
 use writ_control_plane::backup::{SealError, keep_recovery_key};
 use writ_control_plane::backup_proof;
 use writ_model::{Epoch, EventSeq};
@@ -32,7 +32,7 @@ pub(crate) async fn back_up_at(
     client: impl Fn(&str) -> Admin,
     file: &Path,
 ) -> (u64, Option<RecoveryKey>) {
-    let mut backup = Backup::begin(file, data_dir, false).expect("begun");
+    let mut backup = BackupWriter::begin(file, data_dir, false).expect("begun");
     let proof = backup_proof(data_dir, (ports().clock)()).expect("the keys are there");
     let mut log = client(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let mut last = 0;
@@ -59,7 +59,7 @@ async fn a_backup_follows_no_link() {
     let dir = tempfile::tempdir().expect("a directory");
     let (file, theirs) = (dir.path().join("a.backup"), dir.path().join("theirs"));
     std::os::unix::fs::symlink(&theirs, &file).expect("linked");
-    let refused = Backup::begin(&file, &data(&world), false).expect_err("it is there");
+    let refused = BackupWriter::begin(&file, &data(&world), false).expect_err("it is there");
     assert!(matches!(refused, BackupError::Exists(_)), "{refused}");
     assert!(!theirs.exists() && names(dir.path()) == ["a.backup"]);
 }
@@ -128,7 +128,7 @@ async fn a_backup_made_under_commands_goes_on_where_it_is_restored() {
     let (last, none) = back_up(&world, &again).await;
     assert!(last >= done.last_event && none.is_none(), "the recovery key came with the backup");
     let elsewhere = kept.path().join("elsewhere");
-    let Restored { last: there, .. } =
+    let RestoreSummary { last: there, .. } =
         restore(&again, &key, &elsewhere, None, &ports()).await.expect("restored");
     assert_eq!(there.0, last);
 }
@@ -140,10 +140,10 @@ async fn what_cannot_be_restored_whole_leaves_nothing() {
     let file = kept.path().join("a.backup");
     let key = back_up(&world, &file).await.1.expect("a new key");
     assert_eq!(names(kept.path()), ["a.backup"], "nothing beside it");
-    let again = Backup::begin(&file, &data(&world), false).expect_err("it is there");
+    let again = BackupWriter::begin(&file, &data(&world), false).expect_err("it is there");
     assert!(matches!(again, BackupError::Exists(_)), "{again}");
     let other = kept.path().join("other.backup");
-    let unfinished = Backup::begin(&other, &data(&world), true).expect("begun");
+    let unfinished = BackupWriter::begin(&other, &data(&world), true).expect("begun");
     assert!(unfinished.finish(EventSeq(7)).is_err(), "events are missing");
     assert_eq!(names(kept.path()), ["a.backup"]);
 
@@ -163,7 +163,7 @@ async fn what_cannot_be_restored_whole_leaves_nothing() {
     std::fs::create_dir_all(dir.join("keys")).expect("made");
     std::fs::write(dir.join("keys/half"), "").expect("written");
     std::fs::write(dir.join("restoring"), "").expect("written");
-    let config = writ_control_plane::app::Config::loopback(dir.clone(), 0);
+    let config = writ_control_plane::app::ControlPlaneConfig::loopback(dir.clone(), 0);
     let refused = writ_control_plane::app::start(config, ports()).await.expect_err("half");
     assert!(refused.to_string().contains("did not finish"), "{refused}");
     restore(&file, &key, &dir, None, &ports()).await.expect("control: it is good");
@@ -178,7 +178,7 @@ async fn keys_of_another_cluster_are_found() {
     let kept = tempfile::tempdir().expect("a directory");
     let file = kept.path().join("mixed.backup");
     // The keys of one, and the log of the other.
-    let mut backup = Backup::begin(&file, &data(&world), false).expect("begun");
+    let mut backup = BackupWriter::begin(&file, &data(&world), false).expect("begun");
     let proof = backup_proof(&data(&other), (ports().clock)()).expect("a proof");
     let mut log = other.with_token(&proof).backup(v1::Empty {}).await.expect("sent").into_inner();
     let sent = log.message().await.expect("sent").expect("events");
@@ -255,7 +255,7 @@ async fn what_happened_after_a_backup_comes_back_from_the_lake() {
     let data = dir.path().join("control");
     std::fs::remove_dir_all(&data).expect("gone");
 
-    let there = |address: &str| Lake { address: address.into(), node_id: 1 };
+    let there = |address: &str| LakeEndpoint { address: address.into(), node_id: 1 };
     let lost = restore(&file, &key, &data, Some(&there("127.0.0.1:1")), &ports())
         .await
         .expect_err("no lake");
@@ -325,7 +325,7 @@ async fn an_abandoned_log_does_not_come_back_for_one_that_lost_its_proof() {
     is_signed(SECOND, current).await;
     world.running.shutdown().await;
 
-    let lake_there = Lake { address, node_id: 1 };
+    let lake_there = LakeEndpoint { address, node_id: 1 };
     let again = async |name: &str| {
         restore(&file, &key, &kept.path().join(name), Some(&lake_there), &ports()).await
     };

@@ -8,9 +8,9 @@ use tempfile::TempDir;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Code, Request, Status};
-use writ_control_plane::app::{Config, Ports, Running, StartError, start};
+use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start};
 use writ_control_plane::backup::restore;
-use writ_control_plane::{Joining, node_proof};
+use writ_control_plane::{PendingJoin, node_proof};
 use writ_model::Timestamp;
 use writ_proto::idempotent_retry::REQUEST_HEADER;
 use writ_proto::v1;
@@ -82,13 +82,13 @@ impl Clients {
         first: &str,
         its: &Path,
         (dir, port): (&Path, u16),
-    ) -> Result<(Joining, v1::JoinClusterRequest, v1::JoinClusterReply), Status> {
+    ) -> Result<(PendingJoin, v1::JoinClusterRequest, v1::JoinClusterReply), Status> {
         let proof = node_proof(its, (ports().clock)()).expect("the keys");
         let mut machine =
             ClusterServiceClient::with_interceptor(self.channel(first), bearer(&proof));
         let invited = machine.invite_node(v1::InviteNodeRequest::default()).await;
         let join_token = invited.expect("invited").into_inner().join_token;
-        let joining = Joining::new(dir).expect("an empty directory");
+        let joining = PendingJoin::new(dir).expect("an empty directory");
         let request = joining.request(join_token, format!("localhost:{port}"));
         let mut stranger = ClusterServiceClient::new(self.channel(first));
         let reply = stranger.join_cluster(named(&request)).await?.into_inner();
@@ -136,7 +136,7 @@ impl Clients {
 /// One node, and its place.
 struct Node {
     dir: TempDir,
-    running: Option<Running>,
+    running: Option<RunningControlPlane>,
     port: u16,
     id: u64,
     /// How far its clock is ahead, in microseconds.
@@ -145,10 +145,10 @@ struct Node {
 
 impl Node {
     async fn start(&mut self) -> Result<(), StartError> {
-        let config = Config::loopback(self.dir.path().join("control"), self.port);
+        let config = ControlPlaneConfig::loopback(self.dir.path().join("control"), self.port);
         let (right, ahead) = (ports().clock, Arc::clone(&self.ahead));
         let clock = Arc::new(move || Timestamp(right().0 + ahead.load(Ordering::Relaxed)));
-        self.running = Some(start(config, Ports { clock, ..ports() }).await?);
+        self.running = Some(start(config, ControlPlanePorts { clock, ..ports() }).await?);
         Ok(())
     }
 

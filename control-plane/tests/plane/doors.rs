@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
-use writ_control_plane::app::{Config, StartError, start};
+use writ_control_plane::app::{ControlPlaneConfig, StartError, start};
 use writ_proto::handshake_limit::HANDSHAKE_MAX;
 use writ_proto::peer::{self, PeerRole};
 use writ_proto::preface_timeout::PREFACE_MAX;
@@ -41,7 +41,7 @@ async fn a_taken_port_is_said_plainly() {
     assert!(error.to_string().contains("stop what uses the port"), "{error}");
     assert!(!other.path().join("control/keys").exists(), "nothing was made");
     // The same data cannot be served twice either.
-    let config = Config::loopback(world.dir.path().join("control"), 0);
+    let config = ControlPlaneConfig::loopback(world.dir.path().join("control"), 0);
     let twice = start(config, ports()).await.expect_err("in use");
     assert!(matches!(twice, StartError::Store(_)), "{twice}");
 }
@@ -89,7 +89,7 @@ async fn secrets_are_the_owners_and_never_in_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_cannot_take_the_control_planes_name() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut config = Config::loopback(dir.path().join("control"), 0);
+    let mut config = ControlPlaneConfig::loopback(dir.path().join("control"), 0);
     config.host_names.push("control.example".into());
     let running = start(config, ports()).await.expect("started");
     let world = World { dir, running };

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use writ_control_plane::app::{Config, start};
+use writ_control_plane::app::{ControlPlaneConfig, start};
 use writ_proto::v1;
 use writ_proto::v1::command::Command;
 
@@ -27,7 +27,7 @@ const KILLS: usize = 3;
 async fn node_process() {
     let Ok(place) = std::env::var(PLACE) else { return };
     let (port, dir) = place.split_once(' ').expect("a port and a directory");
-    let config = Config::loopback(PathBuf::from(dir), port.parse().expect("a port"));
+    let config = ControlPlaneConfig::loopback(PathBuf::from(dir), port.parse().expect("a port"));
     start(config, ports()).await.expect("started").wait().await;
 }
 

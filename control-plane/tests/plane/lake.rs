@@ -10,7 +10,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 use writ_audit::{RecordBody, ChainHash, ChainState, ChainedRecordRef, Record};
-use writ_control_plane::ca::Subject;
+use writ_control_plane::pki::ca::CertificateSubject;
 use writ_proto::node::{NodeIdentity, enroll_or_load};
 use writ_proto::v1;
 use writ_proto::v1::control_log_service_server::{ControlLogService, ControlLogServiceServer};
@@ -25,7 +25,7 @@ pub(crate) const OWN: &str = "control-plane:1";
 pub(crate) struct Held {
     chains: BTreeMap<String, ChainState>,
     pub(crate) records: Vec<Record>,
-    pub(crate) sources: Vec<(String, Option<Subject>)>,
+    pub(crate) sources: Vec<(String, Option<CertificateSubject>)>,
     pub(crate) heads: BTreeMap<String, v1::LogHead>,
 }
 
@@ -70,7 +70,7 @@ impl IngestService for Lake {
         &self,
         request: Request<v1::ResumeRequest>,
     ) -> Result<Response<v1::ResumeReply>, Status> {
-        let peer = request.peer_certs().and_then(|c| c.first().and_then(Subject::of));
+        let peer = request.peer_certs().and_then(|c| c.first().and_then(CertificateSubject::of));
         let mut held = self.0.lock();
         let source = request.into_inner().source;
         let ChainState { seq, chain } = held.chain(&source);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use writ_control_core::{EventEnvelope, ControlState};
-use writ_control_plane::app::{self, Ports};
-use writ_control_plane::raft::{Durability, Store};
+use writ_control_plane::app::{self, ControlPlanePorts};
+use writ_control_plane::raft::{Durability, RaftStore};
 use writ_model::config::PolicyFile;
 use writ_model::{DurationMs, EventSeq};
 use writ_proto::node::{NodeConfig, enroll_or_load};
@@ -45,7 +45,7 @@ async fn a_restart_forgets_nothing() {
     let World { dir, running } = world;
     running.shutdown().await;
     let path = dir.path().join("control/raft");
-    let store = Store::open(&path, Durability::Synced).expect("opened");
+    let store = RaftStore::open(&path, Durability::Synced).expect("opened");
     let kept = store.events(EventSeq(1), usize::MAX).expect("read");
     let mut state = ControlState::default();
     for envelope in &kept {
@@ -132,8 +132,8 @@ async fn a_clock_that_goes_back_revives_nothing() {
     let start = || {
         let (clock, ahead_ms) = (ports().clock, Arc::clone(&ahead_ms));
         let clock = move || clock().plus(DurationMs(ahead_ms.load(Ordering::Relaxed)));
-        let ports = Ports { clock: Arc::new(clock), ..ports() };
-        app::start(app::Config::loopback(dir.path().join("control"), 0), ports)
+        let ports = ControlPlanePorts { clock: Arc::new(clock), ..ports() };
+        app::start(app::ControlPlaneConfig::loopback(dir.path().join("control"), 0), ports)
     };
     let world = World {
         dir: tempfile::tempdir().expect("unused"),
@@ -172,8 +172,8 @@ async fn nobody_waits_behind_policies_that_compile_slowly() {
         Ok(())
     };
     let dir = tempfile::tempdir().expect("a directory");
-    let config = app::Config::loopback(dir.path().join("control"), 0);
-    let running = app::start(config, Ports::system(compiles)).await.expect("started");
+    let config = app::ControlPlaneConfig::loopback(dir.path().join("control"), 0);
+    let running = app::start(config, ControlPlanePorts::system(compiles)).await.expect("started");
     let world = World { dir, running };
     let mut admin = world.admin();
     let slow = tokio::spawn(async move { submit(&mut admin, policies("// slow")).await });

@@ -5,9 +5,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tonic::Code;
 use writ_control_core::NodeKind;
-use writ_control_plane::ca::{
-    CertificateAuthority, EDGE_CERTIFICATE_VALID, SigningRequest, Subject,
-};
+use writ_control_plane::pki::ca::{CertificateAuthority, EDGE_CERTIFICATE_VALID, SigningRequest, CertificateSubject};
 use writ_model::{DurationMs, Timestamp};
 use writ_proto::node::{Clock, LastContact, NodeCommand, NodeIdentity, NodeRemoval, enroll_or_load};
 use writ_proto::peer::{PeerRole, verifier};
@@ -35,7 +33,7 @@ fn age(world: &World, name: &str, identity: &mut NodeIdentity, away: DurationMs)
     let ca = CertificateAuthority::load(&read("ca.pem"), &read("ca.key"), ports().random);
     let key = KeyPair::from_pem(&identity.key_pem).expect("a key");
     let signing = SigningRequest::read(&request(&key)).expect("signed");
-    let subject = Subject::Node(NodeKind::Edge, name.parse().expect("id"));
+    let subject = CertificateSubject::Node(NodeKind::Edge, name.parse().expect("id"));
     let then = Timestamp((ports().clock)().0 - i64::try_from(away.0).expect("days") * 1_000);
     let signed = ca.expect("the CA").sign(&signing, &subject, &["localhost".to_owned()], then);
     identity.certificate_pem = signed.expect("signed");

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use tokio::net::TcpListener;
 use writ_audit::RecordBody;
-use writ_control_plane::ca::Subject;
-use writ_control_plane::raft::{Durability, Store};
+use writ_control_plane::pki::ca::CertificateSubject;
+use writ_control_plane::raft::{Durability, RaftStore};
 use writ_proto::peer::PeerRole;
 use writ_proto::v1;
 use writ_proto::v1::ingest_service_client::IngestServiceClient;
@@ -30,7 +30,7 @@ async fn the_lake_gets_every_event_once() {
     let held = lake.0.lock();
     assert_eq!(held.chain(OWN).seq, last);
     let (source, peer) = held.sources.first().expect("resumed");
-    assert_eq!((source.as_str(), peer), ("control-plane:1", &Some(Subject::ControlPlane(1))));
+    assert_eq!((source.as_str(), peer), ("control-plane:1", &Some(CertificateSubject::ControlPlane(1))));
     assert!(held.sources.len() > 2, "the streams were cut, and shipping went on");
     let record = held.records.last().expect("records");
     let RecordBody::ControlEvent(event) = &record.body else { panic!("{:?}", record.body) };
@@ -56,7 +56,7 @@ async fn a_lake_that_lost_everything_gets_it_again() {
     let World { dir, running } = world;
     let port = running.address.port();
     running.shutdown().await;
-    let store = Store::open(&dir.path().join("control/raft"), Durability::Synced).expect("opened");
+    let store = RaftStore::open(&dir.path().join("control/raft"), Durability::Synced).expect("opened");
     let kept = String::from_utf8(store.shipped().expect("read").expect("kept")).expect("a text");
     assert!(kept.starts_with(&format!(r#"["control-plane:1",{last},"#)), "{kept}");
     drop(store);

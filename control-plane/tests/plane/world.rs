@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
-use writ_control_plane::app::{Config, Ports, Running, StartError, start};
+use writ_control_plane::app::{ControlPlaneConfig, ControlPlanePorts, RunningControlPlane, StartError, start};
 use writ_model::config::{EdgeConfig, PolicyFile};
 use writ_proto::node::{Clock, FollowPorts, FollowerHandle, NodeConfig, NodeIdentity, enroll_or_load, config_follower};
 use writ_proto::peer::PeerRole;
@@ -29,11 +29,11 @@ pub(crate) type Admin = AdminServiceClient<
 
 pub(crate) struct World {
     pub(crate) dir: TempDir,
-    pub(crate) running: Running,
+    pub(crate) running: RunningControlPlane,
 }
 
-pub(crate) fn ports() -> Ports {
-    Ports::system(|files: &[PolicyFile]| match files.iter().find(|f| f.text.contains("nonsense")) {
+pub(crate) fn ports() -> ControlPlanePorts {
+    ControlPlanePorts::system(|files: &[PolicyFile]| match files.iter().find(|f| f.text.contains("nonsense")) {
         Some(file) => Err(format!("{}: nonsense", file.name)),
         None => Ok(()),
     })
@@ -50,8 +50,8 @@ impl World {
         dir: &TempDir,
         port: u16,
         lake_ingest: Option<String>,
-    ) -> Result<Running, StartError> {
-        let config = Config { lake_ingest, ..Config::loopback(dir.path().join("control"), port) };
+    ) -> Result<RunningControlPlane, StartError> {
+        let config = ControlPlaneConfig { lake_ingest, ..Config::loopback(dir.path().join("control"), port) };
         start(config, ports()).await
     }
 

@@ -1,0 +1,217 @@
+//! Recovers the events that were written after a backup. The lake has every event, and returns them
+//! to a caller that authenticates as this control plane.
+
+use std::time::Duration;
+
+use tokio_stream::StreamExt;
+use tonic::transport::Channel;
+use tonic::{Code, Status, Streaming};
+use writ_audit::{RecordBody, Record, STREAMS_MAX, stream_name};
+use writ_control_core::{EventHash, ChainLinks, RecordedEvent};
+use writ_model::{Epoch, EventSeq};
+use writ_proto::GRPC_MESSAGE_BYTES_MAX;
+use writ_proto::v1;
+use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
+use writ_proto::v1::ingest_service_client::IngestServiceClient;
+
+use crate::pki::keys::ControlPlaneKeys;
+use crate::membership::peer_connector::PeerConnector;
+use crate::raft::RaftStore;
+use crate::pki::log_head;
+use crate::event_shipper;
+
+/// Timeout for a reply from the lake. It is long because the lake scans its newest files to find
+/// the first events.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The lake that the control plane ships its events to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LakeEndpoint {
+    /// `host:port` of the lake's ingest endpoint.
+    pub address: String,
+    /// The id of the control plane node.
+    pub node_id: u64,
+}
+
+/// A range of events in the lake that were not recovered, because no signed log head proves that
+/// this control plane wrote them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnprovenEvents {
+    /// The stream that holds the events.
+    pub source: String,
+    /// The sequence number of the first event.
+    pub first: u64,
+    /// The sequence number of the last event.
+    pub last: u64,
+}
+
+/// The last position of a log's hash chain, and the epoch at that position.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LogEnd {
+    pub(super) links: ChainLinks,
+    pub(super) epoch: Epoch,
+}
+
+/// The reason why recovery from a stream stopped.
+#[derive(Debug)]
+enum RecoveryStop {
+    /// The event with this number belongs to another log, or its content was omitted.
+    Foreign(u64),
+    /// The lake did not return the events.
+    Lake(String),
+    /// The events continue this log, but the signed head that proves their origin is missing.
+    Unproven(UnprovenEvents),
+}
+
+impl From<Status> for RecoveryStop {
+    fn from(status: Status) -> Self {
+        Self::Lake(match status.code() {
+            Code::Unimplemented => "this version of the lake does not support reading events back".to_owned(),
+            _ => status.message().to_owned(),
+        })
+    }
+}
+
+impl From<RecoveryStop> for String {
+    fn from(stop: RecoveryStop) -> Self {
+        match stop {
+            RecoveryStop::Foreign(event) => {
+                format!("event {event} in the lake is not what this control plane wrote")
+            }
+            RecoveryStop::Lake(reason) => reason,
+            RecoveryStop::Unproven(UnprovenEvents { source, first, last }) => format!(
+                "events {first} to {last} of {source} continue the backup, but their signed log head is missing from the lake, which has one only for an older log"
+            ),
+        }
+    }
+}
+
+/// A reader of one lake stream, starting after the end of the local log.
+struct LakeEventReader {
+    end: LogEnd,
+    /// The signed log head. Events up to it are proven.
+    head: (EventSeq, EventHash),
+    replies: Streaming<v1::ReadBackReply>,
+}
+
+impl LakeEventReader {
+    async fn ask(
+        logs: &mut ControlLogServiceClient<Channel>,
+        source: &str,
+        end: LogEnd,
+        keys: &ControlPlaneKeys,
+    ) -> Result<Self, RecoveryStop> {
+        let after = end.links.seq().0;
+        let request = v1::ReadBackRequest { source: source.to_owned(), after };
+        let mut replies = logs.read_back(request).await?.into_inner();
+        let first = replies.next().await.transpose()?;
+        let head = first.and_then(|reply| log_head::proven(&reply.head?, &keys.config));
+        Ok(Self { end, head: head.unwrap_or_default(), replies })
+    }
+
+    /// Returns the next proven events in their stored form. The result is empty when there are no
+    /// more.
+    async fn next(&mut self) -> Result<Vec<String>, RecoveryStop> {
+        while self.end.links.seq() < self.head.0 {
+            let reply = tokio::time::timeout(ANSWER_TIMEOUT, self.replies.next()).await;
+            let reply = reply.map_err(|_| RecoveryStop::Lake("the lake did not respond".to_owned()))?;
+            let lost = || RecoveryStop::Lake("the lake has fewer events than it acknowledged".to_owned());
+            let records = reply.ok_or_else(lost)??.records;
+            if !records.is_empty() {
+                return records.iter().map_while(|record| self.event(record).transpose()).collect();
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns true if the stream's first event continues this log, whether or not it is proven.
+    async fn goes_on(&mut self) -> Result<bool, RecoveryStop> {
+        while let Some(reply) = self.replies.next().await {
+            if let Some(first) = reply?.records.first() {
+                return Ok(following(self.end, first).is_some());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the event in `record` in its stored form, or `None` if it lies beyond the signed
+    /// head.
+    fn event(&mut self, record: &v1::FramedRecord) -> Result<Option<String>, RecoveryStop> {
+        if self.end.links.seq() >= self.head.0 {
+            return Ok(None);
+        }
+        let (stored, next) = following(self.end, record).ok_or(RecoveryStop::Foreign(record.seq))?;
+        // The lake is not trusted: the chain must end in the hash that this control plane signed.
+        if next.links.seq() == self.head.0 && next.links.hash() != self.head.1 {
+            return Err(RecoveryStop::Foreign(record.seq));
+        }
+        self.end = next;
+        Ok(Some(stored))
+    }
+}
+
+/// Returns the stored form of the event in `record` and the new end of the log, if the event
+/// directly follows `end`.
+fn following(end: LogEnd, record: &v1::FramedRecord) -> Option<(String, LogEnd)> {
+    let Record { at, body, .. } = Record::decode(&record.record).ok()?;
+    let RecordBody::ControlEvent(event) = body else { return None };
+    let recorded = RecordedEvent {
+        seq: EventSeq(event.event_seq),
+        at,
+        actor: &event.actor,
+        payload_json: &event.payload,
+        hash: EventHash(event.hash),
+    };
+    let (stored, epoch) = recorded.stored(end.epoch, end.links.hash())?;
+    let links = ChainLinks::read(stored.as_bytes()).ok()?.follow(&end.links).ok()?;
+    Some((stored, LogEnd { links, epoch }))
+}
+
+/// Appends the lake's later events of this log to `store`, which ends at `end`. Returns the range
+/// that could not be proven, if any. Fails if the lake does not return the events, or does not
+/// return the newest ones.
+pub(super) async fn take_back(
+    store: &RaftStore,
+    end: LogEnd,
+    nodes: &PeerConnector,
+    lake: &LakeEndpoint,
+) -> Result<Option<UnprovenEvents>, String> {
+    let channel = nodes.lake(&lake.address)?;
+    let mut streams = IngestServiceClient::new(channel.clone());
+    let mut logs =
+        ControlLogServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let (own, first) = (event_shipper::own_name(lake.node_id), end.links.seq().0.saturating_add(1));
+    let (mut unproven, mut doubtful) = (None, None);
+    // The highest-numbered stream that continues this log is the most recent history.
+    for number in (1..=STREAMS_MAX).rev() {
+        let source = stream_name(&own, number);
+        let resume = v1::ResumeRequest { source: source.clone() };
+        let there = streams.resume(resume).await.map_err(RecoveryStop::from)?.into_inner().seq;
+        if there < first {
+            continue;
+        }
+        let mut later = LakeEventReader::ask(&mut logs, &source, end, &nodes.keys).await?;
+        let is_doubtful = later.head.0 < EventSeq(first) && later.goes_on().await?;
+        let mut last = end.links;
+        loop {
+            match later.next().await {
+                Ok(events) if events.is_empty() => break,
+                Ok(events) => last = store.put_stored(last, &events).map_err(|e| e.to_string())?,
+                Err(RecoveryStop::Foreign(event)) if event == first => break,
+                Err(stop) => return Err(stop.into()),
+            }
+        }
+        let left = last.seq().0.saturating_add(1);
+        let rest = (left <= there).then_some(UnprovenEvents { source, first: left, last: there });
+        if left > first {
+            // Removing the proof of the newest stream must not let an attacker select an older
+            // stream.
+            return doubtful.map_or(Ok(rest), |newer| Err(RecoveryStop::Unproven(newer).into()));
+        }
+        if is_doubtful {
+            doubtful = doubtful.or_else(|| rest.clone());
+        }
+        unproven = unproven.or(rest);
+    }
+    Ok(unproven)
+}

@@ -1,0 +1,357 @@
+//! Ships the control plane's events to the lake.
+//!
+//! Record N of a stream is event N, so the lake's acknowledgement is the only state that shipping
+//! needs. No event can be lost or recorded twice.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
+use tonic::transport::Channel;
+use writ_audit::codec::RECORD_BYTES_MAX;
+use writ_audit::{
+    RecordBody, ChainHash, ChainState, ControlEvent, LEFT_OUT_FIELD, Record, STREAMS_MAX, stream_name,
+};
+use writ_control_core::{ActorName, Command, EventEnvelope, EventHash, fleet};
+use writ_model::EventSeq;
+use writ_model::ids::IdError;
+use writ_proto::v1;
+use writ_proto::v1::control_log_service_client::ControlLogServiceClient;
+use writ_proto::v1::ingest_service_client::IngestServiceClient;
+
+use crate::pki::log_head;
+use crate::leader::LeaderHandle;
+use crate::membership::peer_connector::PeerConnector;
+use crate::raft::RaftStore;
+
+/// Maximum number of records in one message. [`PAGE_BYTES_MAX`](crate::raft::PAGE_BYTES_MAX) bounds
+/// their size.
+const BATCH_RECORDS_MAX: usize = 256;
+/// Initial retry delay. It doubles up to [`RETRY_MAX`].
+const RETRY_MIN: Duration = Duration::from_millis(100);
+/// Maximum retry delay.
+const RETRY_MAX: Duration = Duration::from_secs(5);
+/// Timeout for the lake to commit a batch.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+type LakeIngestClient = IngestServiceClient<Channel>;
+
+/// The progress of shipping events to the lake.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ShippingStatus {
+    /// The last event that the lake has recorded, or 0 if the lake has not replied since startup.
+    pub(crate) event: u64,
+    /// The error that keeps newer events from being recorded. Empty if there is none.
+    pub(crate) trouble: String,
+}
+
+/// The position in a lake stream: the stream's name, and its hash chain up to the last event read.
+/// Shipping resumes from here.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShippingCursor {
+    source: String,
+    chain: ChainState,
+}
+
+impl ShippingCursor {
+    /// Loads the position saved by the previous process, so that already shipped events need not be
+    /// read again.
+    pub(crate) fn kept(store: &RaftStore) -> Self {
+        let kept = store.shipped().ok().flatten();
+        let kept =
+            kept.and_then(|bytes| serde_json::from_slice::<(String, u64, EventHash)>(&bytes).ok());
+        let stream = kept.map(|(source, seq, chain)| Self {
+            source,
+            chain: ChainState { seq, chain: ChainHash(chain.0) },
+        });
+        stream.unwrap_or_default()
+    }
+
+    fn keep(&self, store: &RaftStore) {
+        let Self { source, chain: ChainState { seq, chain } } = self;
+        let kept = serde_json::to_vec(&(source, seq, EventHash(chain.0)));
+        if let Err(error) = kept.map_err(io::Error::from).and_then(|kept| store.keep_shipped(&kept))
+        {
+            tracing::warn!(%error, "could not save the shipping position; the next start will read the shipped events again");
+        }
+    }
+}
+
+/// The background task that ships events.
+pub(crate) struct EventShipper {
+    pub(crate) nodes: PeerConnector,
+    pub(crate) lake: String,
+    pub(crate) store: Arc<RaftStore>,
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) recording: watch::Sender<ShippingStatus>,
+    pub(crate) stream: ShippingCursor,
+    /// The lake streams under this control plane's names that belong to a different log.
+    pub(crate) foreign: BTreeMap<String, v1::ResumeReply>,
+}
+
+fn record(source: &str, envelope: &EventEnvelope, payload: String) -> Record {
+    let event = ControlEvent {
+        event_seq: envelope.seq.0,
+        kind: envelope.event.kind(),
+        actor: envelope.actor.to_string(),
+        payload,
+        hash: envelope.hash().0,
+    };
+    let body = RecordBody::ControlEvent(event);
+    Record { source: source.to_owned(), seq: envelope.seq.0, at: envelope.at, body }
+}
+
+/// Returns the placeholder payload for an event that is too large for a record. No part needs JSON
+/// escaping and their order is fixed. An event must always produce the same record, or the lake's
+/// hash chain would break.
+fn left_out(envelope: &EventEnvelope) -> String {
+    let payload = envelope.payload_json().as_bytes();
+    let (kind, bytes, sha256) = (envelope.event.kind(), payload.len(), EventHash::of(payload));
+    let id = envelope.event.approval().map(|id| format!(r#""id":"{id}","#)).unwrap_or_default();
+    format!(
+        r#"{{"type":"{kind}",{id}"{LEFT_OUT_FIELD}":{{"bytes":{bytes},"sha256":"{sha256:?}"}}}}"#
+    )
+}
+
+/// Returns the canonical bytes of an event's record. Earlier versions logged events that are too
+/// large for the lake. These are recorded without their content, so that later events can still be
+/// shipped.
+fn encoded(source: &str, envelope: &EventEnvelope) -> Vec<u8> {
+    let whole = record(source, envelope, envelope.payload_json().to_owned()).to_bytes();
+    if whole.len() <= RECORD_BYTES_MAX {
+        return whole;
+    }
+    record(source, envelope, left_out(envelope)).to_bytes()
+}
+
+fn frame(chain: &mut ChainState, source: &str, envelope: &EventEnvelope) -> v1::FramedRecord {
+    let bytes = encoded(source, envelope);
+    let (seq, hash) = chain.append(&bytes);
+    v1::FramedRecord { seq, record: bytes, chain: hash.0.to_vec() }
+}
+
+/// Returns the name of the stream for a control plane node's events. The names of further streams
+/// derive from it.
+pub(crate) fn own_name(node_id: u64) -> String {
+    format!("control-plane:{node_id}")
+}
+
+impl EventShipper {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(mut self) {
+        let mut wait = RETRY_MIN;
+        loop {
+            // L1: only the leader ships, so each event is recorded once.
+            self.leader.leads().await;
+            let before = self.stream.chain.seq;
+            let leader = Arc::clone(&self.leader);
+            let shipped = tokio::select! {
+                shipped = self.connected() => shipped,
+                () = leader.leads_no_more() => Ok(()),
+            };
+            if let Err(reason) = shipped {
+                tracing::warn!(%reason, lake = %self.lake, "could not ship events to the lake; will try again");
+                let trouble =
+                    format!("could not ship events to the lake at {}: {reason}", self.lake);
+                self.recording.send_modify(|recording| recording.trouble = trouble);
+            }
+            // Progress shows that the lake was reachable, so reset the backoff.
+            let progressed = self.stream.chain.seq > before;
+            wait = if progressed { RETRY_MIN } else { (wait * 2).min(RETRY_MAX) };
+            tokio::time::sleep(wait).await;
+        }
+    }
+
+    async fn connected(&mut self) -> Result<(), String> {
+        let channel = self.nodes.lake(&self.lake)?;
+        let mut heads = ControlLogServiceClient::new(channel.clone());
+        let mut lake = IngestServiceClient::new(channel);
+        self.find_stream(&mut lake).await?;
+        let (batches, outgoing) = mpsc::channel(1);
+        let ship = lake.ship(ReceiverStream::new(outgoing));
+        let mut state = self.leader.watch();
+        // The lake may respond only after the first batch, so wait for its response and for new
+        // events together.
+        let mut acks = None;
+        tokio::pin!(ship);
+        loop {
+            let end = state.borrow_and_update().last;
+            let next = EventSeq(self.stream.chain.seq.saturating_add(1));
+            let events = self.store.events(next, BATCH_RECORDS_MAX);
+            let mut events = events.map_err(|e| e.to_string())?;
+            // Later events have not been applied yet.
+            events.retain(|event| event.seq <= end);
+            if events.is_empty() {
+                tokio::select! {
+                    changed = state.changed() => changed.map_err(|e| e.to_string())?,
+                    answer = &mut ship, if acks.is_none() => {
+                        acks = Some(answer.map_err(|e| e.message().to_owned())?.into_inner());
+                    }
+                }
+                continue;
+            }
+            let last = events.last().map(|last| (last.seq, last.hash())).unwrap_or_default();
+            let ShippingCursor { source, mut chain } = self.stream.clone();
+            let records = events.iter().map(|e| frame(&mut chain, &source, e)).collect();
+            let batch = v1::ShipBatch { source, records };
+            batches.send(batch).await.map_err(|_| "the lake closed the stream".to_owned())?;
+            if acks.is_none() {
+                let answer = tokio::time::timeout(COMMIT_TIMEOUT, &mut ship).await;
+                let answer = answer.map_err(|_| "the lake does not answer".to_owned())?;
+                acks = Some(answer.map_err(|e| e.message().to_owned())?.into_inner());
+            }
+            let Some(acks) = &mut acks else { continue };
+            while self.stream.chain.seq < chain.seq {
+                let ack = tokio::time::timeout(COMMIT_TIMEOUT, acks.next()).await;
+                let ack = ack.map_err(|_| "the lake does not acknowledge".to_owned())?;
+                let ack = ack.ok_or("the lake closed the stream")?;
+                let v1::ShipAck { seq } = ack.map_err(|e| e.message().to_owned())?;
+                if seq >= chain.seq {
+                    self.stream.chain = chain;
+                    self.recorded();
+                }
+            }
+            let head = log_head::sign(&self.stream.source, last, &self.nodes.keys.config);
+            let kept = tokio::time::timeout(COMMIT_TIMEOUT, heads.keep_head(head)).await;
+            match kept.map_err(|_| "the lake does not answer".to_owned())? {
+                // Older lakes do not support reading events back, and store no signed head.
+                Err(refused) if refused.code() != Code::Unimplemented => {
+                    return Err(refused.message().to_owned());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn recorded(&self) {
+        self.stream.keep(&self.store);
+        let event = self.stream.chain.seq;
+        self.recording.send_replace(ShippingStatus { event, trouble: String::new() });
+    }
+
+    /// Finds the lake stream that this log continues.
+    ///
+    /// If the lake has events under this control plane's name that are not from this log, the log
+    /// was replaced by another copy, such as a backup. This whole log is then recorded in a new
+    /// stream, and the divergence is recorded in the log (L1). A copy that ran temporarily is
+    /// detected by the stream that it left behind.
+    async fn find_stream(&mut self, lake: &mut LakeIngestClient) -> Result<(), String> {
+        let own = own_name(self.nodes.own.recorded_as);
+        let mut other = None;
+        let mut found = false;
+        for number in 1..=STREAMS_MAX {
+            let source = stream_name(&own, number);
+            let resume = v1::ResumeRequest { source: source.clone() };
+            let reply = match lake.resume(resume).await {
+                // Older lakes do not support a second stream.
+                Err(refused) if found && refused.code() == Code::PermissionDenied => break,
+                reply => reply.map_err(|e| e.message().to_owned())?.into_inner(),
+            };
+            if found {
+                // The stream after ours is empty, unless another copy of the log wrote to it.
+                other = (reply.seq > 0).then_some((source, reply.seq)).or(other);
+                break;
+            }
+            found = self.rewind(&source, &reply).map_err(|e| e.to_string())?;
+            if !found {
+                other = Some((source, reply.seq));
+            }
+        }
+        if let Some((source, seq)) = other {
+            let reason = format!(
+                "the lake has {seq} events under {source} that another copy of the control plane's log wrote"
+            );
+            tracing::error!(%reason, "the event log has diverged from the lake: it was replaced, or another copy ran in its place");
+            let source = own.parse().map_err(|e: IdError| e.to_string())?;
+            let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
+            self.leader.submit(ActorName::System, command).await.map_err(|e| e.to_string())?;
+        }
+        if !found {
+            return Err(format!(
+                "the lake has {STREAMS_MAX} other logs under the name {own}; give this control plane another `node_id` or a new lake"
+            ));
+        }
+        self.recorded();
+        Ok(())
+    }
+
+    /// Moves to the lake's position in `source`. Returns false if that stream belongs to a
+    /// different log.
+    fn rewind(&mut self, source: &str, there: &v1::ResumeReply) -> io::Result<bool> {
+        // The local log cannot be replaced while the process runs, so an earlier mismatch still
+        // holds.
+        if self.foreign.get(source) == Some(there) {
+            return Ok(false);
+        }
+        let v1::ResumeReply { seq, chain, record_version: _ } = there;
+        if self.stream.source != source || *seq < self.stream.chain.seq {
+            self.stream = ShippingCursor { source: source.to_owned(), chain: ChainState::default() };
+        }
+        let own = &mut self.stream.chain;
+        while own.seq < *seq {
+            let next = EventSeq(own.seq.saturating_add(1));
+            let missing = usize::try_from(seq - own.seq).unwrap_or(usize::MAX);
+            let page = self.store.events(next, missing.min(BATCH_RECORDS_MAX))?;
+            if page.is_empty() {
+                break;
+            }
+            for envelope in &page {
+                frame(own, source, envelope);
+            }
+        }
+        let is_ours = own.seq == *seq && (*seq == 0 || own.chain.0 == chain[..]);
+        if !is_ours {
+            self.stream = ShippingCursor::default();
+            self.foreign.insert(source.to_owned(), there.clone());
+        }
+        Ok(is_ours)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use writ_control_core::EVENT_BYTES_MAX;
+
+    use super::*;
+
+    /// An event as an earlier version stored it, with a text of `bytes` bytes.
+    fn stored(bytes: usize) -> EventEnvelope {
+        let (reason, zeros) = ("x".repeat(bytes), "0".repeat(64));
+        let event = format!(r#"{{"type":"approval_cancelled","id":"apr-1","reason":"{reason}"}}"#);
+        let text = format!(
+            r#"{{"seq":1,"at":7,"actor":{{"by":"system"}},"epoch":1,"event":{event},"previous_hash":"{zeros}","hash":"{zeros}"}}"#
+        );
+        EventEnvelope::read(&text).expect("an event")
+    }
+
+    fn recorded(envelope: &EventEnvelope) -> ControlEvent {
+        let mut chain = ChainState::default();
+        let framed = frame(&mut chain, "control-plane:1", envelope);
+        let record = Record::decode(&framed.record).expect("the lake takes it");
+        let RecordBody::ControlEvent(event) = record.body else { panic!("{:?}", record.body) };
+        event
+    }
+
+    #[test]
+    fn the_largest_event_is_recorded_whole() {
+        // Its actor and kind are short, and everything else of the record is of a fixed size.
+        let envelope = stored(EVENT_BYTES_MAX - 400);
+        assert_eq!(recorded(&envelope).payload, envelope.payload_json());
+    }
+
+    #[test]
+    fn an_event_that_the_lake_has_no_room_for_holds_up_no_others() {
+        let envelope = stored(RECORD_BYTES_MAX + 1);
+        let said = recorded(&envelope).payload;
+        let said: serde_json::Value = serde_json::from_str(&said).expect("json");
+        let payload = envelope.payload_json().as_bytes();
+        assert_eq!(said["id"], "apr-1");
+        assert_eq!(said[LEFT_OUT_FIELD]["bytes"], payload.len());
+        assert_eq!(said[LEFT_OUT_FIELD]["sha256"], format!("{:?}", EventHash::of(payload)));
+    }
+}

@@ -1,0 +1,222 @@
+//! Sends live queries and urgent orders to edges over the stream that each edge keeps open. These
+//! messages are not recorded in the log.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use writ_model::EdgeId;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
+use writ_proto::v1::edge_to_control::Message as FromEdge;
+
+/// Timeout for an edge's reply.
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Maximum number of messages queued for one edge. Further messages are dropped, and the edge
+/// counts as unresponsive.
+const WAITING_MAX: usize = 64;
+
+/// The connections of the edges that are subscribed to this node.
+#[derive(Debug)]
+pub(crate) struct EdgeConnections {
+    last: AtomicU64,
+    open: Mutex<EdgeConnectionsState>,
+}
+
+#[derive(Debug, Default)]
+struct EdgeConnectionsState {
+    /// An edge briefly has several connections after it reconnects, or while one process takes over
+    /// from another.
+    lines: BTreeMap<EdgeId, BTreeMap<u64, mpsc::Sender<Box<ToEdge>>>>,
+    asked: HashMap<u64, OutstandingQuery>,
+}
+
+#[derive(Debug)]
+struct OutstandingQuery {
+    edge: EdgeId,
+    answer: oneshot::Sender<FromEdge>,
+}
+
+/// The replies of an edge to one query.
+#[derive(Debug)]
+pub(crate) struct EdgeReplies {
+    /// One reply from each process of the edge that responded.
+    pub(crate) answers: Vec<FromEdge>,
+    /// The reason why replies are missing. Empty if all processes replied.
+    pub(crate) problem: String,
+}
+
+/// The registration of one edge connection. Dropping it unregisters the connection.
+pub(crate) struct EdgeConnectionGuard {
+    lines: Arc<EdgeConnections>,
+    edge: EdgeId,
+    number: u64,
+}
+
+impl Drop for EdgeConnectionGuard {
+    fn drop(&mut self) {
+        let mut open = self.lines.open.lock();
+        if let Some(of_edge) = open.lines.get_mut(&self.edge) {
+            of_edge.remove(&self.number);
+            if of_edge.is_empty() {
+                open.lines.remove(&self.edge);
+            }
+        }
+    }
+}
+
+/// A query that awaits its reply. Dropping it abandons the query.
+struct PendingEdgeReply<'a> {
+    lines: &'a EdgeConnections,
+    number: u64,
+    answer: oneshot::Receiver<FromEdge>,
+}
+
+impl Drop for PendingEdgeReply<'_> {
+    fn drop(&mut self) {
+        self.lines.open.lock().asked.remove(&self.number);
+    }
+}
+
+impl EdgeConnections {
+    /// Creates a registry whose query numbers begin after `start`, so that a reply to an earlier
+    /// control plane process is not mistaken for a reply to this one.
+    pub(crate) fn new(start: u64) -> Self {
+        Self { last: AtomicU64::new(start), open: Mutex::default() }
+    }
+
+    fn next(&self) -> u64 {
+        self.last.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
+    }
+
+    /// Registers a connection of `edge` and returns the receiver of its outgoing messages. The
+    /// messages are boxed because a channel preallocates 32 slots.
+    pub(crate) fn open(self: &Arc<Self>, edge: &EdgeId) -> (EdgeConnectionGuard, mpsc::Receiver<Box<ToEdge>>) {
+        let (sender, messages) = mpsc::channel(WAITING_MAX);
+        let number = self.next();
+        self.open.lock().lines.entry(edge.clone()).or_default().insert(number, sender);
+        (EdgeConnectionGuard { lines: Arc::clone(self), edge: edge.clone(), number }, messages)
+    }
+
+    /// Delivers the reply of `edge` to query `number`. Ignores replies to queries that were not
+    /// sent to that edge.
+    pub(crate) fn hear(&self, edge: &EdgeId, number: u64, answer: FromEdge) {
+        let mut open = self.open.lock();
+        if open.asked.get(&number).is_some_and(|asked| asked.edge == *edge)
+            && let Some(asked) = open.asked.remove(&number)
+        {
+            // The receiver is gone if the reply came too late.
+            let _ = asked.answer.send(answer);
+        }
+    }
+
+    /// Sends `message` to every process of `edge` without waiting. A process whose queue is full is
+    /// skipped.
+    pub(crate) fn tell(&self, edge: &EdgeId, message: &ToEdge) {
+        let open = self.open.lock();
+        for sender in open.lines.get(edge).into_iter().flat_map(BTreeMap::values) {
+            let _ = sender.try_send(Box::new(message.clone()));
+        }
+    }
+
+    fn put(&self, edge: &EdgeId, make: impl Fn(u64) -> ToEdge) -> Vec<PendingEdgeReply<'_>> {
+        let mut open = self.open.lock();
+        let senders: Vec<_> =
+            open.lines.get(edge).into_iter().flat_map(BTreeMap::values).cloned().collect();
+        let mut waiting = Vec::with_capacity(senders.len());
+        for sender in senders {
+            let number = self.next();
+            let (give, answer) = oneshot::channel();
+            open.asked.insert(number, OutstandingQuery { edge: edge.clone(), answer: give });
+            waiting.push(PendingEdgeReply { lines: self, number, answer });
+            // If the queue is full, the query times out later.
+            let _ = sender.try_send(Box::new(make(number)));
+        }
+        waiting
+    }
+
+    /// Queries every process of `edge`, and waits until all have replied or [`ANSWER_WITHIN`] has
+    /// passed.
+    pub(crate) async fn ask(&self, edge: &EdgeId, make: impl Fn(u64) -> ToEdge) -> EdgeReplies {
+        let waiting = self.put(edge, make);
+        if waiting.is_empty() {
+            let problem = "is not connected to this node of the control plane".to_owned();
+            return EdgeReplies { answers: Vec::new(), problem };
+        }
+        let asked = waiting.len();
+        let deadline = tokio::time::Instant::now() + ANSWER_WITHIN;
+        let mut answers = Vec::with_capacity(asked);
+        for mut one in waiting {
+            if let Ok(Ok(answer)) = tokio::time::timeout_at(deadline, &mut one.answer).await {
+                answers.push(answer);
+            }
+        }
+        let silent = asked - answers.len();
+        let within = ANSWER_WITHIN.as_millis();
+        let problem = match silent {
+            0 => String::new(),
+            _ if asked == 1 => format!("did not answer within {within} ms"),
+            _ => format!("{silent} of its {asked} processes did not answer within {within} ms"),
+        };
+        EdgeReplies { answers, problem }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use writ_proto::v1;
+
+    use super::*;
+
+    fn edge(name: &str) -> EdgeId {
+        name.parse().expect("a name")
+    }
+
+    fn question(number: u64) -> ToEdge {
+        ToEdge::EndSession(v1::EndSession { number, ..v1::EndSession::default() })
+    }
+
+    fn answer(number: u64) -> FromEdge {
+        FromEdge::SessionEnded(v1::SessionEnded { number, found: true })
+    }
+
+    async fn asked(messages: &mut mpsc::Receiver<Box<ToEdge>>) -> u64 {
+        match messages.recv().await.map(|message| *message) {
+            Some(ToEdge::EndSession(order)) => order.number,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn every_process_of_an_edge_is_asked_and_only_it_can_answer() {
+        let lines = Arc::new(EdgeConnections::new(7));
+        let (_one, mut to_one) = lines.open(&edge("e"));
+        let (_two, mut to_two) = lines.open(&edge("e"));
+        let (_other, mut to_other) = lines.open(&edge("f"));
+        let heard = async {
+            let (one, two) = (asked(&mut to_one).await, asked(&mut to_two).await);
+            lines.hear(&edge("f"), one, answer(one));
+            lines.hear(&edge("e"), two, answer(two));
+            lines.hear(&edge("e"), two, answer(two));
+            lines.hear(&edge("e"), 1, answer(1));
+        };
+        let e = edge("e");
+        let (heard, ()) = tokio::join!(lines.ask(&e, question), heard);
+        assert_eq!(heard.answers.len(), 1, "another edge's answer does not count");
+        assert_eq!(heard.problem, "1 of its 2 processes did not answer within 2000 ms");
+        assert!(to_other.try_recv().is_err(), "nobody else was asked");
+        assert!(lines.open.lock().asked.is_empty(), "nothing is left behind");
+    }
+
+    #[tokio::test]
+    async fn an_edge_that_is_gone_is_not_waited_for() {
+        let lines = Arc::new(EdgeConnections::new(0));
+        let (line, _messages) = lines.open(&edge("e"));
+        drop(line);
+        let heard = lines.ask(&edge("e"), question).await;
+        assert_eq!(heard.problem, "is not connected to this node of the control plane");
+        assert!(lines.open.lock().lines.is_empty());
+    }
+}

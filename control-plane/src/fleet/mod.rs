@@ -1,0 +1,320 @@
+//! The live status of edges and lakes, as they report it. It is kept in memory only, because the
+//! nodes report it repeatedly.
+
+pub(crate) mod edge_connections;
+pub(crate) mod revocations;
+pub(crate) mod subscription;
+
+use std::collections::{BTreeMap, HashMap};
+
+use parking_lot::Mutex;
+use writ_control_core::ControlState;
+use writ_model::{EdgeId, EnvironmentName, Timestamp};
+use writ_proto::usage::UsageTable;
+use writ_proto::{session_credentials, v1};
+
+use crate::grpc::convert::wire_kind;
+
+/// Maximum stored length of a reason reported by a node, in bytes.
+const REASON_BYTES_MAX: usize = 4_096;
+
+/// Maximum number of unreachable databases stored per node.
+const UNREACHED_MAX: usize = 100;
+
+/// Truncates a string reported by a node to the stored length.
+pub(crate) fn shortened(reason: &str) -> String {
+    reason.chars().take(REASON_BYTES_MAX / 4).collect()
+}
+
+/// A process is ignored if it has been silent this much longer than another process of the same
+/// node. It is presumed dead although its connection is still open. The value is three heartbeats,
+/// in milliseconds.
+const SILENT_MS_MAX: u64 = 6_000;
+
+/// The status reported by one process of a node.
+#[derive(Debug, Clone, Default)]
+struct ProcessReport {
+    acknowledged: u64,
+    rejected: u64,
+    reject_reason: String,
+    heartbeat: v1::EdgeHeartbeat,
+    last_seen: Timestamp,
+    software_version: String,
+}
+
+impl ProcessReport {
+    /// Merges the reports of two processes of one node. Counters are summed, and a condition such
+    /// as draining holds only if it holds for both.
+    fn and(self, newer: &Self) -> Self {
+        let v1::EdgeHeartbeat {
+            sessions,
+            spool_bytes,
+            held,
+            draining,
+            diverged,
+            epoch,
+            unreached,
+            behind_pooler,
+            grounds: _,
+        } = newer.heartbeat.clone();
+        let (this, rejects) = (self.heartbeat, newer.rejected >= self.rejected);
+        Self {
+            acknowledged: self.acknowledged.min(newer.acknowledged),
+            rejected: self.rejected.max(newer.rejected),
+            reject_reason: if rejects { newer.reject_reason.clone() } else { self.reject_reason },
+            heartbeat: v1::EdgeHeartbeat {
+                sessions: this.sessions.saturating_add(sessions),
+                spool_bytes: this.spool_bytes.saturating_add(spool_bytes),
+                held: this.held.saturating_add(held),
+                draining: this.draining && draining,
+                diverged: if diverged.is_empty() { this.diverged } else { diverged },
+                // New sessions go to the newer process.
+                epoch,
+                unreached,
+                behind_pooler,
+                grounds: Vec::new(),
+            },
+            last_seen: self.last_seen.max(newer.last_seen),
+            software_version: newer.software_version.clone(),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct NodeReports {
+    /// The node's connections, newest last. An edge has two while one process takes over from
+    /// another. The value is `None` until the process has reported.
+    connections: BTreeMap<u64, Option<Box<ProcessReport>>>,
+    /// The final report of the most recently closed connection.
+    before: ProcessReport,
+    last_seen: Timestamp,
+}
+
+impl NodeReports {
+    fn said(&self) -> ProcessReport {
+        let all = || self.connections.values().flatten().map(|said| &**said);
+        let newest = all().map(|said| said.last_seen).max().unwrap_or_default();
+        let heard = all().filter(|said| newest.since(said.last_seen).0 <= SILENT_MS_MAX);
+        let said = heard.fold(None, |all: Option<ProcessReport>, said| {
+            Some(all.map_or_else(|| said.clone(), |all| all.and(said)))
+        });
+        ProcessReport { last_seen: self.last_seen, ..said.unwrap_or_else(|| self.before.clone()) }
+    }
+}
+
+/// The status of every node that has connected since this process started.
+#[derive(Debug, Default)]
+pub(crate) struct FleetTracker {
+    live: Mutex<HashMap<EdgeId, NodeReports>>,
+    /// Budget usage, aggregated over the edges of each environment. Edges of other environments do
+    /// not serve its databases.
+    usage: Mutex<BTreeMap<EnvironmentName, UsageTable>>,
+}
+
+impl FleetTracker {
+    /// Registers a connection from a node's process. The node counts as connected until the result
+    /// is dropped.
+    pub(crate) fn connected<'a>(&'a self, name: &'a EdgeId, now: Timestamp) -> NodeReporter<'a> {
+        let mut all = self.live.lock();
+        let live = all.entry(name.clone()).or_default();
+        let number = live.connections.keys().last().map_or(0, |last| last.wrapping_add(1));
+        live.connections.insert(number, None);
+        live.last_seen = now;
+        NodeReporter { fleet: self, name, number }
+    }
+
+    /// Records an edge's own budget usage. Usage that it relays for other edges is ignored, because
+    /// they report it themselves.
+    pub(crate) fn hear_usage(
+        &self,
+        (environment, edge): (&EnvironmentName, &EdgeId),
+        report: v1::UsageReport,
+        now: Timestamp,
+    ) {
+        let mut all = self.usage.lock();
+        all.entry(environment.clone()).or_default().add_own(edge.as_str(), report, now);
+    }
+
+    /// Returns the environment's budget usage since change number `after`, and the number of the
+    /// latest change. Returns `None` if nothing changed.
+    pub(crate) fn usage(
+        &self,
+        environment: &EnvironmentName,
+        after: u64,
+    ) -> Option<(v1::UsageReport, u64)> {
+        self.usage.lock().get(environment)?.changes(after, None)
+    }
+
+    /// Returns the edges whose latest heartbeat reports a session that depends on the credential
+    /// with this digest.
+    pub(crate) fn resting_on(&self, digest: u32) -> Vec<EdgeId> {
+        let has = |live: &NodeReports| {
+            let mut processes = live.connections.values().flatten();
+            processes.any(|said| said.heartbeat.grounds.binary_search(&digest).is_ok())
+        };
+        let all = self.live.lock();
+        let found = all.iter().filter(|(_, live)| has(live));
+        found.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the status of every enrolled node.
+    pub(crate) fn list(&self, state: &ControlState) -> Vec<v1::EdgeStatus> {
+        let mut all = self.live.lock();
+        // Removed nodes are forgotten here too.
+        all.retain(|name, live| !live.connections.is_empty() || state.nodes.contains_key(name));
+        let nodes = state.nodes.iter().map(|(name, node)| {
+            let live = all.get(name);
+            let said = live.map(NodeReports::said).unwrap_or_default();
+            v1::EdgeStatus {
+                id: name.to_string(),
+                kind: wire_kind(node.kind).into(),
+                environment: node.environment.as_ref().map(ToString::to_string).unwrap_or_default(),
+                connected: live.is_some_and(|live| !live.connections.is_empty()),
+                epoch_acknowledged: said.acknowledged,
+                epoch_rejected: said.rejected,
+                reject_reason: said.reject_reason,
+                sessions: said.heartbeat.sessions,
+                held: said.heartbeat.held,
+                spool_bytes: said.heartbeat.spool_bytes,
+                last_seen_micros: said.last_seen.0,
+                certificate_expires_at_micros: node.certificate_expires_at.0,
+                software_version: said.software_version,
+                draining: said.heartbeat.draining,
+                drained_by: node.drain.as_ref().map(|d| d.by.to_string()).unwrap_or_default(),
+                drain_reason: node.drain.as_ref().map(|d| d.reason.clone()).unwrap_or_default(),
+                drain_deadline_micros: node.drain.as_ref().map_or(0, |d| d.deadline.0),
+                diverged: said.heartbeat.diverged,
+                served_epoch: said.heartbeat.epoch,
+                unreached: said.heartbeat.unreached,
+                behind_pooler: said.heartbeat.behind_pooler,
+            }
+        });
+        nodes.collect()
+    }
+}
+
+/// A guard for one open connection of a node. It records the reports that arrive on that
+/// connection.
+pub(crate) struct NodeReporter<'a> {
+    fleet: &'a FleetTracker,
+    name: &'a EdgeId,
+    number: u64,
+}
+
+impl NodeReporter<'_> {
+    fn says(&self, now: Timestamp, change: impl FnOnce(&mut ProcessReport)) {
+        if let Some(live) = self.fleet.live.lock().get_mut(self.name) {
+            live.last_seen = now;
+            let said = live.connections.entry(self.number).or_default().get_or_insert_default();
+            said.last_seen = now;
+            change(said);
+        }
+    }
+
+    pub(crate) fn hello(&self, hello: v1::EdgeHello, now: Timestamp) {
+        let v1::EdgeHello { software_version, epoch, held: _, says_all: _ } = hello;
+        self.says(now, |said| {
+            said.software_version = shortened(&software_version);
+            said.acknowledged = epoch;
+        });
+    }
+
+    pub(crate) fn acknowledged(&self, epoch: u64, now: Timestamp) {
+        self.says(now, |said| {
+            said.acknowledged = epoch;
+            // An acknowledgement supersedes any earlier rejection.
+            said.rejected = 0;
+            said.reject_reason.clear();
+        });
+    }
+
+    pub(crate) fn rejected(&self, reject: v1::EpochReject, now: Timestamp) {
+        let v1::EpochReject { epoch, reason } = reject;
+        self.says(now, |said| {
+            said.rejected = epoch;
+            said.reject_reason = shortened(&reason);
+        });
+    }
+
+    pub(crate) fn heartbeat(&self, mut heartbeat: v1::EdgeHeartbeat, now: Timestamp) {
+        heartbeat.diverged = shortened(&heartbeat.diverged);
+        heartbeat.grounds = session_credentials::bounded(heartbeat.grounds);
+        for names in [&mut heartbeat.unreached, &mut heartbeat.behind_pooler] {
+            names.truncate(UNREACHED_MAX);
+            names.iter_mut().for_each(|name| *name = shortened(name));
+        }
+        self.says(now, |said| said.heartbeat = heartbeat);
+    }
+}
+
+impl Drop for NodeReporter<'_> {
+    fn drop(&mut self) {
+        if let Some(live) = self.fleet.live.lock().get_mut(self.name)
+            && let Some(Some(said)) = live.connections.remove(&self.number)
+        {
+            live.before = *said;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn beat(sessions: u64, draining: bool) -> v1::EdgeHeartbeat {
+        v1::EdgeHeartbeat {
+            sessions,
+            spool_bytes: 10,
+            held: 1,
+            draining,
+            ..v1::EdgeHeartbeat::default()
+        }
+    }
+
+    fn hello(version: &str, epoch: u64) -> v1::EdgeHello {
+        v1::EdgeHello { software_version: version.into(), epoch, ..v1::EdgeHello::default() }
+    }
+
+    fn said(fleet: &FleetTracker, name: &EdgeId) -> ProcessReport {
+        fleet.live.lock().get(name).map(NodeReports::said).expect("heard")
+    }
+
+    #[test]
+    fn two_processes_of_an_edge_are_shown_as_one() {
+        let (fleet, name) = (FleetTracker::default(), "edge-1".parse().expect("a name"));
+        let at = |second: i64| Timestamp(second * 1_000_000);
+        let old = fleet.connected(&name, at(0));
+        old.hello(hello("1", 7), at(0));
+        old.heartbeat(beat(3, false), at(0));
+        let new = fleet.connected(&name, at(1));
+        assert_eq!(said(&fleet, &name).acknowledged, 7, "the new one has not said who it is");
+        new.hello(hello("2", 8), at(2));
+        new.heartbeat(beat(4, false), at(2));
+        old.heartbeat(beat(2, true), at(3));
+        let both = said(&fleet, &name);
+        assert_eq!(
+            (both.heartbeat.sessions, both.heartbeat.held),
+            (6, 2),
+            "neither hides the other"
+        );
+        assert!(!both.heartbeat.draining, "the new one takes sessions");
+        assert_eq!((both.acknowledged, both.software_version.as_str()), (7, "2"));
+        drop(old);
+        let one = said(&fleet, &name);
+        assert_eq!((one.heartbeat.sessions, one.acknowledged, one.last_seen), (4, 8, at(3)));
+        drop(new);
+        assert_eq!(said(&fleet, &name).heartbeat.sessions, 4, "as it was when it was last heard");
+    }
+
+    #[test]
+    fn a_connection_that_is_dead_and_does_not_know_it_counts_no_sessions() {
+        let (fleet, name) = (FleetTracker::default(), "edge-1".parse().expect("a name"));
+        let dead = fleet.connected(&name, Timestamp(0));
+        dead.heartbeat(beat(3, false), Timestamp(0));
+        let again = fleet.connected(&name, Timestamp(0));
+        again.heartbeat(beat(3, false), Timestamp(6_000_000));
+        assert_eq!(said(&fleet, &name).heartbeat.sessions, 6, "it may be slow");
+        again.heartbeat(beat(3, false), Timestamp(6_001_000));
+        assert_eq!(said(&fleet, &name).heartbeat.sessions, 3);
+    }
+}

@@ -1,0 +1,431 @@
+//! The subscription of one edge or lake: receives its reports and keeps its configuration up to
+//! date.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, Sleep};
+use tonic::{Status, Streaming};
+use writ_control_core::fleet::reconcile::missing;
+use writ_control_core::{
+    ActorName, Command, EventHash, HeldConfigVersion, FleetNode, NodeDrain, NodeKind, ControlState, fleet,
+};
+use writ_model::config::EdgeConfig;
+use writ_model::{DurationMs, EdgeId, EnvironmentName, Epoch, EventSeq, Timestamp};
+use writ_proto::config_store::{ConfigStore, VerifiedEpoch};
+use writ_proto::v1;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
+use writ_proto::v1::edge_to_control::Message as FromEdge;
+
+use crate::grpc::edge_service::{EdgeHandler, not_enrolled};
+use crate::fleet::{NodeReporter, FleetTracker, shortened};
+use crate::pki::keys::ControlPlaneKeys;
+use crate::leader::LeaderHandle;
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::push::{ConfigFeed, ConfigSetVersion, ConfigPublisher, frames};
+use crate::raft::RaftStore;
+
+/// Interval between `Alive` messages to a subscriber. The contract is 5 seconds. The message is
+/// sent in reply to the node's heartbeat, which has the same interval, so that each side wakes once
+/// for both.
+const ALIVE_EVERY: Duration = Duration::from_secs(2);
+/// The interval for fleets larger than [`SMALL_FLEET_NODES_MAX`], where these messages are most of
+/// the cost.
+const ALIVE_IN_LARGE_FLEET_EVERY: Duration = Duration::from_secs(4);
+const SMALL_FLEET_NODES_MAX: usize = 1_000;
+/// `Alive` is sent up to this much early if a heartbeat arrives, and this much late if none does.
+const ALIVE_LEEWAY: Duration = Duration::from_millis(500);
+/// Delay before a node that rejected a set is offered the newest one again. The obstacle may be
+/// gone by then, and a node becomes stale while it does not apply the newest set.
+const OFFER_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
+
+/// The channel of frames to a node.
+pub(crate) type FrameSender = mpsc::Sender<Result<Bytes, Status>>;
+
+/// The identity of a subscriber, from its certificate and its enrolment.
+pub(crate) struct Subscriber {
+    pub(crate) name: EdgeId,
+    /// The SHA-256 of the public key that it authenticated with.
+    pub(crate) key: EventHash,
+    pub(crate) kind: NodeKind,
+    pub(crate) environment: Option<EnvironmentName>,
+}
+
+/// The data that has been sent to a node over its connection.
+#[derive(Default)]
+struct SubscriptionProgress {
+    /// True once the node has reported which set it holds. No configuration is sent before that,
+    /// because the node may already have it.
+    greeted: bool,
+    /// True once a configuration has been sent.
+    configured: bool,
+    /// The version that the node holds. `None` means that it needs a full snapshot.
+    held: Option<ConfigSetVersion>,
+    /// The oldest epoch that may be sent. The node may already hold it, and never goes back (E5).
+    oldest: Epoch,
+    /// The node's proven position, if it is ahead of this control plane's log. No configuration is
+    /// sent until the node has uploaded its own.
+    ahead: Option<HeldConfigVersion>,
+    /// The time at which a rejected set is offered again.
+    offer_again_at: Option<Timestamp>,
+    /// The last drain order sent, or `None` if nothing has been sent yet.
+    drain: Option<Option<NodeDrain>>,
+    /// The number of the last budget usage change sent.
+    usage: u64,
+    /// The last approved changes sent, or `None` if nothing has been sent yet.
+    changes: Option<Arc<v1::ApprovedChanges>>,
+}
+
+/// One node's subscription. Each report from the node is recorded before the node is sent the
+/// newest set.
+pub(crate) struct Subscription {
+    who: Subscriber,
+    leader: Arc<LeaderHandle>,
+    keys: Arc<ControlPlaneKeys>,
+    fleet: Arc<FleetTracker>,
+    lines: Arc<EdgeConnections>,
+    publisher: Arc<ConfigPublisher>,
+    store: Arc<RaftStore>,
+    feed: watch::Receiver<ConfigFeed>,
+    sender: FrameSender,
+    told: SubscriptionProgress,
+}
+
+impl Subscription {
+    pub(crate) fn new(service: &EdgeHandler, who: Subscriber, sender: FrameSender) -> Self {
+        let oldest = service.leader.state().epoch;
+        Self {
+            leader: Arc::clone(&service.leader),
+            keys: Arc::clone(&service.keys),
+            fleet: Arc::clone(&service.fleet),
+            lines: Arc::clone(&service.lines),
+            publisher: Arc::clone(&service.publisher),
+            store: Arc::clone(&service.store),
+            feed: service.publisher.subscribe(who.environment.as_ref()),
+            who,
+            sender,
+            told: SubscriptionProgress { oldest, ..Told::default() },
+        }
+    }
+
+    pub(crate) async fn run(mut self, mut incoming: Streaming<v1::EdgeToControl>) {
+        let (fleet, name) = (Arc::clone(&self.fleet), self.who.name.clone());
+        let connected = fleet.connected(&name, self.leader.now());
+        let (_line, mut messages) = self.lines.open(&name);
+        let mut silence = pin!(tokio::time::sleep(Duration::ZERO));
+        self.feed.mark_changed();
+        loop {
+            let done = tokio::select! {
+                message = incoming.next() => match message {
+                    Some(Ok(v1::EdgeToControl { message: Some(message) })) => {
+                        let is_beat = matches!(message, FromEdge::Heartbeat(_));
+                        match self.receive(message, &connected).await {
+                            Some(()) if is_beat => self.keep_up(silence.as_mut()).await,
+                            done => done,
+                        }
+                    }
+                    // An unknown message from a newer version.
+                    Some(Ok(v1::EdgeToControl { message: None })) => Some(()),
+                    Some(Err(_)) | None => None,
+                },
+                changed = self.feed.changed() => {
+                    if changed.is_err() { return }
+                    self.push().await
+                },
+                Some(message) = messages.recv() => self.tell(*message).await,
+                () = &mut silence => self.keep_up(silence.as_mut()).await,
+                () = self.sender.closed() => None,
+            };
+            if done.is_none() {
+                return;
+            }
+        }
+    }
+
+    async fn receive(&mut self, message: FromEdge, connected: &NodeReporter<'_>) -> Option<()> {
+        self.note_divergence(&message).await;
+        match message {
+            FromEdge::Hello(hello) => {
+                self.greet(&hello).await;
+                connected.hello(hello, self.leader.now());
+                self.push().await
+            }
+            FromEdge::Known(known) => {
+                self.take_known(known).await;
+                self.push().await
+            }
+            message => {
+                self.hear(message, connected);
+                Some(())
+            }
+        }
+    }
+
+    /// Handles the node's hello, which reports the configuration that it already holds.
+    async fn greet(&mut self, hello: &v1::EdgeHello) {
+        let v1::EdgeHello { software_version: _, epoch, held, says_all } = hello;
+        self.told.greeted = true;
+        let proven = held.as_ref().and_then(|held| self.publisher.proven(held).ok());
+        self.told.held = proven.map(ConfigSetVersion::from);
+        let (node, known) = (&self.who.name, self.leader.state().epoch);
+        let Some(proven) = proven else {
+            if *epoch > known.0 {
+                tracing::error!(%node, %epoch, %known, "a node holds an epoch that this control plane does not know and sent no valid signature for it, so it will reject all configuration; upgrade the node, or give it a new data directory and a join token with --replace");
+            }
+            return;
+        };
+        let Some(ahead) = self.ahead(&proven) else { return };
+        self.told.oldest = self.told.oldest.max(Epoch(ahead.epoch.0.saturating_add(1)));
+        if !says_all {
+            self.pass_epoch(ahead, None).await;
+            return;
+        }
+        self.told.ahead = Some(ahead);
+        // Epoch 0 prompts the node to upload its configuration.
+        let _ = self.tell(ToEdge::Alive(v1::Alive { epoch: 0, nodes: self.leader.urls() })).await;
+    }
+
+    /// Returns the node's position if it holds a set that this control plane signed but the log
+    /// lacks. That means that the log was restored from an older copy.
+    fn ahead(&self, proven: &VerifiedEpoch) -> Option<HeldConfigVersion> {
+        let &VerifiedEpoch { epoch, event, .. } = proven;
+        let is_lost = |(event, hash): &(EventSeq, [u8; 32])| match self.store.hash(*event) {
+            Ok(known) => known != Some(EventHash(*hash)),
+            Err(error) => {
+                tracing::error!(%event, %error, "could not read an event to check whether a node is ahead of the log");
+                false
+            }
+        };
+        let event = event.filter(is_lost).map(|(event, _)| event);
+        let is_ahead = event.is_some() || epoch > self.leader.state().epoch;
+        is_ahead.then_some(HeldConfigVersion { epoch, event })
+    }
+
+    /// Handles the configuration uploaded by a node that is ahead of the log.
+    async fn take_known(&mut self, known: v1::Snapshot) {
+        let signer = &self.keys.config;
+        let mut store =
+            ConfigStore::new(self.who.environment.as_ref(), &signer.id, &signer.public());
+        // Verify that this control plane signed it. That is slow for a large configuration.
+        let known = tokio::task::spawn_blocking(move || store.accept_snapshot(known)).await;
+        let node = &self.who.name;
+        let known = match known {
+            Ok(Ok(known)) => Box::new(known),
+            Ok(Err(error)) => {
+                return tracing::error!(%node, %error, "a node claims to be ahead of this control plane, but its configuration failed verification");
+            }
+            Err(error) => return tracing::error!(%node, %error, "could not read the configuration uploaded by a node"),
+        };
+        let state = self.leader.state();
+        // The upload must be the epoch that the node proved in its hello.
+        let Some(ahead) = self.told.ahead.take().filter(|held| held.epoch == known.epoch) else {
+            return;
+        };
+        let missing = missing(&state, &known);
+        // Only the first node reports what is missing: a later one may hold items that have since
+        // been removed.
+        if !self.pass_epoch(ahead, Some(known)).await || missing.is_empty() {
+            return;
+        }
+        let node = &self.who.name;
+        let reason =
+            format!("{node} knows what this log lacks; add it again: {}", missing.join(", "));
+        let (source, reason) = (node.clone(), shortened(&reason));
+        let command = Command::Fleet(fleet::FleetCommand::ReportLogDiverged { source, reason });
+        if let Err(error) = self.leader.submit(ActorName::System, command).await {
+            tracing::warn!(%node, %error, ?missing, "could not record the items missing from the log");
+        }
+    }
+
+    fn hear(&mut self, message: FromEdge, connected: &NodeReporter<'_>) {
+        let (name, now) = (&self.who.name, self.leader.now());
+        if !self.may_say(&message) {
+            tracing::warn!(node = %name, "ignoring a message from a lake that only edges may send");
+            return;
+        }
+        match message {
+            // Handled in `receive`.
+            FromEdge::Hello(_) | FromEdge::Known(_) => {}
+            FromEdge::Ack(v1::EpochAck { epoch }) => connected.acknowledged(epoch, now),
+            FromEdge::Reject(reject) => {
+                tracing::warn!(node = %name, epoch = reject.epoch, reason = %reject.reason, "configuration rejected");
+                connected.rejected(reject, now);
+                // The node lacks the base for the next delta, so it needs a snapshot.
+                self.told.held = None;
+                self.told.offer_again_at = Some(now.plus(OFFER_AGAIN_AFTER));
+            }
+            FromEdge::LiveSessions(answer) => {
+                self.lines.hear(name, answer.number, FromEdge::LiveSessions(answer));
+            }
+            FromEdge::SessionEnded(answer) => {
+                self.lines.hear(name, answer.number, FromEdge::SessionEnded(answer));
+            }
+            FromEdge::Heartbeat(heartbeat) => connected.heartbeat(heartbeat, now),
+            FromEdge::Usage(report) => {
+                if let Some(environment) = &self.who.environment {
+                    self.fleet.hear_usage((environment, name), report, now);
+                }
+            }
+        }
+    }
+
+    /// Returns true if this kind of node may send `message`. The match is exhaustive, so that each
+    /// new message gets a decision.
+    fn may_say(&self, message: &FromEdge) -> bool {
+        match message {
+            FromEdge::Hello(_)
+            | FromEdge::Known(_)
+            | FromEdge::Ack(_)
+            | FromEdge::Reject(_)
+            | FromEdge::Heartbeat(_) => true,
+            FromEdge::LiveSessions(_) | FromEdge::SessionEnded(_) | FromEdge::Usage(_) => {
+                self.who.kind == NodeKind::Edge
+            }
+        }
+    }
+
+    /// Sends `Alive` if the `silence` timer is about to expire, offers a rejected set again when
+    /// due, and sends edges the budget usage of other edges.
+    async fn keep_up(&mut self, silence: Pin<&mut Sleep>) -> Option<()> {
+        let now = Instant::now();
+        if silence.deadline() <= now + 2 * ALIVE_LEEWAY {
+            let state = self.leader.state();
+            let is_small = state.nodes.len() <= SMALL_FLEET_NODES_MAX;
+            let every = if is_small { ALIVE_EVERY } else { ALIVE_IN_LARGE_FLEET_EVERY };
+            silence.reset(now + every + ALIVE_LEEWAY);
+            let alive = v1::Alive { epoch: state.epoch.0, nodes: self.leader.urls() };
+            self.tell(ToEdge::Alive(alive)).await?;
+        }
+        if self.told.offer_again_at.is_some_and(|at| at <= self.leader.now()) {
+            self.told.offer_again_at = None;
+            self.push().await?;
+        }
+        let Some(environment) = &self.who.environment else { return Some(()) };
+        let Some((usage, last)) = self.fleet.usage(environment, self.told.usage) else {
+            return Some(());
+        };
+        self.told.usage = last;
+        self.tell(ToEdge::Usage(usage)).await
+    }
+
+    /// L1: if an edge reports that the lake's records differ from its own, records that in the log,
+    /// and thereby in the lake.
+    async fn note_divergence(&self, message: &FromEdge) {
+        let FromEdge::Heartbeat(v1::EdgeHeartbeat { diverged, .. }) = message else { return };
+        if diverged.is_empty() {
+            return;
+        }
+        let state = self.leader.state();
+        let is_edge = |node: &&FleetNode| node.kind == NodeKind::Edge;
+        let node = state.nodes.get(&self.who.name).filter(is_edge);
+        if node.is_none_or(|node| node.diverged) {
+            return;
+        }
+        let reason = shortened(diverged);
+        let actor = ActorName::Node(self.who.name.clone());
+        let noted = self
+            .leader
+            .submit(actor, Command::Fleet(fleet::FleetCommand::ReportDivergence { reason }))
+            .await;
+        if let Err(error) = noted {
+            tracing::warn!(node = %self.who.name, %error, "could not yet record that a node's records diverged from the lake");
+        }
+    }
+
+    /// Advances the log's epoch past the epoch that a node proved to hold. Returns false if another
+    /// node has already caused this.
+    ///
+    /// E5: a node never goes back, so it would reject every set until the log caught up with its
+    /// epoch. C6: any access that `known` does not grant is revoked at the same time.
+    async fn pass_epoch(&self, held: HeldConfigVersion, known: Option<Box<EdgeConfig>>) -> bool {
+        let actor = ActorName::Node(self.who.name.clone());
+        let command = Command::Fleet(fleet::FleetCommand::PassEpoch { held, known });
+        let passed = self.leader.submit(actor, command).await;
+        let (node, held) = (&self.who.name, held.epoch);
+        match passed {
+            Ok(passed) if passed.events.is_empty() => return false,
+            Ok(_) => {
+                tracing::error!(%node, %held, "this control plane's log is older than its nodes' configuration: it was restored from a copy, and later changes are lost; review identities, databases and policies");
+            }
+            Err(error) => {
+                tracing::error!(%node, %held, %error, "could not advance the log past a node's epoch; the node will receive no configuration until it reconnects");
+            }
+        }
+        true
+    }
+
+    /// Sends the node any updates that it does not have yet.
+    async fn push(&mut self) -> Option<()> {
+        let state = self.leader.state();
+        let held_by_it = |node: &FleetNode| node.is_held_by(&self.who.key);
+        if !state.nodes.get(&self.who.name).is_some_and(held_by_it) {
+            let refused = not_enrolled(&state, &self.who.name, &self.who.key);
+            let _ = self.sender.send(Err(refused)).await;
+            return None;
+        }
+        self.push_drain(&state).await?;
+        let ConfigFeed { set, changes, .. } = self.feed.borrow_and_update().clone();
+        let Some(set) = set.filter(|set| set.mark().epoch >= self.told.oldest) else {
+            return Some(());
+        };
+        self.push_changes(changes).await?;
+        let is_told = self.told.configured && self.told.held == Some(set.mark());
+        if is_told || !self.told.greeted || self.told.ahead.is_some() {
+            return Some(());
+        }
+        // A node that reconnects with the newest set gets a fresh signature, which confirms that it
+        // is current.
+        let held = self.told.held.replace(set.mark());
+        self.told.configured = true;
+        for message in set.messages(held, &self.keys, self.leader.now()).await?.iter() {
+            self.sender.send(Ok(message.clone())).await.ok()?;
+        }
+        for principal in held.iter().flat_map(|held| set.ended(held)) {
+            let principal = principal.to_string();
+            self.tell(ToEdge::EndSessions(v1::EndSessions { principal })).await?;
+        }
+        Some(())
+    }
+
+    /// Sends an edge its drain status, unless that is unchanged since it was last sent.
+    async fn push_drain(&mut self, state: &ControlState) -> Option<()> {
+        let edge = state.nodes.get(&self.who.name).filter(|node| node.kind == NodeKind::Edge);
+        let Some(node) = edge else { return Some(()) };
+        if self.told.drain.as_ref() == Some(&node.drain) {
+            return Some(());
+        }
+        let message = match &node.drain {
+            None => v1::Drain::default(),
+            Some(NodeDrain { by, deadline, reason }) => v1::Drain {
+                draining: true,
+                ends_in_ms: deadline.since(self.leader.now()).0,
+                by: by.to_string(),
+                reason: reason.clone(),
+            },
+        };
+        self.told.drain = Some(node.drain.clone());
+        self.tell(ToEdge::Drain(message)).await
+    }
+
+    /// Sends an edge the pre-approved changes, unless they are unchanged since they were last sent.
+    async fn push_changes(&mut self, changes: Arc<v1::ApprovedChanges>) -> Option<()> {
+        let is_told = self.told.changes.as_ref().is_some_and(|told| Arc::ptr_eq(told, &changes));
+        if self.who.kind != NodeKind::Edge || is_told {
+            return Some(());
+        }
+        let message = ToEdge::Changes((*changes).clone());
+        self.told.changes = Some(changes);
+        self.tell(message).await
+    }
+
+    async fn tell(&self, message: ToEdge) -> Option<()> {
+        for frame in frames::of(message) {
+            self.sender.send(Ok(frame)).await.ok()?;
+        }
+        Some(())
+    }
+}

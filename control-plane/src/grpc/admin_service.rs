@@ -1,0 +1,476 @@
+//! The gRPC service for users and their tools. A bearer token authenticates the caller. Reads are
+//! authorized here, and commands by the state machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::type_config::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+use writ_control_core::identity::password::ServicePassword;
+use writ_control_core::{
+    Approval, ApprovalStatus, Command, EventHash, GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA, ControlState,
+    PendingLoginChange, databases, fleet, identity,
+};
+use writ_model::config::Environment;
+use writ_model::{Actor, ApprovalId, DatabaseName, DurationMs, EventSeq, PrincipalId};
+use writ_proto::v1;
+use writ_proto::v1::admin_service_server::AdminService;
+
+use crate::app::IdGenerator;
+use crate::grpc::convert;
+use crate::grpc::convert::{id, status, wire_listed_approval, wire_logins, wire_whole_approval};
+use crate::fleet::FleetTracker;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::leader::LeaderHandle;
+use crate::membership::cluster_view::{ReplicationProgress, progress};
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::grpc::login::makes_backup;
+use crate::raft::RaftStore;
+use crate::grpc::stream_limits::EventStreamLimiter;
+use crate::grpc::leader_forwarding::NoLeaderMarker;
+use crate::event_shipper::ShippingStatus;
+use crate::grpc::tokens::Caller;
+use crate::grpc::visibility::DatabaseVisibility;
+use crate::grpc::watch_streams;
+use crate::grpc::watch_streams::{StreamAuthorization, WatchStream};
+
+/// Default lifetime of a join token.
+const JOIN_TOKEN_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
+pub(crate) const READERS: [&str; 2] = [GROUP_ADMINS, GROUP_AUDITORS];
+pub(crate) const APPROVAL_READERS: [&str; 3] = [GROUP_ADMINS, GROUP_AUDITORS, GROUP_DBA];
+
+/// The implementation of `AdminService`.
+pub(crate) struct AdminHandler {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+    pub(crate) fleet: Arc<FleetTracker>,
+    pub(crate) lines: Arc<EdgeConnections>,
+    pub(crate) store: Arc<RaftStore>,
+    pub(crate) ids: IdGenerator,
+    pub(crate) token_valid: DurationMs,
+    pub(crate) visible: DatabaseVisibility,
+    pub(crate) recording: watch::Receiver<ShippingStatus>,
+    pub(crate) readers: Arc<EventStreamLimiter>,
+    pub(crate) stop: CancellationToken,
+}
+
+pub(crate) fn unknown(what: &str, name: &impl std::fmt::Display, list: &str) -> Status {
+    Status::not_found(format!("there is no {what} `{name}`; run `{list}` to see which exist"))
+}
+
+/// Returns true if `actor` may see `approval`: it is a member of `APPROVAL_READERS`, an eligible
+/// approver, the requester, or involved in the request.
+fn may_see(state: &ControlState, actor: &Actor, approval: &Approval) -> bool {
+    let id = &actor.principal.id;
+    let request = &approval.request;
+    let approvers = || request.approvers.iter().map(|g| g.as_str()).collect::<Vec<_>>();
+    state.is_member(id, &APPROVAL_READERS)
+        || request.principal == *id
+        || approval.involved.contains(id)
+        || state.is_member(id, &approvers())
+}
+
+fn is_member(state: &ControlState, id: &PrincipalId, groups: &[&str]) -> Result<(), Status> {
+    if state.is_member(id, groups) {
+        return Ok(());
+    }
+    let needs = groups.join(" or ");
+    Err(Status::permission_denied(format!("{id} may not do this; it requires membership in {needs}")))
+}
+
+impl AdminHandler {
+    fn caller(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+        Caller::of(metadata, &self.leader.state(), &self.leader)
+    }
+
+    fn member(&self, metadata: &MetadataMap, groups: &[&str]) -> Result<Caller, Status> {
+        let caller = self.caller(metadata)?;
+        is_member(&self.leader.state(), caller.id(), groups)?;
+        Ok(caller)
+    }
+
+    /// Returns the authorization that keeps the caller's stream open. Unless `groups` is empty, the
+    /// caller must remain a member of one of them.
+    fn right(&self, caller: Caller, groups: &'static [&'static str]) -> StreamAuthorization {
+        let now = self.leader.now();
+        let lasts = Duration::from_millis(caller.token_expires_at().since(now).0);
+        let leader = Arc::clone(&self.leader);
+        let holds = move |state: &ControlState| {
+            caller.still(state, leader.now())?;
+            if groups.is_empty() { Ok(()) } else { is_member(state, caller.id(), groups) }
+        };
+        StreamAuthorization { holds: Box::new(holds), ends: Instant::now() + lasts }
+    }
+
+    fn visible_approval(
+        &self,
+        metadata: &MetadataMap,
+        text: &str,
+    ) -> Result<(Arc<ControlState>, ApprovalId), Status> {
+        let caller = self.caller(metadata)?;
+        let id: ApprovalId = id("id", text)?;
+        let state = self.leader.state();
+        let seen = state.approvals.get(&id).is_some_and(|a| may_see(&state, caller.actor(), a));
+        // The same error for a missing approval and a hidden one, so that its existence is not
+        // leaked.
+        if seen { Ok((state, id)) } else { Err(unknown("approval", &id, "writ approvals list")) }
+    }
+}
+
+/// Returns a reminder to rotate each service password that the disabled principal `id` set and may
+/// still know.
+fn passwords_left(state: &ControlState, id: &PrincipalId) -> Vec<String> {
+    let known = state.passwords_set_by(id).into_iter();
+    let left = known.map(|(service, number)| {
+        format!(
+            "{id} set password {number} of {service}, and may know it: replace it with `writ identities password set {service}`, then \
+             `writ identities password remove {service} {number}`"
+        )
+    });
+    left.collect()
+}
+
+#[tonic::async_trait]
+impl AdminService for AdminHandler {
+    async fn submit(
+        &self,
+        request: Request<v1::Command>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let seal = |id: &PrincipalId, salt, keys: &_| {
+            let sealed = self.keys.vault.seal(id, salt, keys, &self.ids.random);
+            sealed.map_err(|_| Status::internal("could not encrypt the password keys"))
+        };
+        let fresh: ApprovalId = id("id", &self.ids.fresh("apr", self.leader.now()))?;
+        let command = convert::command(request.into_inner(), fresh, &seal)?;
+        let (environment, disabled) = match &command {
+            Command::Databases(databases::DatabaseCommand::SetEnvironment { environment }) => {
+                (Some(environment.name.clone()), None)
+            }
+            Command::Identity(identity::IdentityCommand::DisablePrincipal { id }) => {
+                (None, Some(id.clone()))
+            }
+            _ => (None, None),
+        };
+        let outcome = self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        let count = u64::try_from(outcome.events.len()).unwrap_or(u64::MAX);
+        let first_event = if count == 0 { 0 } else { outcome.last.0.saturating_sub(count - 1) };
+        let last_event = if count == 0 { 0 } else { outcome.last.0 };
+        let state = self.leader.state();
+        let waiting =
+            environment.and_then(|name| Some(state.logins_waiting.get(&name)?.name(&name)));
+        Ok(Response::new(v1::SubmitReply {
+            first_event,
+            last_event,
+            epoch: outcome.epoch.0,
+            waiting: waiting.unwrap_or_default(),
+            left_to_do: disabled.map(|id| passwords_left(&state, &id)).unwrap_or_default(),
+        }))
+    }
+
+    async fn who_am_i(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::WhoAmIReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        Ok(Response::new(v1::WhoAmIReply {
+            principal: Some((&caller.actor().principal).into()),
+            on_behalf_of: caller.actor().chain_ids().map(ToString::to_string).collect(),
+            token_expires_at_micros: caller.token_expires_at().0,
+        }))
+    }
+
+    async fn issue_token(
+        &self,
+        request: Request<v1::IssueTokenRequest>,
+    ) -> Result<Response<v1::IssueTokenReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.issue(&caller, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn list_tokens(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListTokensReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let tokens = self.given_tokens(caller.id());
+        Ok(Response::new(v1::ListTokensReply { tokens }))
+    }
+
+    async fn invite(
+        &self,
+        request: Request<v1::InviteRequest>,
+    ) -> Result<Response<v1::InviteReply>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        self.invite_person(&metadata, request).await.map(Response::new)
+    }
+
+    async fn use_invitation(
+        &self,
+        request: Request<v1::UseInvitationRequest>,
+    ) -> Result<Response<v1::LogInReply>, Status> {
+        self.redeem(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn log_in(
+        &self,
+        request: Request<v1::LogInRequest>,
+    ) -> Result<Response<v1::LogInReply>, Status> {
+        self.login(request.get_ref()).map(Response::new)
+    }
+
+    async fn issue_join_token(
+        &self,
+        request: Request<v1::IssueJoinTokenRequest>,
+    ) -> Result<Response<v1::IssueJoinTokenReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let v1::IssueJoinTokenRequest { kind, environment, valid_ms, replaces } =
+            request.into_inner();
+        let replaces = (!replaces.is_empty()).then(|| id("replaces", &replaces)).transpose()?;
+        let valid = if valid_ms == 0 { JOIN_TOKEN_VALID } else { DurationMs(valid_ms) };
+        let join_token = self.keys.secret("writ-join", &self.ids);
+        let expires_at = self.leader.log_time().plus(valid);
+        let command = Command::Fleet(fleet::FleetCommand::IssueJoinToken {
+            hash: EventHash::of(join_token.as_bytes()),
+            kind: convert::node_kind(kind)?,
+            environment: convert::environment(&environment)?,
+            expires_at,
+            replaces,
+        });
+        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        let expires_at_micros = expires_at.0;
+        Ok(Response::new(v1::IssueJoinTokenReply { join_token, expires_at_micros }))
+    }
+
+    async fn list_approvals(
+        &self,
+        request: Request<v1::ListApprovalsRequest>,
+    ) -> Result<Response<v1::ListApprovalsReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let all = request.into_inner().all;
+        let state = self.leader.state();
+        let mut seen: Vec<&Approval> = state
+            .approvals
+            .values()
+            .filter(|a| all || a.status == ApprovalStatus::Pending)
+            .filter(|a| may_see(&state, caller.actor(), a))
+            .collect();
+        seen.sort_by_key(|a| a.requested_at);
+        let approvals = seen.into_iter().map(wire_listed_approval).collect();
+        Ok(Response::new(v1::ListApprovalsReply { approvals }))
+    }
+
+    async fn show_approval(
+        &self,
+        request: Request<v1::ShowApprovalRequest>,
+    ) -> Result<Response<v1::Approval>, Status> {
+        let (state, id) = self.visible_approval(request.metadata(), &request.get_ref().id)?;
+        let approval = state.approvals.get(&id).map(wire_whole_approval);
+        approval.map(Response::new).ok_or_else(|| unknown("approval", &id, "writ approvals list"))
+    }
+
+    type WatchApprovalsStream = WatchStream<v1::Approval>;
+
+    async fn watch_approvals(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<Self::WatchApprovalsStream>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let id = caller.id().clone();
+        // Checked on every change, because permissions can be revoked while the stream is open.
+        let visible = move |state: &ControlState, approval: &Approval| {
+            state.actor(&id).is_ok_and(|actor| may_see(state, &actor, approval))
+        };
+        let right = self.right(caller, &[]);
+        let stop = self.stop.clone();
+        Ok(Response::new(watch_streams::approvals(self.leader.watch(), visible, right, stop)))
+    }
+
+    type ListEventsStream = WatchStream<v1::Event>;
+
+    async fn list_events(
+        &self,
+        request: Request<v1::ListEventsRequest>,
+    ) -> Result<Response<Self::ListEventsStream>, Status> {
+        let caller = self.member(request.metadata(), &READERS)?;
+        let reader = caller.id().clone();
+        let reading = self.readers.begin(&reader)?;
+        let right = self.right(caller, &READERS);
+        let v1::ListEventsRequest { from, follow } = request.into_inner();
+        let store = Arc::clone(&self.store);
+        let log = watch_streams::EventStreamParams { store, from: EventSeq(from), follow, reader, reading };
+        let stop = self.stop.clone();
+        Ok(Response::new(watch_streams::events(log, self.leader.watch(), right, stop)))
+    }
+
+    async fn list_edges(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListEdgesReply>, Status> {
+        self.member(request.metadata(), &APPROVAL_READERS)?;
+        let state = self.leader.state();
+        let edges = self.fleet.list(&state);
+        Ok(Response::new(v1::ListEdgesReply { edges, epoch: state.epoch.0 }))
+    }
+
+    async fn list_sessions(
+        &self,
+        request: Request<v1::ListSessionsRequest>,
+    ) -> Result<Response<v1::ListSessionsReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.sessions(&caller, &request.get_ref().edge).await.map(Response::new)
+    }
+
+    async fn kill_session(
+        &self,
+        request: Request<v1::KillSessionRequest>,
+    ) -> Result<Response<v1::KillSessionReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        self.kill(&caller, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_databases(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListDatabasesReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let state = self.leader.state();
+        let seen = self.visible.databases(&state, caller.actor(), self.leader.now());
+        Ok(Response::new(v1::ListDatabasesReply { databases: seen }))
+    }
+
+    async fn list_environments(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListEnvironmentsReply>, Status> {
+        let caller = self.caller(request.metadata())?;
+        let state = self.leader.state();
+        let all = state.is_member(caller.id(), &APPROVAL_READERS);
+        let databases = match all {
+            true => Vec::new(),
+            false => self.visible.databases(&state, caller.actor(), self.leader.now()),
+        };
+        let seen = |environment: &&Environment| {
+            let name = environment.name.as_str();
+            all || databases.iter().any(|database| database.environment == name)
+        };
+        let environments = state.environments.values().filter(seen).map(Into::into).collect();
+        let administers = state.is_member(caller.id(), &[GROUP_ADMINS]);
+        let now = self.leader.log_time();
+        let waits = |waiting: &PendingLoginChange| administers && waiting.expires_at > now;
+        let waiting = state.logins_waiting.iter().filter(|(_, waiting)| waits(waiting));
+        let waiting = waiting.map(|(name, waiting)| wire_logins(name, waiting)).collect();
+        Ok(Response::new(v1::ListEnvironmentsReply { environments, waiting }))
+    }
+
+    async fn list_identities(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ListIdentitiesReply>, Status> {
+        self.member(request.metadata(), &READERS)?;
+        let principals = self.leader.state().principals.values().map(Into::into).collect();
+        Ok(Response::new(v1::ListIdentitiesReply { principals }))
+    }
+
+    async fn list_passwords(
+        &self,
+        request: Request<v1::ListPasswordsRequest>,
+    ) -> Result<Response<v1::ListPasswordsReply>, Status> {
+        self.member(request.metadata(), &READERS)?;
+        let id: PrincipalId = id("id", &request.into_inner().id)?;
+        let state = self.leader.state();
+        if !state.principals.contains_key(&id) {
+            return Err(unknown("principal", &id, "writ identities list"));
+        }
+        let known = state.passwords.get(&id).filter(|known| !known.list.is_empty());
+        let list = known.map_or(&[][..], |known| known.list.as_slice()).iter();
+        let status = |p: &ServicePassword| v1::PasswordStatus {
+            number: p.number,
+            set_at_micros: p.set_at.0,
+            environments: p.environments.iter().flatten().map(ToString::to_string).collect(),
+        };
+        Ok(Response::new(v1::ListPasswordsReply {
+            salt: known.map(|known| known.salt.0.to_vec()).unwrap_or_default(),
+            passwords: list.map(status).collect(),
+        }))
+    }
+
+    async fn show_classification(
+        &self,
+        request: Request<v1::ShowClassificationRequest>,
+    ) -> Result<Response<v1::DatabaseClassification>, Status> {
+        self.member(request.metadata(), &APPROVAL_READERS)?;
+        let name: DatabaseName = id("database", &request.into_inner().database)?;
+        let state = self.leader.state();
+        if !state.databases.contains_key(&name) {
+            return Err(unknown("database", &name, "writ databases list"));
+        }
+        let known = state.classifications.get(&name).map(|c| c.effective()).unwrap_or_default();
+        let columns = known.iter().map(Into::into).collect();
+        Ok(Response::new(v1::DatabaseClassification { database: name.to_string(), columns }))
+    }
+
+    async fn show_policies(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::PolicySet>, Status> {
+        self.member(request.metadata(), &READERS)?;
+        let files = self.leader.state().policies.iter().map(Into::into).collect();
+        Ok(Response::new(v1::PolicySet { files }))
+    }
+
+    async fn cluster_status(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::ClusterStatusReply>, Status> {
+        self.member(request.metadata(), &READERS)?;
+        let is_led = request.extensions().get::<NoLeaderMarker>().is_none();
+        let state = self.leader.state();
+        let metrics = self.leader.raft().metrics().borrow_watched().clone();
+        let ShippingStatus { event: recorded, trouble: unrecorded } = self.recording.borrow().clone();
+        let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
+        let members = metrics.membership_config.nodes().map(|(id, node)| {
+            let ReplicationProgress { behind, is_silent } = progress(self.leader.raft(), *id);
+            let (address, voter) = (node.addr.clone(), voters.contains(id));
+            let said = self.leader.contact().greeting(*id);
+            let clock_ahead_ms = if said.clocks_differ() { said.clock_ahead_ms } else { 0 };
+            let level = if *id == metrics.id { writ_control_core::LEVEL } else { said.level };
+            v1::Member { id: *id, address, voter, silent: is_silent, behind, clock_ahead_ms, level }
+        });
+        Ok(Response::new(v1::ClusterStatusReply {
+            node: metrics.id,
+            leader: metrics.current_leader.filter(|_| is_led).unwrap_or_default(),
+            term: metrics.current_term,
+            last_applied: metrics.last_applied.map_or(0, |id| id.index),
+            last_event: state.last.0,
+            last_event_hash: state.last_hash.0.to_vec(),
+            epoch: state.epoch.0,
+            members: members.collect(),
+            recorded,
+            unrecorded,
+            diverged: state.log.diverged.clone().unwrap_or_default(),
+            level: state.log.level,
+        }))
+    }
+
+    type BackupStream = WatchStream<v1::StoredEvents>;
+
+    async fn backup(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        if !makes_backup(request.metadata(), &self.keys, self.leader.now()) {
+            return Err(Status::permission_denied(
+                "a backup contains all keys and must be made on the control plane's machine, with `writ cluster backup`",
+            ));
+        }
+        let end = self.leader.state().last;
+        tracing::info!(%end, "reading the event log for a backup");
+        let store = Arc::clone(&self.store);
+        Ok(Response::new(watch_streams::stored(store, end, self.stop.clone())))
+    }
+}

@@ -1,0 +1,265 @@
+//! The gRPC service for Raft membership: control plane nodes join, become voters, take over
+//! leadership and leave.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use openraft::errors::{ClientWriteError, RaftError};
+use openraft::{BasicNode, ChangeMembers};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+use writ_control_core::{ActorName, Command, Event, EventHash, GROUP_ADMINS, cluster};
+use writ_model::DurationMs;
+use writ_proto::v1;
+use writ_proto::v1::cluster_service_server::ClusterService;
+
+use crate::app::IdGenerator;
+use crate::backup;
+use crate::grpc::convert::{invalid, status};
+use crate::pki::keys::ControlPlaneKeys;
+use crate::leader::{LeaderHandle, CommandOutcome};
+use crate::membership::cluster_view::{ReplicationProgress, progress};
+use crate::membership::member_identity::MemberIdentity;
+use crate::grpc::login::invites_node;
+use crate::raft::{self, Types};
+use crate::grpc::tokens::Caller;
+
+/// Default lifetime of a node's invitation.
+const INVITATION_VALID: DurationMs = DurationMs::from_seconds(60 * 60);
+
+/// Maximum replication lag, in log entries, of a node that is to become a voter or the leader.
+const BEHIND_MAX: u64 = 100;
+
+/// The implementation of `ClusterService`.
+pub(crate) struct ClusterHandler {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+    pub(crate) ids: IdGenerator,
+    pub(crate) own: MemberIdentity,
+    pub(crate) data_dir: PathBuf,
+}
+
+type MembershipResult<T> = Result<T, RaftError<Types, ClientWriteError<Types>>>;
+
+/// Converts the error of a failed membership change to a gRPC status.
+fn changed<T>(changed: MembershipResult<T>) -> Result<(), Status> {
+    changed.map(drop).map_err(|error| match error {
+        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
+            Status::unavailable("the control plane's leader changed; try again")
+        }
+        RaftError::APIError(error) => Status::failed_precondition(error.to_string()),
+        RaftError::Fatal(error) => Status::unavailable(error.to_string()),
+    })
+}
+
+impl ClusterHandler {
+    /// Returns the caller if it is an administrator. Otherwise records the refusal of `command` in
+    /// the log.
+    async fn administrator(&self, metadata: &MetadataMap, command: &str) -> Result<Caller, Status> {
+        let state = self.leader.state();
+        let caller = Caller::of(metadata, &state, &self.leader)?;
+        if state.is_member(caller.id(), &[GROUP_ADMINS]) {
+            return Ok(caller);
+        }
+        let reason =
+            format!("{} may not do this; it requires membership in {GROUP_ADMINS}", caller.id());
+        self.leader.note_refused(caller.id(), command.to_owned(), reason.clone()).await;
+        Err(Status::permission_denied(reason))
+    }
+
+    /// Refuses to remove voter `id` unless a majority of the remaining voters answers.
+    fn keeps_a_majority_without(&self, id: u64) -> Result<(), Status> {
+        let mut voters: Vec<u64> = self.leader.standing().borrow().voters.iter().copied().collect();
+        voters.retain(|voter| *voter != id);
+        let is_silent = |voter: &&u64| {
+            **voter != self.own.id && progress(self.leader.raft(), **voter).is_silent
+        };
+        let silent: Vec<String> = voters.iter().filter(is_silent).map(u64::to_string).collect();
+        if 2 * silent.len() < voters.len() {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "removing node {id} would leave no majority, because node {} does not answer; start or remove that one first",
+            silent.join(" and ")
+        )))
+    }
+
+    /// Checks that node `id` responds and has caught up with the log, so that it could lead.
+    fn has_the_log(&self, id: u64) -> Result<(), Status> {
+        let ReplicationProgress { behind, is_silent } = progress(self.leader.raft(), id);
+        match is_silent || behind > BEHIND_MAX {
+            false => Ok(()),
+            true => Err(Status::failed_precondition(format!(
+                "node {id} is unreachable or has not caught up ({behind} log entries behind); check that it is running, and try again"
+            ))),
+        }
+    }
+
+    /// Returns true if node `id` is a voter and false if it is a learner. Fails if it is not a
+    /// member.
+    fn known(&self, id: u64) -> Result<bool, Status> {
+        let standing = self.leader.standing().borrow().clone();
+        match standing.nodes.contains_key(&id) {
+            true => Ok(standing.voters.contains(&id)),
+            false => Err(Status::not_found(format!(
+                "the control plane has no node {id}; `writ cluster status` lists them"
+            ))),
+        }
+    }
+}
+
+/// Returns the id that was assigned to the joining node.
+fn number_of(joined: &CommandOutcome) -> Option<u64> {
+    joined.events.iter().find_map(|event| match event {
+        Event::ControlNodeJoined { id, .. } => Some(*id),
+        _ => None,
+    })
+}
+
+#[tonic::async_trait]
+impl ClusterService for ClusterHandler {
+    async fn invite_node(
+        &self,
+        request: Request<v1::InviteNodeRequest>,
+    ) -> Result<Response<v1::InviteNodeReply>, Status> {
+        if !invites_node(request.metadata(), &self.keys, self.leader.now()) {
+            return Err(Status::permission_denied(
+                "a new node receives all keys and must be invited on a machine of the control plane, with `writ cluster invite`",
+            ));
+        }
+        let v1::InviteNodeRequest { valid_ms } = request.into_inner();
+        let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
+        let join_token = self.keys.secret("writ-join", &self.ids);
+        let expires_at = self.leader.log_time().plus(valid);
+        let hash = EventHash::of(join_token.as_bytes());
+        let command = Command::Cluster(cluster::ClusterCommand::InviteNode { hash, expires_at });
+        self.leader.submit(ActorName::System, command).await.map_err(|e| status(&e))?;
+        let expires_at_micros = expires_at.0;
+        Ok(Response::new(v1::InviteNodeReply { join_token, expires_at_micros }))
+    }
+
+    async fn join_cluster(
+        &self,
+        request: Request<v1::JoinClusterRequest>,
+    ) -> Result<Response<v1::JoinClusterReply>, Status> {
+        let v1::JoinClusterRequest { join_token, address, recipient } = request.into_inner();
+        let hash = EventHash::of(join_token.trim().as_bytes());
+        let nodes = self.leader.standing().borrow().nodes.clone();
+        let above = nodes.keys().last().copied().unwrap_or(self.own.id);
+        let join = || {
+            let join = cluster::ClusterCommand::JoinNode { hash, address: address.clone(), above };
+            self.leader.submit(ActorName::System, Command::Cluster(join))
+        };
+        // Without a valid token only a retry can succeed, so find that out before doing any work.
+        let is_good = self.leader.state().log.nodes.invitations.contains_key(&hash);
+        let again = if is_good { None } else { Some(join().await.map_err(|e| status(&e))?) };
+        // C6: retrying an earlier request must not readmit a node that has since been removed.
+        let removed = &self.leader.state().log.nodes.removed;
+        if again.as_ref().and_then(number_of).is_some_and(|id| removed.contains(&id)) {
+            return Err(Status::permission_denied(
+                "this node was removed; invite it again with `writ cluster invite`",
+            ));
+        }
+        // Encrypt the keys first, so that a failure here does not consume the token.
+        let keys = backup::sealed_keys(&self.data_dir, &recipient).map_err(invalid)?;
+        raft::shorten(self.leader.raft()).await.map_err(Status::unavailable)?;
+        let taken = nodes.iter().find(|(_, known)| **known == address);
+        if let Some((id, _)) = taken.filter(|_| again.is_none()) {
+            return Err(Status::already_exists(format!(
+                "node {id} already uses the address {address}; choose another host name or port, or, if that node no longer exists, run `writ cluster remove {id}` first"
+            )));
+        }
+        let joined = match again {
+            Some(joined) => joined,
+            None => join().await.map_err(|e| status(&e))?,
+        };
+        let id = number_of(&joined).ok_or_else(|| Status::internal("no id was assigned to the node"))?;
+        let node = BasicNode { addr: address };
+        changed(self.leader.raft().add_learner(id, node, false).await)?;
+        let (log, recorded_as) = (self.own.log.clone(), self.own.recorded_as);
+        Ok(Response::new(v1::JoinClusterReply { id, log, recorded_as, keys }))
+    }
+
+    async fn promote_node(
+        &self,
+        request: Request<v1::NodeRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.administrator(request.metadata(), "promote node").await?;
+        let id = request.into_inner().id;
+        if !self.known(id)? {
+            // An unresponsive voter could stall the whole cluster.
+            self.has_the_log(id)?;
+            let voter = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
+            changed(self.leader.raft().change_membership(voter, true).await)?;
+        }
+        Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn remove_node(
+        &self,
+        request: Request<v1::NodeRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let caller = self.administrator(request.metadata(), "remove node").await?;
+        let id = request.into_inner().id;
+        if id == self.own.id {
+            return Err(Status::failed_precondition(format!(
+                "node {id} is the leader; transfer leadership first with `writ cluster transfer`"
+            )));
+        }
+        let one = BTreeSet::from([id]);
+        let gone = match self.known(id) {
+            Ok(true) => {
+                self.keeps_a_majority_without(id)?;
+                Some(ChangeMembers::RemoveVoters(one))
+            }
+            Ok(false) => Some(ChangeMembers::RemoveNodes(one)),
+            // An earlier attempt changed the membership and failed before it shut the node out.
+            Err(_) if self.leader.state().log.nodes.is_admitted(id) => None,
+            Err(unknown) => return Err(unknown),
+        };
+        if let Some(gone) = gone {
+            changed(self.leader.raft().change_membership(gone, false).await)?;
+        }
+        // Last, because the change of membership may need this node's vote.
+        let command = Command::Cluster(cluster::ClusterCommand::RemoveNode { id });
+        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<v1::Empty>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let caller = self.administrator(request.metadata(), "finalize upgrade").await?;
+        let command = Command::Cluster(cluster::ClusterCommand::FinalizeUpgrade);
+        self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        Ok(Response::new(v1::Empty {}))
+    }
+
+    async fn lead_by_node(
+        &self,
+        request: Request<v1::NodeRequest>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        self.administrator(request.metadata(), "transfer lead").await?;
+        let id = request.into_inner().id;
+        if !self.known(id)? {
+            return Err(Status::failed_precondition(format!(
+                "node {id} is not a voter; promote it first with `writ cluster promote {id}`"
+            )));
+        }
+        if id != self.own.id {
+            self.has_the_log(id)?;
+            if self.leader.contact().greeting(id).clocks_differ() {
+                return Err(Status::failed_precondition(format!(
+                    "the clock of node {id} differs from the leader's; correct it and try again"
+                )));
+            }
+            // Spawned so that it completes: this request is cancelled when the node stops leading,
+            // and is then retried on the next leader.
+            let over = tokio::spawn(raft::hand_over(self.leader.raft().clone(), id));
+            over.await.map_err(|e| e.to_string()).flatten().map_err(Status::unavailable)?;
+        }
+        Ok(Response::new(v1::Empty {}))
+    }
+}

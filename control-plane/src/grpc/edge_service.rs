@@ -1,0 +1,387 @@
+//! The gRPC service for edges and lakes: enrolment, certificates, configuration, and approvals for
+//! held statements.
+
+use std::sync::Arc;
+
+use rustls_pki_types::CertificateDer;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::{Request, Response, Status, Streaming};
+use writ_control_core::{
+    ActorName, Command, EventHash, FleetNode, NodeKind, ControlState, approvals, fleet, host_names,
+};
+use writ_model::{ApprovalId, EdgeId, EventSeq, Timestamp};
+use writ_proto::node::NodeRemoval;
+use writ_proto::v1::edge_service_server::EdgeService;
+use writ_proto::{peer, v1};
+
+use crate::app::IdGenerator;
+use crate::pki::ca::{CaError, SigningRequest, CertificateSubject};
+use crate::grpc::convert;
+use crate::grpc::convert::{id, invalid, status};
+use crate::fleet::FleetTracker;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::leader::LeaderHandle;
+use crate::fleet::edge_connections::EdgeConnections;
+use crate::push::{ConfigPublisher, frames};
+use crate::raft::RaftStore;
+use crate::grpc::leader_forwarding::OriginalClient;
+use crate::fleet::subscription::{Subscriber, Subscription};
+use crate::grpc::watch_streams;
+use crate::grpc::watch_streams::{WatchStream, WAITING_MESSAGES_MAX};
+
+/// The implementation of `EdgeService`.
+pub(crate) struct EdgeHandler {
+    pub(crate) leader: Arc<LeaderHandle>,
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+    pub(crate) fleet: Arc<FleetTracker>,
+    pub(crate) lines: Arc<EdgeConnections>,
+    pub(crate) publisher: Arc<ConfigPublisher>,
+    pub(crate) store: Arc<RaftStore>,
+    pub(crate) own_host_names: Vec<String>,
+    pub(crate) ids: IdGenerator,
+    pub(crate) stop: CancellationToken,
+}
+
+/// Returns the client certificate of a request.
+fn shown<T>(request: &Request<T>) -> Option<&CertificateDer<'static>> {
+    request.extensions().get::<OriginalClient>()?.certificate.as_ref()
+}
+
+/// Returns the subject of the request's client certificate and the SHA-256 of its public key.
+fn certified<T>(request: &Request<T>) -> Result<(CertificateSubject, EventHash), Status> {
+    let certificate = shown(request).ok_or_else(|| {
+        Status::unauthenticated("this call requires a node certificate; enrol with a join token first")
+    })?;
+    let subject = CertificateSubject::of(certificate);
+    let subject = subject.ok_or_else(|| Status::unauthenticated("the certificate contains no Writ identity"))?;
+    Ok((subject, EventHash(peer::key_digest(certificate).map_err(invalid)?)))
+}
+
+/// Returns the error for a node that is not enrolled. It names the event that removed or replaced
+/// the node, if the log has one.
+pub(crate) fn not_enrolled(state: &ControlState, name: &EdgeId, key: &EventHash) -> Status {
+    let replace = match state.nodes.contains_key(name) {
+        true => format!("writ join-token … --replace {name}"),
+        false => "writ join-token …".to_owned(),
+    };
+    let text = format!(
+        "{name} is not enrolled with this key, or was removed; put a join token from `{replace}` into its configuration"
+    );
+    match state.departure(name, key) {
+        Some((event, gone)) => NodeRemoval { event: event.0, replaced: gone.replaced }.status(text),
+        None => Status::permission_denied(text),
+    }
+}
+
+fn certificate_error(error: &CaError) -> Status {
+    match error {
+        CaError::Request(_) => invalid(error),
+        CaError::Authority(_) => Status::internal(error.to_string()),
+    }
+}
+
+impl EdgeHandler {
+    /// Authenticates the calling node by its certificate, and checks that it is still enrolled.
+    fn node<T>(&self, request: &Request<T>) -> Result<(EdgeId, FleetNode), Status> {
+        let (subject, key) = certified(request)?;
+        let CertificateSubject::Node(kind, name) = subject else {
+            return Err(Status::unauthenticated("the certificate does not belong to an edge or a lake"));
+        };
+        let state = self.leader.state();
+        match state.nodes.get(&name) {
+            // C6: an unexpired certificate is not enough once the name has been bound to another
+            // key.
+            Some(node) if node.kind == kind && node.is_held_by(&key) => Ok((name, node.clone())),
+            _ => Err(not_enrolled(&state, &name, &key)),
+        }
+    }
+
+    /// Starts a node's subscription. Its messages are sent as [`frames`].
+    pub(crate) fn subscribed(
+        &self,
+        request: Request<Streaming<v1::EdgeToControl>>,
+    ) -> Result<http::Response<Body>, Status> {
+        let (name, node) = self.node(&request)?;
+        let (_, key) = certified(&request)?;
+        let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+        let FleetNode { kind, environment, .. } = node;
+        let who = Subscriber { name, key, kind, environment };
+        let subscription = Subscription::new(self, who, sender);
+        let stop = self.stop.clone();
+        let incoming = request.into_inner();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = subscription.run(incoming) => {}
+                () = stop.cancelled() => {}
+            }
+        });
+        Ok(frames::response(stream))
+    }
+
+    /// Authenticates the caller as an enrolled edge. Only edges may learn about databases and their
+    /// users.
+    fn edge<T>(&self, request: &Request<T>) -> Result<EdgeId, Status> {
+        let (name, node) = self.node(request)?;
+        match node.kind {
+            NodeKind::Edge => Ok(name),
+            NodeKind::Lake => {
+                Err(Status::permission_denied(format!("{name} is a lake, but only edges may make this call")))
+            }
+        }
+    }
+
+    /// Authenticates a renewal request by the node's certificate or, if that has expired, by its
+    /// key.
+    fn renewing(
+        &self,
+        request: &Request<v1::RenewRequest>,
+    ) -> Result<(EdgeId, FleetNode, SigningRequest), Status> {
+        let v1::RenewRequest { csr_pem, name } = request.get_ref();
+        let read = || SigningRequest::read(csr_pem).map_err(|e| certificate_error(&e));
+        if shown(request).is_some() || name.is_empty() {
+            let (name, node) = self.node(request)?;
+            return Ok((name, node, read()?));
+        }
+        let name: EdgeId = id("name", name)?;
+        let state = self.leader.state();
+        let signing = read()?;
+        // C6: the request is signed by the key that the name is bound to, which only that node
+        // holds.
+        match state.nodes.get(&name) {
+            Some(node) if node.key == Some(signing.key()) => Ok((name, node.clone(), signing)),
+            _ => Err(not_enrolled(&state, &name, &signing.key())),
+        }
+    }
+
+    async fn submit(
+        &self,
+        name: EdgeId,
+        command: Command,
+    ) -> Result<crate::leader::CommandOutcome, Status> {
+        self.leader.submit(ActorName::Node(name), command).await.map_err(|e| status(&e))
+    }
+
+    fn certificate(
+        &self,
+        certificate_pem: String,
+        expires_at: Timestamp,
+        event: EventSeq,
+    ) -> v1::Certificate {
+        v1::Certificate {
+            certificate_pem,
+            ca_pem: self.keys.ca.pem().to_owned(),
+            expires_at_micros: expires_at.0,
+            config_key_id: self.keys.config.id.clone(),
+            config_key: self.keys.config.public(),
+            event: event.0,
+        }
+    }
+
+    /// Returns true if `host_name` is one of the control plane's own names, other than loopback.
+    /// Node certificates are also server certificates, so a node with such a name could impersonate
+    /// the control plane to browsers, which do not check roles.
+    fn is_ours(&self, host_name: &str) -> bool {
+        let ours = |own: &String| host_names::canonical(own) == host_name;
+        !host_names::is_loopback(host_name) && self.own_host_names.iter().any(ours)
+    }
+
+    /// Validates the host names that a node requests and returns them in canonical form.
+    fn host_names(&self, asked: &[String]) -> Result<Vec<String>, Status> {
+        let names = host_names::checked(asked).map_err(|refusal| invalid(&refusal))?;
+        match names.iter().find(|name| self.is_ours(name)) {
+            None => Ok(names),
+            Some(name) => Err(Status::permission_denied(format!(
+                "{name} is the control plane's own name; choose another host name for the node"
+            ))),
+        }
+    }
+
+    /// Returns the id of the approval that this edge's session joined with idempotency key `key`.
+    fn own_approval(&self, name: &EdgeId, text: &str, key: &str) -> Result<ApprovalId, Status> {
+        let id: ApprovalId = id("id", text)?;
+        match self.leader.state().seat(name, key, Some(&id)) {
+            Some((approval, _)) => Ok(approval.id.clone()),
+            None => Err(Status::not_found(format!("{name} has no approval {id}"))),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl EdgeService for EdgeHandler {
+    async fn enroll(
+        &self,
+        request: Request<v1::EnrollRequest>,
+    ) -> Result<Response<v1::Certificate>, Status> {
+        let v1::EnrollRequest { join_token, csr_pem, kind, name, environment, host_names } =
+            request.into_inner();
+        let now = self.leader.now();
+        let token_hash = EventHash::of(join_token.as_bytes());
+        // Check the token before doing any work for an unauthenticated caller.
+        self.leader
+            .state()
+            .join_token(&token_hash, self.leader.log_time())
+            .map_err(|e| status(&e.into()))?;
+        let kind = convert::node_kind(kind)?;
+        let name: EdgeId = id("name", &name)?;
+        let host_names = self.host_names(&host_names)?;
+        // Signed first: a request that cannot be signed must not use up the token.
+        let signing = SigningRequest::read(&csr_pem).map_err(|e| certificate_error(&e))?;
+        let subject = CertificateSubject::Node(kind, name.clone());
+        let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
+        let signed = signed.map_err(|e| certificate_error(&e))?;
+        let certificate_expires_at = now.plus(subject.certificate_valid());
+        let command = Command::Fleet(fleet::FleetCommand::Enroll {
+            token_hash,
+            name: name.clone(),
+            kind,
+            environment: convert::environment(&environment)?,
+            host_names,
+            certificate_expires_at,
+            key: signing.key(),
+        });
+        let enrolled = self.submit(name, command).await?;
+        Ok(Response::new(self.certificate(signed, certificate_expires_at, enrolled.last)))
+    }
+
+    async fn renew(
+        &self,
+        request: Request<v1::RenewRequest>,
+    ) -> Result<Response<v1::Certificate>, Status> {
+        let (name, node, signing) = self.renewing(&request)?;
+        let now = self.leader.now();
+        let subject = CertificateSubject::Node(node.kind, name.clone());
+        // Earlier versions stored host names without canonicalizing them.
+        let kept = node.host_names.iter().map(|name| host_names::canonical(name));
+        let host_names: Vec<String> = kept.filter(|name| !self.is_ours(name)).collect();
+        let signed = self.keys.ca.sign(&signing, &subject, &host_names, now);
+        let signed = signed.map_err(|e| certificate_error(&e))?;
+        let certificate_expires_at = now.plus(subject.certificate_valid());
+        let command = Command::Fleet(fleet::FleetCommand::RenewNode {
+            certificate_expires_at,
+            key: signing.key(),
+        });
+        let renewed = self.submit(name, command).await?;
+        Ok(Response::new(self.certificate(signed, certificate_expires_at, renewed.last)))
+    }
+
+    type SubscribeStream = WatchStream<v1::ControlToEdge>;
+
+    /// Never called: the router sends this call to [`EdgeHandler::subscribed`].
+    async fn subscribe(
+        &self,
+        _: Request<Streaming<v1::EdgeToControl>>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        Err(Status::internal("subscriptions are handled by a separate route"))
+    }
+
+    async fn report_classification(
+        &self,
+        request: Request<v1::ReportClassificationRequest>,
+    ) -> Result<Response<v1::ReportClassificationReply>, Status> {
+        let name = self.edge(&request)?;
+        let command = convert::report_classification(request.into_inner())?;
+        let epoch = self.submit(name, command).await?.epoch.0;
+        Ok(Response::new(v1::ReportClassificationReply { epoch }))
+    }
+
+    async fn request_approval(
+        &self,
+        request: Request<v1::ApprovalRequest>,
+    ) -> Result<Response<v1::ApprovalTicket>, Status> {
+        let name = self.edge(&request)?;
+        let wire = request.into_inner();
+        let (change, place, places_after) = (wire.change.clone(), wire.place, wire.places_after);
+        let request = Box::new(convert::approval_request(wire)?);
+        let command = if change.is_empty() {
+            let id = convert::id("id", &self.ids.fresh("apr", self.leader.now()))?;
+            Command::Approvals(approvals::ApprovalCommand::RequestApproval { id, request: request.clone() })
+        } else {
+            let change = convert::id("change", &change)?;
+            Command::Approvals(approvals::ApprovalCommand::RunOfChange {
+                change,
+                place,
+                places_after,
+                request: request.clone(),
+            })
+        };
+        self.submit(name.clone(), command).await?;
+        let state = self.leader.state();
+        let seated = state.seat(&name, &request.idempotency_key, None).map(|(of, _)| of);
+        let approval = seated
+            .or_else(|| state.same_change(self.leader.log_time(), &request))
+            .ok_or_else(|| Status::internal("the approval request was not found after it was submitted"))?;
+        Ok(Response::new(v1::ApprovalTicket {
+            id: approval.id.to_string(),
+            expires_at_micros: approval.expires_at.0,
+        }))
+    }
+
+    type WatchApprovalStream = WatchStream<v1::Approval>;
+
+    async fn watch_approval(
+        &self,
+        request: Request<v1::WatchApprovalRequest>,
+    ) -> Result<Response<Self::WatchApprovalStream>, Status> {
+        let name = self.edge(&request)?;
+        let v1::WatchApprovalRequest { id, idempotency_key: key } = request.into_inner();
+        let id = self.own_approval(&name, &id, &key)?;
+        let place = watch_streams::WaiterKey { edge: name, key, id };
+        Ok(Response::new(watch_streams::seat(place, self.leader.watch(), self.stop.clone())))
+    }
+
+    async fn use_grant(
+        &self,
+        request: Request<v1::UseGrantRequest>,
+    ) -> Result<Response<v1::UseGrantReply>, Status> {
+        let name = self.edge(&request)?;
+        // E5: the digest covers the basis of the grant, so the current epoch does not matter.
+        let using = request.into_inner();
+        let v1::UseGrantRequest { id, binding_digest, epoch: _, idempotency_key: key, end_is_told } =
+            using;
+        let id = self.own_approval(&name, &id, &key)?;
+        let binding_digest = convert::digest(&binding_digest)?;
+        let command = Command::Approvals(approvals::ApprovalCommand::UseGrant {
+            id: id.clone(),
+            key,
+            binding_digest,
+            end_is_told,
+        });
+        self.submit(name, command).await?;
+        let state = self.leader.state();
+        let approval = state.approvals.get(&id);
+        let approvers = approval.map(|a| state.standing_approvers(a, self.leader.log_time()));
+        let approvers = approvers.into_iter().flatten().map(ToString::to_string);
+        Ok(Response::new(v1::UseGrantReply { approvers: approvers.collect() }))
+    }
+
+    async fn cancel_approval(
+        &self,
+        request: Request<v1::CancelApprovalRequest>,
+    ) -> Result<Response<v1::CancelApprovalReply>, Status> {
+        let name = self.edge(&request)?;
+        let v1::CancelApprovalRequest { id, reason, idempotency_key: key } = request.into_inner();
+        let id = self.own_approval(&name, &id, &key)?;
+        self.submit(
+            name,
+            Command::Approvals(approvals::ApprovalCommand::CancelApproval { id, key, reason }),
+        )
+        .await?;
+        Ok(Response::new(v1::CancelApprovalReply {}))
+    }
+
+    async fn finish_approval(
+        &self,
+        request: Request<v1::FinishApprovalRequest>,
+    ) -> Result<Response<v1::FinishApprovalReply>, Status> {
+        let name = self.edge(&request)?;
+        let v1::FinishApprovalRequest { id, idempotency_key: key } = request.into_inner();
+        let one = (!id.is_empty()).then(|| self.own_approval(&name, &id, &key));
+        let command =
+            Command::Approvals(approvals::ApprovalCommand::FinishApproval { id: one.transpose()?, key });
+        self.submit(name, command).await?;
+        Ok(Response::new(v1::FinishApprovalReply {}))
+    }
+}

@@ -1,0 +1,180 @@
+//! Invitations and login (C6). An administrator invites a user, the user's machine generates a key,
+//! and that key logs the user in.
+
+use std::path::Path;
+
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+use writ_control_core::identity::invitation::LOGIN_KEY_VALID;
+use writ_control_core::{ActorName, Command, Event, EventHash, identity, invitation_name};
+use writ_model::config::TokenKey;
+use writ_model::{DurationMs, PrincipalId, Timestamp};
+use writ_proto::key_proof;
+use writ_proto::key_proof::ProofPurpose;
+use writ_proto::token::Audience;
+use writ_proto::v1;
+
+use crate::grpc::admin_service::AdminHandler;
+use crate::app::StartError;
+use crate::grpc::convert::{id, status};
+use crate::pki::keys::{ControlPlaneKeys, known_token_key};
+use crate::grpc::tokens::{Caller, TOKEN_VALID_MAX, bearer, sign};
+
+/// Default lifetime of an invitation.
+const INVITATION_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+/// The key id of every login key in proofs.
+const LOGIN_KEY_ID: &str = "login";
+/// The placeholder principal in proofs for backups and node invitations.
+const BACKUP: &str = "service:backup";
+
+/// Returns a proof that the caller can read the keys under `data_dir`, and so is on the control
+/// plane's machine. The proof authorizes an invitation of `invited`, which the log records.
+pub fn machine_proof(
+    data_dir: &Path,
+    invited: &PrincipalId,
+    now: Timestamp,
+) -> Result<String, StartError> {
+    let key = known_token_key(&data_dir.join("keys"))?;
+    let purpose = ProofPurpose::ControlPlaneMachine;
+    Ok(key_proof::make(purpose, invited, now, &key.id, key.pkcs8.expose())?)
+}
+
+/// Returns a proof of access to the keys that authorizes reading the whole log for a backup. Anyone
+/// who can read the keys could read the log anyway.
+pub fn backup_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+    let key = known_token_key(&data_dir.join("keys"))?;
+    let backup: PrincipalId = BACKUP.parse()?;
+    Ok(key_proof::make(ProofPurpose::Backup, &backup, now, &key.id, key.pkcs8.expose())?)
+}
+
+/// Returns a proof of access to the keys that authorizes inviting another node. That node receives
+/// the keys, which the caller could copy anyway.
+pub fn node_proof(data_dir: &Path, now: Timestamp) -> Result<String, StartError> {
+    let key = known_token_key(&data_dir.join("keys"))?;
+    let nobody: PrincipalId = BACKUP.parse()?;
+    Ok(key_proof::make(ProofPurpose::NodeInvitation, &nobody, now, &key.id, key.pkcs8.expose())?)
+}
+
+/// Returns true if the request carries a valid [`node_proof`].
+pub(crate) fn invites_node(metadata: &MetadataMap, keys: &ControlPlaneKeys, now: Timestamp) -> bool {
+    proves(metadata, ProofPurpose::NodeInvitation, keys, now)
+}
+
+fn proves(metadata: &MetadataMap, purpose: ProofPurpose, keys: &ControlPlaneKeys, now: Timestamp) -> bool {
+    let Ok(nobody) = BACKUP.parse::<PrincipalId>() else { return false };
+    let keys = [keys.token.token_key()];
+    let is_proof = |text| key_proof::verify(text, purpose, &nobody, &keys, now).is_ok();
+    bearer(metadata).is_ok_and(is_proof)
+}
+
+/// Returns true if the request carries a valid [`backup_proof`].
+pub(crate) fn makes_backup(metadata: &MetadataMap, keys: &ControlPlaneKeys, now: Timestamp) -> bool {
+    proves(metadata, ProofPurpose::Backup, keys, now)
+}
+
+impl AdminHandler {
+    /// Identifies the inviter: the system if the request proves access to the control plane's
+    /// machine, and otherwise the holder of the bearer token.
+    fn inviter(
+        &self,
+        metadata: &MetadataMap,
+        invited: &PrincipalId,
+        now: Timestamp,
+    ) -> Result<ActorName, Status> {
+        let text = bearer(metadata)?;
+        let keys = [self.keys.token.token_key()];
+        if key_proof::verify(text, ProofPurpose::ControlPlaneMachine, invited, &keys, now).is_ok() {
+            return Ok(ActorName::System);
+        }
+        Ok(Caller::of(metadata, &self.leader.state(), &self.leader)?.name())
+    }
+
+    pub(crate) async fn invite_person(
+        &self,
+        metadata: &MetadataMap,
+        request: v1::InviteRequest,
+    ) -> Result<v1::InviteReply, Status> {
+        let v1::InviteRequest { principal, valid_ms } = request;
+        let principal: PrincipalId = id("principal", &principal)?;
+        let now = self.leader.now();
+        let by = self.inviter(metadata, &principal, now)?;
+        let invitation = self.keys.secret("writ-invitation", &self.ids);
+        let hash = EventHash::of(invitation.as_bytes());
+        let valid = if valid_ms == 0 { INVITATION_VALID } else { DurationMs(valid_ms) };
+        let expires_at = self.leader.log_time().plus(valid);
+        let command = Command::Identity(identity::IdentityCommand::Invite {
+            hash,
+            principal: principal.clone(),
+            expires_at,
+        });
+        let outcome = self.leader.submit(by, command).await.map_err(|e| status(&e))?;
+        let alone =
+            |event: &Event| matches!(event, Event::InvitationIssued { confirmed: true, .. });
+        Ok(v1::InviteReply {
+            invitation,
+            name: invitation_name(&hash),
+            expires_at_micros: expires_at.0,
+            // Inviting a privileged or existing user needs a second administrator.
+            confirmed: outcome.events.iter().any(alone)
+                || !self.leader.state().takes_two(&principal),
+        })
+    }
+
+    pub(crate) async fn redeem(
+        &self,
+        request: v1::UseInvitationRequest,
+    ) -> Result<v1::LogInReply, Status> {
+        let v1::UseInvitationRequest { invitation, public_key } = request;
+        let hash = EventHash::of(invitation.trim().as_bytes());
+        let state = self.leader.state();
+        let known = state.entrances.invitations.get(&hash);
+        let principal = known.map(|known| known.principal.clone()).ok_or_else(|| {
+            Status::unauthenticated(
+                "the invitation is unknown or was already used; an administrator can issue a new one with `writ identities invite`",
+            )
+        })?;
+        let key = TokenKey { id: LOGIN_KEY_ID.to_owned(), ed25519_public: public_key };
+        let by = ActorName::Principal(principal.clone());
+        let command = Command::Identity(identity::IdentityCommand::UseInvitation { hash, key });
+        self.leader.submit(by, command).await.map_err(|e| status(&e))?;
+        self.session(&principal, self.leader.now().plus(LOGIN_KEY_VALID))
+    }
+
+    pub(crate) fn login(&self, request: &v1::LogInRequest) -> Result<v1::LogInReply, Status> {
+        let principal: PrincipalId = id("principal", &request.principal)?;
+        let (state, now) = (self.leader.state(), self.leader.now());
+        let log_time = self.leader.log_time();
+        // All of a user's keys have the same id in proofs, so try each one.
+        let keys = state.login_keys(&principal, log_time);
+        let proven = keys.into_iter().find(|login| {
+            let keys = [login.key.clone()];
+            key_proof::verify(&request.proof, ProofPurpose::Login, &principal, &keys, now).is_ok()
+        });
+        let ends = proven.map(|login| login.expires_at).ok_or_else(|| {
+            Status::unauthenticated(format!(
+                "this machine has no valid login key for {principal}; ask an administrator for an invitation (`writ identities invite {principal}`)"
+            ))
+        })?;
+        state
+            .login_stands(&principal, log_time)
+            .map_err(|e| Status::permission_denied(e.to_string()))?;
+        self.session(&principal, ends)
+    }
+
+    /// Issues a login token for the control plane. The user's other tokens derive from it and
+    /// expire with it. It expires at `ends`, the expiry of the login key, at the latest (C6).
+    fn session(&self, principal: &PrincipalId, ends: Timestamp) -> Result<v1::LogInReply, Status> {
+        let now = self.leader.now();
+        let state = self.leader.state();
+        let actor = state.actor(principal).map_err(|e| Status::unauthenticated(e.to_string()))?;
+        let expires_at = now.plus(self.token_valid.min(TOKEN_VALID_MAX)).min(ends);
+        let times = (now, expires_at);
+        let token = sign((&self.keys, &self.ids), &actor, Audience::ControlPlane, times)
+            .map_err(|e| Status::internal(e.to_string()))?;
+        Ok(v1::LogInReply {
+            principal: principal.to_string(),
+            token,
+            expires_at_micros: expires_at.0,
+        })
+    }
+}

@@ -1,0 +1,17 @@
+//! The gRPC services for users, edges and control plane nodes, with their listener, authentication
+//! and leader forwarding.
+
+pub(crate) mod admin_service;
+pub(crate) mod cluster_service;
+pub(crate) mod convert;
+pub(crate) mod edge_router;
+pub(crate) mod edge_service;
+pub(crate) mod leader_forwarding;
+pub(crate) mod listener;
+pub(crate) mod login;
+pub(crate) mod message_size;
+pub(crate) mod sessions;
+pub(crate) mod stream_limits;
+pub(crate) mod tokens;
+pub(crate) mod visibility;
+pub(crate) mod watch_streams;

@@ -1,0 +1,179 @@
+//! Lists and kills open sessions. Every listing queries the edges. Only kills are recorded in the
+//! log.
+
+use futures::future::join_all;
+use tonic::Status;
+use writ_control_core::{Command, NodeKind, SessionToEnd, ControlState, fleet};
+use writ_model::{EdgeId, PrincipalId};
+use writ_proto::v1;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
+use writ_proto::v1::edge_to_control::Message as FromEdge;
+
+use crate::grpc::admin_service::{APPROVAL_READERS, AdminHandler, unknown};
+use crate::grpc::convert::{id, status};
+use crate::fleet::edge_connections::{ANSWER_WITHIN, EdgeReplies};
+use crate::grpc::tokens::Caller;
+
+/// The sessions that a principal may see.
+struct SessionVisibility {
+    /// True if it may see the sessions of every database.
+    all: bool,
+    /// The databases that it is responsible for. It always sees their sessions, including the SQL.
+    own: Vec<String>,
+}
+
+fn sight(state: &ControlState, who: &PrincipalId) -> SessionVisibility {
+    let own = state.databases.keys().filter(|name| state.answers_for(who, name));
+    let own = own.map(ToString::to_string).collect();
+    SessionVisibility { all: state.is_member(who, &APPROVAL_READERS), own }
+}
+
+/// Returns the edges to query: the named one, or all if `name` is empty.
+fn targets(state: &ControlState, name: &str) -> Result<Vec<EdgeId>, Status> {
+    let edges = state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Edge);
+    if name.is_empty() {
+        return Ok(edges.map(|(name, _)| name.clone()).collect());
+    }
+    let wanted: EdgeId = id("edge", name)?;
+    let found = edges.map(|(name, _)| name).find(|name| **name == wanted);
+    found.map(|name| vec![name.clone()]).ok_or_else(|| unknown("edge", &wanted, "writ edges list"))
+}
+
+/// Returns true if `edge` could have this session. An edge serves only the databases of its own
+/// environment.
+fn is_possible(state: &ControlState, edge: &EdgeId, session: &v1::LiveSession) -> bool {
+    let database = session.database.parse().ok().and_then(|name| state.databases.get(&name));
+    let environment = state.nodes.get(edge).and_then(|node| node.environment.as_ref());
+    // A database that was just removed may still have sessions.
+    database.is_none_or(|database| environment == Some(&database.environment))
+}
+
+fn gathered(state: &ControlState, edge: &EdgeId, heard: EdgeReplies, sight: &SessionVisibility) -> v1::EdgeSessions {
+    let EdgeReplies { answers, problem } = heard;
+    let mut all = v1::EdgeSessions { edge: edge.to_string(), problem, ..Default::default() };
+    for answer in answers {
+        if let FromEdge::LiveSessions(v1::LiveSessions { number: _, sessions, left_off }) = answer {
+            let seen = |s: &v1::LiveSession| sight.all || sight.own.contains(&s.database);
+            let seen = |s: &v1::LiveSession| seen(s) && is_possible(state, edge, s);
+            all.sessions.extend(sessions.into_iter().filter(seen));
+            all.left_off = all.left_off.saturating_add(left_off);
+        }
+    }
+    all
+}
+
+impl AdminHandler {
+    async fn live(&self, edges: &[EdgeId], session: &str, sight: &SessionVisibility) -> Vec<v1::EdgeSessions> {
+        let ask = |number| {
+            ToEdge::ListSessions(v1::ListSessions {
+                number,
+                session: session.to_owned(),
+                texts_of: sight.own.clone(),
+            })
+        };
+        let state = &self.leader.state();
+        let asked = edges.iter().map(|edge| async move {
+            gathered(state, edge, self.lines.ask(edge, ask).await, sight)
+        });
+        join_all(asked).await
+    }
+
+    pub(crate) async fn sessions(
+        &self,
+        caller: &Caller,
+        edge: &str,
+    ) -> Result<v1::ListSessionsReply, Status> {
+        let state = self.leader.state();
+        let sight = sight(&state, caller.id());
+        if !sight.all && sight.own.is_empty() {
+            return Err(Status::permission_denied(format!(
+                "{} may not see sessions; it requires membership in {}, or in the group that owns a database",
+                caller.id(),
+                APPROVAL_READERS.join(" or ")
+            )));
+        }
+        let edges = self.live(&targets(&state, edge)?, "", &sight).await;
+        let deadline_ms = u64::try_from(ANSWER_WITHIN.as_millis()).unwrap_or(u64::MAX);
+        Ok(v1::ListSessionsReply { edges, deadline_ms })
+    }
+
+    /// Kills a session: finds its edge, records the kill in the log, then orders the edge to end
+    /// it.
+    pub(crate) async fn kill(
+        &self,
+        caller: &Caller,
+        request: v1::KillSessionRequest,
+    ) -> Result<v1::KillSessionReply, Status> {
+        let v1::KillSessionRequest { session, reason } = request;
+        let state = self.leader.state();
+        let sight = sight(&state, caller.id());
+        let of_edges = self.live(&targets(&state, "")?, &session, &sight).await;
+        let claims = of_edges.iter().filter_map(|of| Some((&of.edge, of.sessions.first()?)));
+        // A session is on one edge only. If two edges claim it, one is lying, so it is killed on
+        // both.
+        let mut ended = Err(no_session(&session, &of_edges));
+        for (number, (edge, live)) in claims.enumerate() {
+            let order = (session.as_str(), reason.as_str());
+            let at_edge = self.end(caller, order, edge.clone(), live.clone()).await;
+            if number == 0 || at_edge.is_err() {
+                ended = at_edge;
+            }
+        }
+        ended
+    }
+
+    async fn end(
+        &self,
+        caller: &Caller,
+        (session, reason): (&str, &str),
+        edge: String,
+        live: v1::LiveSession,
+    ) -> Result<v1::KillSessionReply, Status> {
+        let target = SessionToEnd {
+            session: id("session", session)?,
+            edge: id("edge", &edge)?,
+            principal: id("principal", &live.principal)?,
+            database: id("database", &live.database)?,
+        };
+        let at = target.edge.clone();
+        let command =
+            Command::Fleet(fleet::FleetCommand::KillSession { target, reason: reason.to_owned() });
+        let outcome = self.leader.submit(caller.name(), command).await.map_err(|e| status(&e))?;
+        let event = outcome.last.0;
+        let by = caller.id().to_string();
+        let order = |number| {
+            let (session, by, reason) = (session.to_owned(), by.clone(), reason.to_owned());
+            ToEdge::EndSession(v1::EndSession { number, session, by, reason, event })
+        };
+        let heard = self.lines.ask(&at, order).await;
+        let ended = |answer: &FromEdge| {
+            matches!(answer, FromEdge::SessionEnded(v1::SessionEnded { found: true, .. }))
+        };
+        if heard.answers.iter().any(ended) {
+            return Ok(v1::KillSessionReply { edge, session: Some(live), event });
+        }
+        Err(Status::aborted(if heard.problem.is_empty() {
+            format!("session {session} ended on its own before it could be killed (event {event})")
+        } else {
+            format!(
+                "the kill of session {session} was recorded as event {event}, but {edge} {}; check with `writ edges top` and try again",
+                heard.problem
+            )
+        }))
+    }
+}
+
+/// Returns the error for a session that no edge reported.
+fn no_session(session: &str, of_edges: &[v1::EdgeSessions]) -> Status {
+    let silent: Vec<String> = of_edges
+        .iter()
+        .filter(|of| !of.problem.is_empty())
+        .map(|of| format!("{} {}", of.edge, of.problem))
+        .collect();
+    let mut text =
+        format!("there is no session `{session}`; run `writ edges top` to see which exist");
+    if !silent.is_empty() {
+        text = format!("{text} (not all edges replied: {})", silent.join("; "));
+    }
+    Status::not_found(text)
+}

@@ -1,0 +1,200 @@
+//! Token verification and issuance (C6): who may request a token, for which principal and audience,
+//! and for how long.
+
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+use writ_control_core::identity::tokens::OutstandingToken;
+use writ_control_core::{ActorName, Command, Event, IssuedToken, ControlState, identity};
+use writ_model::ids::PrincipalKind;
+use writ_model::{Actor, DurationMs, PrincipalId, Timestamp};
+use writ_proto::token::{self, Audience, TokenClaims, TokenError, TokenVerifier, VerifiedToken};
+use writ_proto::v1;
+
+use crate::grpc::admin_service::{AdminHandler, READERS};
+use crate::app::IdGenerator;
+use crate::grpc::convert::{id, invalid, status};
+use crate::pki::keys::ControlPlaneKeys;
+use crate::leader::LeaderHandle;
+
+/// Maximum lifetime of a token.
+pub const TOKEN_VALID_MAX: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+
+/// Returns the bearer token of a request.
+pub(crate) fn bearer(metadata: &MetadataMap) -> Result<&str, Status> {
+    let header = metadata.get("authorization").and_then(|value| value.to_str().ok());
+    header.and_then(|value| value.strip_prefix("Bearer ")).map(str::trim).ok_or_else(|| {
+        Status::unauthenticated("send a token as `authorization: Bearer …`; see `writ login`")
+    })
+}
+
+/// A caller that has been authenticated by a token for the control plane.
+pub(crate) struct Caller {
+    token: VerifiedToken,
+}
+
+impl Caller {
+    /// Verifies the bearer token of a request.
+    pub(crate) fn of(
+        metadata: &MetadataMap,
+        state: &ControlState,
+        leader: &LeaderHandle,
+    ) -> Result<Self, Status> {
+        let text = bearer(metadata)?;
+        let verifier = TokenVerifier { keys: &state.token_keys, principals: state };
+        let token = verifier
+            .verify_known(text, &Audience::ControlPlane, leader.now(), leader.signatures())
+            .map_err(|e| Status::unauthenticated(e.to_string()))?;
+        Ok(Self { token })
+    }
+
+    pub(crate) fn actor(&self) -> &Actor {
+        self.token.actor()
+    }
+
+    pub(crate) fn id(&self) -> &PrincipalId {
+        self.token.principal()
+    }
+
+    pub(crate) fn name(&self) -> ActorName {
+        ActorName::Principal(self.id().clone())
+    }
+
+    pub(crate) fn token_expires_at(&self) -> Timestamp {
+        self.token.expires_at()
+    }
+
+    /// Checks that the caller's token is still valid in `state` at `now`.
+    pub(crate) fn still(&self, state: &ControlState, now: Timestamp) -> Result<(), Status> {
+        let holds = self.token.holds(state, now);
+        holds.map_err(|e| Status::unauthenticated(e.to_string()))
+    }
+}
+
+/// Signs a token that `actor` requested for itself.
+pub(crate) fn sign(
+    (keys, ids): (&ControlPlaneKeys, &IdGenerator),
+    actor: &Actor,
+    audience: Audience,
+    (now, expires_at): (Timestamp, Timestamp),
+) -> Result<String, TokenError> {
+    let claims = TokenClaims::new(actor, None, audience, (now, expires_at), ids.fresh("tok", now));
+    signed(keys, &claims)
+}
+
+fn signed(keys: &ControlPlaneKeys, claims: &TokenClaims) -> Result<String, TokenError> {
+    token::issue(claims, &keys.token.id, keys.token.pkcs8.expose())
+}
+
+impl AdminHandler {
+    /// Returns the unexpired issued tokens that `reader` may see.
+    pub(crate) fn given_tokens(&self, reader: &PrincipalId) -> Vec<v1::GivenToken> {
+        let (state, now) = (self.leader.state(), self.leader.now());
+        let all = state.is_member(reader, &READERS);
+        let is_seen = |given: &&OutstandingToken| {
+            given.token.expires_at > now && (all || state.answers_for_token(reader, given))
+        };
+        let wire = |given: &OutstandingToken| {
+            let OutstandingToken { token, by, at } = given;
+            let IssuedToken { id, principal, audience, expires_at } = token;
+            v1::GivenToken {
+                id: id.clone(),
+                principal: principal.to_string(),
+                audience: audience.clone(),
+                by: by.to_string(),
+                given_at_micros: at.0,
+                expires_at_micros: expires_at.0,
+            }
+        };
+        state.entrances.tokens.given.values().filter(is_seen).map(wire).collect()
+    }
+
+    /// Issues a token if the caller is permitted to. Only a token for a service may outlive the
+    /// caller's own token.
+    pub(crate) async fn issue(
+        &self,
+        caller: &Caller,
+        request: &v1::IssueTokenRequest,
+    ) -> Result<v1::IssueTokenReply, Status> {
+        let v1::IssueTokenRequest { principal, valid_ms, audience } = request;
+        let state = self.leader.state();
+        let target: PrincipalId =
+            if principal.is_empty() { caller.id().clone() } else { id("principal", principal)? };
+        let audience = audience_of(&state, audience)?;
+        let own = target == *caller.id();
+        if own {
+            may_exchange(&target, &audience)?;
+        }
+        let now = self.leader.now();
+        // C6: only a token issued to a service may outlive its issuer's session.
+        let lasting = target.kind() == PrincipalKind::Service;
+        let end = if lasting { now.plus(TOKEN_VALID_MAX) } else { caller.token_expires_at() };
+        let expires_at = match *valid_ms {
+            0 => now.plus(self.token_valid).min(end),
+            valid_ms => now.plus(DurationMs(valid_ms)),
+        };
+        if expires_at > end {
+            let minutes = end.since(now).0 / 60_000;
+            return Err(invalid(format!(
+                "this token can last {minutes} minutes at most; request a shorter lifetime, or run `writ login` for a new session first"
+            )));
+        }
+        let mut issued = IssuedToken {
+            id: self.ids.fresh("tok", now),
+            principal: target,
+            audience: audience.to_string(),
+            expires_at,
+        };
+        if !own {
+            let command =
+                Command::Identity(identity::IdentityCommand::IssueToken { token: issued.clone() });
+            let outcome = self.leader.submit(caller.name(), command).await;
+            // Sign the token as it was recorded in the log, which also holds for a retried request.
+            let given = outcome.map_err(|e| status(&e))?.events.into_iter().find_map(|e| match e {
+                Event::TokenIssued { token } => Some(token),
+                _ => None,
+            });
+            issued = given.ok_or_else(|| Status::internal("no token was issued"))?;
+        }
+        // Use the current state, so that a retry cannot revive a token that has since been revoked.
+        let state = self.leader.state();
+        if !own && !state.entrances.tokens.given.contains_key(&issued.id) {
+            return Err(Status::failed_precondition(
+                "the token issued for this request is no longer valid; request a new one",
+            ));
+        }
+        let IssuedToken { id: token_id, principal: target, audience, expires_at } = issued;
+        let audience: Audience = audience.parse().map_err(invalid)?;
+        let actor = state.actor(&target).map_err(|e| Status::failed_precondition(e.to_string()))?;
+        let by = (!own).then(|| caller.actor());
+        let claims = TokenClaims::new(&actor, by, audience, (now, expires_at), token_id);
+        let token = signed(&self.keys, &claims).map_err(|e| Status::internal(e.to_string()))?;
+        Ok(v1::IssueTokenReply { token, expires_at_micros: expires_at.0 })
+    }
+}
+
+/// C6: a session can be exchanged only for a narrower token, and only by a user. Services and
+/// agents are issued their tokens by someone else.
+fn may_exchange(own: &PrincipalId, audience: &Audience) -> Result<(), Status> {
+    if own.kind() != PrincipalKind::User {
+        return Err(Status::permission_denied(format!(
+            "{own} cannot issue tokens to itself; a user who is responsible for it can, with `writ token issue {own}`"
+        )));
+    }
+    if *audience == Audience::ControlPlane {
+        return Err(Status::permission_denied(
+            "a token cannot be exchanged for one of the same type; run `writ login` for a new session",
+        ));
+    }
+    Ok(())
+}
+
+fn audience_of(state: &ControlState, text: &str) -> Result<Audience, Status> {
+    if !text.is_empty() {
+        return text.parse().map_err(invalid);
+    }
+    let mut environments = state.environments.keys();
+    match (environments.next(), environments.next()) {
+        (Some(only), None) => Ok(Audience::Edge(only.clone())),
+        _ => Err(invalid("specify the token's audience: edge/ENVIRONMENT, lake or control-plane")),
+    }
+}

@@ -1,0 +1,104 @@
+//! Filters databases for each caller. Callers see the databases that they may connect to. Only
+//! administrators see connection details.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use writ_control_core::persistent_map::CopyOnWrite;
+use writ_control_core::{Event, EventEnvelope, GROUP_ADMINS, ControlState};
+use writ_model::config::{Database, PolicyFile};
+use writ_model::{Actor, Timestamp, Usage, Verdict};
+use writ_policy::{Policies, RequestContext, PolicySubject};
+use writ_proto::redaction;
+use writ_proto::v1;
+
+/// Filters databases by policy, and caches the most recently compiled policy set.
+#[derive(Default)]
+pub(crate) struct DatabaseVisibility {
+    compiled: Mutex<Option<(CopyOnWrite<Vec<PolicyFile>>, Arc<Policies>)>>,
+}
+
+impl DatabaseVisibility {
+    /// Returns the databases that `actor` may see.
+    pub(crate) fn databases(
+        &self,
+        state: &ControlState,
+        actor: &Actor,
+        now: Timestamp,
+    ) -> Vec<v1::Database> {
+        let all = state.databases.values();
+        if state.is_member(&actor.principal.id, &[GROUP_ADMINS]) {
+            return all.map(Into::into).collect();
+        }
+        // C5: fail closed if the policies do not compile.
+        let Some(policies) = self.policies(state) else { return Vec::new() };
+        let context = RequestContext {
+            now,
+            client_address: None,
+            application_name: String::new(),
+            usage: Usage::default(),
+            rows_expected: None,
+            rows_undone: None,
+        };
+        let may_connect = |database: &&Database| {
+            let subject = PolicySubject { actor, database, epoch: state.epoch };
+            matches!(policies.connect(&subject, &context).verdict, Verdict::Allow)
+        };
+        all.filter(may_connect).map(without_place).collect()
+    }
+
+    fn policies(&self, state: &ControlState) -> Option<Arc<Policies>> {
+        let mut compiled = self.compiled.lock();
+        if let Some((files, policies)) = &*compiled
+            && *files == state.policies
+        {
+            return Some(Arc::clone(policies));
+        }
+        let policies = Policies::compile(&writ_policy::with_default_pack(&state.policies));
+        let policies = Arc::new(policies.ok()?);
+        *compiled = Some((state.policies.clone(), Arc::clone(&policies)));
+        Some(policies)
+    }
+}
+
+/// Returns an event's payload for a non-administrator: as stored, but without the locations of
+/// databases and their credentials.
+pub(crate) fn payload(envelope: &EventEnvelope) -> String {
+    let stored = envelope.payload_json();
+    match envelope.event {
+        Event::DatabaseSet { .. } => redaction::without_place(stored),
+        _ => stored.to_owned(),
+    }
+}
+
+/// Converts a database for a non-administrator. Redacted fields are left unset rather than given
+/// false values. Every field is named, so that each new one gets a decision.
+fn without_place(database: &Database) -> v1::Database {
+    let v1::Database {
+        name,
+        environment,
+        owner,
+        tags,
+        host: _,
+        port: _,
+        dbname: _,
+        username: _,
+        credential: _,
+        tls: _,
+        shared_connections,
+        target_session_attrs,
+        label: _,
+        client_certificate: _,
+        roles: _,
+        restricted: _,
+    } = database.into();
+    v1::Database {
+        name,
+        environment,
+        owner,
+        tags,
+        shared_connections,
+        target_session_attrs,
+        ..v1::Database::default()
+    }
+}

@@ -1,0 +1,241 @@
+//! Server-side streams of approvals and events. Each stream is a task that ends when its reader
+//! disconnects or the server stops.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use writ_control_core::{Approval, ApprovalStatus, GROUP_ADMINS, ControlState};
+use writ_model::{ApprovalId, EdgeId, EventSeq, PrincipalId};
+use writ_proto::v1;
+
+use crate::grpc::convert::{wire_approval, wire_event, wire_seat};
+use crate::raft::RaftStore;
+use crate::grpc::stream_limits::EventStreamPermit;
+use crate::grpc::visibility;
+
+/// Maximum number of messages queued for a slow reader.
+pub(crate) const WAITING_MESSAGES_MAX: usize = 64;
+/// The number of events read in one page.
+const PAGE_EVENTS: usize = 64;
+/// Maximum number of events queued for a slow reader.
+const WAITING_EVENTS_MAX: usize = 8;
+/// Soft limit on the stored events in one message, in bytes. The last event may exceed it.
+const STORED_BYTES: usize = 1024 * 1024;
+
+pub(crate) type WatchStream<T> = ReceiverStream<Result<T, Status>>;
+type WatchSender<T> = mpsc::Sender<Result<T, Status>>;
+
+/// A user's authorization to read a stream. It is checked before each batch of messages, because
+/// permissions can be revoked while the stream is open (C6).
+pub(crate) struct StreamAuthorization {
+    /// Checks that the authorization still holds in the given state.
+    pub(crate) holds: Box<dyn Fn(&ControlState) -> Result<(), Status> + Send>,
+    /// The expiry of the user's token.
+    pub(crate) ends: Instant,
+}
+
+/// Waits for a state change. Returns false if the reader disconnected, the server is stopping, or
+/// the reader's token expired.
+async fn changed<T>(
+    state: &mut watch::Receiver<Arc<ControlState>>,
+    sender: &WatchSender<T>,
+    ends: Option<Instant>,
+    stop: &CancellationToken,
+) -> bool {
+    let over = async {
+        match ends {
+            Some(ends) => tokio::time::sleep_until(ends).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        changed = state.changed() => changed.is_ok(),
+        () = sender.closed() => false,
+        () = over => {
+            let over = Status::unauthenticated("your token has expired; run `writ login`, then try again");
+            let _ = sender.try_send(Err(over));
+            false
+        }
+        () = stop.cancelled() => {
+            let gone = Status::unavailable("the control plane is stopping; connect again");
+            let _ = sender.try_send(Err(gone));
+            false
+        }
+    }
+}
+
+/// Identifies a session that waits for an approval.
+pub(crate) struct WaiterKey {
+    pub(crate) edge: EdgeId,
+    pub(crate) key: String,
+    pub(crate) id: ApprovalId,
+}
+
+/// Streams an approval as one session sees it: the current status, then each change until it is
+/// final. Other sessions joining or leaving do not count as changes.
+pub(crate) fn seat(
+    mut place: WaiterKey,
+    mut state: watch::Receiver<Arc<ControlState>>,
+    stop: CancellationToken,
+) -> WatchStream<v1::Approval> {
+    let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+    tokio::spawn(async move {
+        let mut sent: Option<(ApprovalId, ApprovalStatus, usize)> = None;
+        loop {
+            let now = Arc::clone(&state.borrow_and_update());
+            let Some((approval, seat)) = now.seat(&place.edge, &place.key, Some(&place.id)) else {
+                return;
+            };
+            let mark = (approval.id.clone(), seat.status, approval.votes.len());
+            if sent.as_ref() != Some(&mark) {
+                if sender.send(Ok(wire_seat(approval, seat))).await.is_err()
+                    || seat.status.is_final()
+                {
+                    return;
+                }
+                place.id = approval.id.clone();
+                sent = Some(mark);
+            }
+            if !changed(&mut state, &sender, None, &stop).await {
+                return;
+            }
+        }
+    });
+    ReceiverStream::new(stream)
+}
+
+/// Streams the approvals that `visible` accepts: first the pending ones, then each change.
+pub(crate) fn approvals(
+    mut state: watch::Receiver<Arc<ControlState>>,
+    visible: impl Fn(&ControlState, &Approval) -> bool + Send + 'static,
+    right: StreamAuthorization,
+    stop: CancellationToken,
+) -> WatchStream<v1::Approval> {
+    let (sender, stream) = mpsc::channel(WAITING_MESSAGES_MAX);
+    tokio::spawn(async move {
+        let mut seen: BTreeMap<ApprovalId, (ApprovalStatus, usize, u32)> = BTreeMap::new();
+        let mut first = true;
+        loop {
+            let now = Arc::clone(&state.borrow_and_update());
+            if let Err(gone) = (right.holds)(&now) {
+                let _ = sender.send(Err(gone)).await;
+                return;
+            }
+            let mut news = Vec::new();
+            for approval in now.approvals.values().filter(|a| visible(&now, a)) {
+                let waiting = approval.seats.count(ApprovalStatus::Pending);
+                // When many sessions join, report each doubling of their number rather than each
+                // session.
+                let many = waiting.checked_ilog2().unwrap_or_default();
+                let mark = (approval.status, approval.votes.len(), many);
+                let known = seen.insert(approval.id.clone(), mark) == Some(mark);
+                if !known && (!first || approval.status == ApprovalStatus::Pending) {
+                    news.push(wire_approval(approval));
+                }
+            }
+            for approval in news {
+                if sender.send(Ok(approval)).await.is_err() {
+                    return;
+                }
+            }
+            seen.retain(|id, _| now.approvals.contains_key(id));
+            first = false;
+            if !changed(&mut state, &sender, Some(right.ends), &stop).await {
+                return;
+            }
+        }
+    });
+    ReceiverStream::new(stream)
+}
+
+/// The parameters of an event log stream.
+pub(crate) struct EventStreamParams {
+    pub(crate) store: Arc<RaftStore>,
+    /// The first event to send.
+    pub(crate) from: EventSeq,
+    /// True to keep streaming new events.
+    pub(crate) follow: bool,
+    /// The reader. Only administrators see the locations of databases.
+    pub(crate) reader: PrincipalId,
+    /// The permit that counts this stream against the reader's limit.
+    pub(crate) reading: EventStreamPermit,
+}
+
+/// Streams the event log for as long as the reader is authorized.
+pub(crate) fn events(
+    EventStreamParams { store, from, follow, reader, reading }: EventStreamParams,
+    mut state: watch::Receiver<Arc<ControlState>>,
+    right: StreamAuthorization,
+    stop: CancellationToken,
+) -> WatchStream<v1::Event> {
+    let (sender, stream) = mpsc::channel(WAITING_EVENTS_MAX);
+    tokio::spawn(async move {
+        let _reading = reading;
+        let mut next = EventSeq(from.0.max(1));
+        loop {
+            let now = Arc::clone(&state.borrow_and_update());
+            if let Err(gone) = (right.holds)(&now) {
+                let _ = sender.send(Err(gone)).await;
+                return;
+            }
+            let mut page = match store.events(next, PAGE_EVENTS) {
+                Ok(page) => page,
+                Err(error) => {
+                    let _ = sender.send(Err(Status::internal(error.to_string()))).await;
+                    return;
+                }
+            };
+            // Later events must be authorized against a later state.
+            page.retain(|envelope| envelope.seq <= now.last);
+            let administers = now.is_member(&reader, &[GROUP_ADMINS]);
+            for envelope in &page {
+                let mut event = wire_event(envelope);
+                if !administers {
+                    event.payload_json = visibility::payload(envelope);
+                }
+                if sender.send(Ok(event)).await.is_err() {
+                    return;
+                }
+                next = EventSeq(envelope.seq.0.saturating_add(1));
+            }
+            if page.is_empty()
+                && (!follow || !changed(&mut state, &sender, Some(right.ends), &stop).await)
+            {
+                return;
+            }
+        }
+    });
+    ReceiverStream::new(stream)
+}
+
+/// Streams the events up to `end` in their stored form.
+pub(crate) fn stored(
+    store: Arc<RaftStore>,
+    end: EventSeq,
+    stop: CancellationToken,
+) -> WatchStream<v1::StoredEvents> {
+    let (sender, stream) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut sent = EventSeq(0);
+        while sent < end {
+            let page = store.stored(sent, end, STORED_BYTES);
+            let page = page.map_err(|error| Status::internal(error.to_string()));
+            let page = page.map(|events| v1::StoredEvents { events, end: end.0 });
+            sent.0 += page.as_ref().map_or(0, |page| page.events.len() as u64);
+            let is_last = page.as_ref().map_or(true, |page| page.events.is_empty());
+            let is_sent = tokio::select! {
+                sent = sender.send(page) => sent.is_ok(),
+                () = stop.cancelled() => false,
+            };
+            if is_last || !is_sent {
+                return;
+            }
+        }
+    });
+    ReceiverStream::new(stream)
+}

@@ -1,0 +1,274 @@
+//! Group commit. The writer decides the queued commands in order, each on the state left by the
+//! previous one, and writes them as one Raft entry with one fsync (C2, C3).
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::errors::{ClientWriteError, RaftError};
+use tokio::sync::{mpsc, oneshot, watch};
+use writ_control_core::{
+    ActorName, Command, Event, EventEnvelope, Refusal, ControlState, Submission, decide, identity, seal,
+};
+use writ_model::EventSeq;
+use writ_model::config::PolicyFile;
+
+use crate::leader::{LogClock, CommandOutcome, SubmitError};
+use crate::raft::{DedupEntry, DedupCache, ApplyOutcome, EventBatch, PreparedStateSlot, Raft, RaftStore};
+use crate::membership::feature_level::PeerFeatureLevel;
+
+/// Maximum number of commands in one entry.
+const BATCH_COMMANDS_MAX: usize = 256;
+/// An entry accepts no further commands once its events reach this size, in bytes.
+const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum number of times that commands are decided again after their batch was superseded.
+const ATTEMPTS_MAX: usize = 8;
+/// Timeout for a proposal, after which its outcome is unknown.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+type CommandResult = Result<CommandOutcome, SubmitError>;
+
+/// A queued command.
+pub(crate) struct QueuedCommand {
+    pub(crate) submission: Submission,
+    /// The result of compiling the command's policies, or `None` if it has none.
+    pub(crate) policies: Option<Result<(), String>>,
+    /// The deduplication key, if the request may be retried.
+    pub(crate) request: Option<String>,
+    pub(crate) answer: oneshot::Sender<CommandResult>,
+}
+
+impl QueuedCommand {
+    /// Returns true if the command concerns a single principal. Deciding it inline is faster than
+    /// waking another thread.
+    fn is_quick(&self) -> bool {
+        use identity::IdentityCommand::{AddPrincipal, DisablePrincipal, EnablePrincipal, SetGroups};
+        let Command::Identity(command) = &self.submission.command else { return false };
+        matches!(
+            command,
+            AddPrincipal { .. }
+                | SetGroups { .. }
+                | DisablePrincipal { .. }
+                | EnablePrincipal { .. }
+        )
+    }
+}
+
+/// A batch that has been decided but not committed. Its results must not be revealed yet.
+struct DecidedBatch {
+    batch: EventBatch,
+    /// The state after the whole batch.
+    head: Arc<ControlState>,
+    commands: Vec<(QueuedCommand, CommandResult)>,
+    /// The number of leading commands that were decided on committed state. The rest depend on this
+    /// batch's events.
+    certain: usize,
+}
+
+impl DecidedBatch {
+    /// Returns the result of an earlier attempt of `request`, from this batch or an earlier one.
+    fn known(&self, request: &str, remembered: &OutcomeLookup) -> Option<CommandResult> {
+        let is_it = |(waiting, _): &&(QueuedCommand, CommandResult)| waiting.request.as_deref() == Some(request);
+        let here = self.commands.iter().find(is_it).map(|(_, answer)| answer.clone());
+        here.or_else(|| remembered.outcome(request).map(Ok))
+    }
+}
+
+/// Looks up the outcomes of recently applied requests.
+#[derive(Clone)]
+pub(crate) struct OutcomeLookup {
+    pub(crate) answered: DedupCache,
+    /// The store that holds their events.
+    pub(crate) store: Arc<RaftStore>,
+}
+
+impl OutcomeLookup {
+    /// Returns the outcome of `request` if it has already been applied.
+    fn outcome(&self, request: &str) -> Option<CommandOutcome> {
+        let DedupEntry { events, last, epoch, .. } = self.answered.get(request)?;
+        let first = EventSeq(last.0.saturating_sub(events as u64).saturating_add(1));
+        let events = self.store.events(first, events).ok()?;
+        let events = events.into_iter().map(|envelope| envelope.event.clone()).collect();
+        Some(CommandOutcome { events, last, epoch })
+    }
+}
+
+/// The single task that decides commands and proposes them to Raft.
+pub(crate) struct BatchWriter {
+    pub(crate) raft: Raft,
+    pub(crate) state: watch::Receiver<Arc<ControlState>>,
+    pub(crate) clock: Arc<LogClock>,
+    pub(crate) prepared: PreparedStateSlot,
+    pub(crate) answered: OutcomeLookup,
+    pub(crate) known_to_all: PeerFeatureLevel,
+}
+
+/// Decides one command on `head`. Returns its outcome, its chained events and the resulting state.
+fn decide_one(
+    head: &Arc<ControlState>,
+    waiting: &QueuedCommand,
+    known_to_all: &PeerFeatureLevel,
+) -> Result<(CommandOutcome, Vec<EventEnvelope>, Arc<ControlState>), SubmitError> {
+    let unknown = || Err("the policies were not compiled".to_owned());
+    let check = |_: &[PolicyFile]| waiting.policies.clone().unwrap_or_else(unknown);
+    let events = decide(head, &waiting.submission, &check)?;
+    let sealed = match events.is_empty() {
+        true => Vec::new(),
+        false => seal(head, &waiting.submission, events.clone())?,
+    };
+    if let Some(Event::LevelRaised { level, .. }) = sealed.first().map(|first| &first.event) {
+        known_to_all.allows(*level, &waiting.submission.command)?;
+    }
+    // Apply to a copy that shares all unchanged data, so that an error leaves no partial command
+    // behind.
+    let mut next = Arc::clone(head);
+    if !sealed.is_empty() {
+        let next = Arc::make_mut(&mut next);
+        sealed.iter().try_for_each(|envelope| next.apply(envelope))?;
+    }
+    Ok((CommandOutcome { events, last: next.last, epoch: next.epoch }, sealed, next))
+}
+
+/// C6: checks that the sender of a retried request is still authorized. A change made by the
+/// request itself is no reason to refuse it.
+fn may_still_ask(head: &Arc<ControlState>, waiting: &QueuedCommand, known: &CommandResult) -> Result<(), SubmitError> {
+    let is_news = known.as_ref().is_ok_and(|outcome| outcome.last < head.last);
+    let is_person = matches!(waiting.submission.actor, ActorName::Principal(_));
+    match decide(head, &waiting.submission, &|_| Ok(())) {
+        Err(refusal @ (Refusal::Forbidden { .. } | Refusal::Actor(_))) if is_news && is_person => {
+            Err(refusal.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Decides commands from the front of `waiting` until the batch is full.
+fn decide_together(
+    state: Arc<ControlState>,
+    (clock, remembered, known_to_all): (&LogClock, &OutcomeLookup, &PeerFeatureLevel),
+    waiting: &mut VecDeque<QueuedCommand>,
+) -> DecidedBatch {
+    let batch = EventBatch { after: state.last, events: Vec::new(), answered: Vec::new() };
+    let mut decided = DecidedBatch { batch, head: state, commands: Vec::new(), certain: 0 };
+    let mut bytes = 0;
+    while bytes < BATCH_BYTES_MAX
+        && let Some(mut next) = waiting.pop_front()
+    {
+        next.submission.at = clock.time(decided.head.log.at);
+        if decided.batch.events.is_empty() {
+            decided.certain += 1;
+        }
+        let request = next.request.clone();
+        if let Some(known) = request.as_ref().and_then(|request| decided.known(request, remembered))
+        {
+            let answer = may_still_ask(&decided.head, &next, &known).and(known);
+            decided.commands.push((next, answer));
+            continue;
+        }
+        let answer =
+            decide_one(&decided.head, &next, known_to_all).map(|(outcome, events, head)| {
+                bytes += events.iter().map(|event| event.stored().len()).sum::<usize>();
+                let request = request.filter(|_| !events.is_empty());
+                decided.batch.answered.extend(request.map(|request| DedupEntry {
+                    request,
+                    events: outcome.events.len(),
+                    last: outcome.last,
+                    epoch: outcome.epoch,
+                }));
+                decided.batch.events.extend(events);
+                decided.head = head;
+                outcome
+            });
+        decided.commands.push((next, answer));
+    }
+    decided
+}
+
+impl BatchWriter {
+    /// Runs until all senders of `queue` are dropped.
+    pub(crate) async fn run(self, mut queue: mpsc::Receiver<QueuedCommand>) {
+        let (mut waiting, mut attempts) = (VecDeque::new(), 0);
+        loop {
+            if waiting.is_empty() {
+                let mut new = Vec::new();
+                if queue.recv_many(&mut new, BATCH_COMMANDS_MAX).await == 0 {
+                    return;
+                }
+                waiting.extend(new);
+            }
+            let (state, clock) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.clock));
+            let (remembered, known_to_all) = (self.answered.clone(), self.known_to_all.clone());
+            let is_quick = waiting.len() == 1 && waiting.iter().all(QueuedCommand::is_quick);
+            let work = move || {
+                (
+                    decide_together(state, (&clock, &remembered, &known_to_all), &mut waiting),
+                    waiting,
+                )
+            };
+            // Deciding on a hundred thousand columns is slow, and Raft needs the runtime's threads.
+            let done = match is_quick {
+                true => catch_unwind(AssertUnwindSafe(work)).ok(),
+                false => tokio::task::spawn_blocking(work).await.ok(),
+            };
+            let Some((decided, left)) = done else {
+                tracing::error!("deciding a batch of commands panicked; their senders are told that the outcome is unknown");
+                waiting = VecDeque::new();
+                continue;
+            };
+            waiting = left;
+            let Some(again) = self.write(decided, attempts == ATTEMPTS_MAX).await else {
+                attempts = 0;
+                continue;
+            };
+            attempts += 1;
+            again.into_iter().rev().for_each(|command| waiting.push_front(command));
+        }
+    }
+
+    /// Commits a batch, then replies to its commands. If the batch was superseded, returns the
+    /// commands so that they are decided again.
+    async fn write(&self, decided: DecidedBatch, is_last: bool) -> Option<Vec<QueuedCommand>> {
+        let DecidedBatch { batch, head, commands, certain } = decided;
+        let written = match batch.events.is_empty() {
+            true => Ok(ApplyOutcome::Done),
+            false => {
+                self.prepared.put(head);
+                self.propose(batch).await
+            }
+        };
+        let failure = match written {
+            Ok(ApplyOutcome::Done) => None,
+            Ok(ApplyOutcome::Superseded) if !is_last => {
+                return Some(commands.into_iter().map(|(waiting, _)| waiting).collect());
+            }
+            Ok(ApplyOutcome::Superseded) => {
+                Some(SubmitError::Unavailable("the command was repeatedly superseded by concurrent commands".to_owned()))
+            }
+            Err(error) => Some(error),
+        };
+        for (number, (waiting, answer)) in commands.into_iter().enumerate() {
+            let stands = number < certain && answer.as_ref().map_or(true, |o| o.events.is_empty());
+            let answer = match &failure {
+                Some(error) if !stands => Err(error.clone()),
+                _ => answer,
+            };
+            // The caller may have disconnected.
+            let _ = waiting.answer.send(answer);
+        }
+        None
+    }
+
+    async fn propose(&self, batch: EventBatch) -> Result<ApplyOutcome, SubmitError> {
+        let answer = tokio::time::timeout(PROPOSE_TIMEOUT, self.raft.client_write(batch)).await;
+        match answer {
+            Ok(Ok(written)) => Ok(written.data),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+                let leader = forward.leader_id.map_or("nobody".to_owned(), |id| id.to_string());
+                Err(SubmitError::Unavailable(format!("the leader is node {leader}")))
+            }
+            Ok(Err(error)) => Err(SubmitError::Unknown(error.to_string())),
+            Err(_) => Err(SubmitError::Unknown(format!("no answer in {PROPOSE_TIMEOUT:?}"))),
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! Command submission. The leader's single writer decides each command, and the reply is sent once
+//! its events are durable and applied (C2, C3).
+
+pub(crate) mod refusal_log;
+pub(crate) mod batch_writer;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot, watch};
+use writ_control_core::{
+    ActorName, ChainError, Command, Event, Refusal, RefusalKind, ControlState, Submission, decide, policy,
+};
+use writ_model::config::PolicyFile;
+use writ_model::{DurationMs, Epoch, EventSeq, PrincipalId, Timestamp};
+use writ_proto::node::Clock;
+use writ_proto::token::SignatureCache;
+
+use crate::membership::cluster_view;
+use crate::membership::cluster_view::{ClusterView, until};
+use crate::raft::{PeerTracker, RaftNode, Raft};
+use crate::leader::refusal_log;
+use crate::leader::refusal_log::RefusalRateLimiter;
+use crate::leader::batch_writer::{OutcomeLookup, QueuedCommand, BatchWriter};
+
+/// Maximum number of queued commands. Further commands are refused and may be retried.
+const WAITING_COMMANDS_MAX: usize = 4_096;
+
+/// A function that checks whether a policy set compiles.
+pub type PolicyPort = Arc<dyn Fn(&[PolicyFile]) -> Result<(), String> + Send + Sync>;
+
+/// The result of a successful command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommandOutcome {
+    /// The command's events. Empty if the command changed nothing.
+    pub events: Vec<Event>,
+    /// The last event in the log after the command.
+    pub last: EventSeq,
+    /// The epoch after the command.
+    pub epoch: Epoch,
+}
+
+/// An error from submitting a command.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum SubmitError {
+    /// The state machine refused the command.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// This node cannot write now.
+    #[error("the control plane cannot write now: {0}; try again")]
+    Unavailable(String),
+    /// The command may or may not have been applied.
+    #[error("outcome unknown: {0}; check whether the command was applied before retrying")]
+    Unknown(String),
+    /// The events could not be added to the hash chain.
+    #[error(transparent)]
+    Chain(#[from] ChainError),
+}
+
+/// A clock that is never earlier than the last event, so that a backward jump cannot revive
+/// anything that has expired.
+///
+/// A brief forward jump keeps log time ahead, along with every deadline derived from it. Tokens
+/// therefore use the system clock; otherwise nobody could log in to fix the problem.
+pub(crate) struct LogClock {
+    clock: Clock,
+    seen: Mutex<(Timestamp, Instant)>,
+}
+
+impl LogClock {
+    fn new(clock: Clock) -> Self {
+        Self { clock, seen: Mutex::new((Timestamp::default(), Instant::now())) }
+    }
+
+    /// Returns the current log time, given that the last event was written at `last`.
+    pub(crate) fn time(&self, last: Timestamp) -> Timestamp {
+        let now = (self.clock)();
+        let mut seen = self.seen.lock();
+        if last > seen.0 {
+            *seen = (last, Instant::now());
+        }
+        let (at, since) = *seen;
+        let passed = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        now.max(at.plus(DurationMs(passed)))
+    }
+}
+
+tokio::task_local! {
+    /// The request that the current task serves. Its commands take effect once, even if the request
+    /// is retried.
+    pub(crate) static REQUEST: RequestId;
+}
+
+/// The id of a request, with a counter of the commands that it has submitted.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestId(Arc<RequestIdState>);
+
+#[derive(Debug)]
+struct RequestIdState {
+    request: String,
+    asked: AtomicU32,
+    has_written: AtomicBool,
+}
+
+impl RequestId {
+    pub(crate) fn new(id: &str) -> Self {
+        let (request, asked) = (id.to_owned(), AtomicU32::new(0));
+        Self(Arc::new(RequestIdState { request, asked, has_written: AtomicBool::new(false) }))
+    }
+
+    /// Returns the request's unique id.
+    pub(crate) fn name(&self) -> &str {
+        &self.0.request
+    }
+
+    /// Returns true if the request has committed events, which proves that this node was the
+    /// leader.
+    pub(crate) fn has_written(&self) -> bool {
+        self.0.has_written.load(Ordering::Relaxed)
+    }
+
+    /// Returns the deduplication key of the request's next command. C6: it includes the actor, so
+    /// that nobody can obtain the result of another actor's request.
+    fn next(&self, actor: &ActorName) -> String {
+        let number = self.0.asked.fetch_add(1, Ordering::Relaxed);
+        format!("{actor} {} {number}", self.0.request)
+    }
+}
+
+/// The entry point for submitting commands and reading the replicated state.
+pub struct LeaderHandle {
+    raft: Raft,
+    contact: PeerTracker,
+    standing: watch::Receiver<ClusterView>,
+    state: watch::Receiver<Arc<ControlState>>,
+    clock: Clock,
+    log_clock: Arc<LogClock>,
+    check_policies: PolicyPort,
+    /// Serializes policy compilation, which occupies a whole CPU core.
+    compiles: tokio::sync::Mutex<()>,
+    queue: mpsc::Sender<QueuedCommand>,
+    refused: RefusalRateLimiter,
+    signatures: SignatureCache,
+}
+
+impl LeaderHandle {
+    /// Starts the writer task for `node` and returns the handle that submits commands to it.
+    #[must_use]
+    pub fn start(node: RaftNode, clock: Clock, check_policies: PolicyPort) -> Self {
+        let RaftNode { raft, state, prepared, unchecked: _, answered, known_to_all, contact, store } =
+            node;
+        let log_clock = Arc::new(LogClock::new(clock.clone()));
+        let (queue, commands) = mpsc::channel(WAITING_COMMANDS_MAX);
+        let standing = cluster_view::follow(&raft, contact.clone());
+        let writer = BatchWriter {
+            known_to_all,
+            raft: raft.clone(),
+            state: state.clone(),
+            clock: Arc::clone(&log_clock),
+            prepared,
+            answered: OutcomeLookup { answered, store },
+        };
+        tokio::spawn(writer.run(commands));
+        let compiles = tokio::sync::Mutex::default();
+        let refused = RefusalRateLimiter::default();
+        Self {
+            raft,
+            contact,
+            standing,
+            state,
+            clock,
+            log_clock,
+            check_policies,
+            compiles,
+            queue,
+            refused,
+            signatures: SignatureCache::default(),
+        }
+    }
+
+    /// Returns this node's observations of its peers.
+    pub(crate) fn contact(&self) -> &PeerTracker {
+        &self.contact
+    }
+
+    /// Returns the cache of recently verified token signatures.
+    pub(crate) fn signatures(&self) -> &SignatureCache {
+        &self.signatures
+    }
+
+    /// Returns a receiver of the cluster's current leader and membership.
+    pub(crate) fn standing(&self) -> watch::Receiver<ClusterView> {
+        self.standing.clone()
+    }
+
+    /// Returns the URLs of all control plane nodes. Empty for a single node, whose clients already
+    /// know its address.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        let standing = self.standing.borrow();
+        let others = standing.nodes.values().filter(|_| !standing.is_alone());
+        others.map(|address| format!("https://{address}")).collect()
+    }
+
+    /// Waits until this node is the leader.
+    pub(crate) async fn leads(&self) {
+        until(self.standing(), ClusterView::leads).await;
+    }
+
+    /// Waits until this node is not the leader.
+    pub(crate) async fn leads_no_more(&self) {
+        until(self.standing(), |standing| !standing.leads()).await;
+    }
+
+    /// Returns the current state.
+    #[must_use]
+    pub fn state(&self) -> Arc<ControlState> {
+        Arc::clone(&self.state.borrow())
+    }
+
+    /// Returns a receiver of the current state and its changes.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
+        self.state.clone()
+    }
+
+    /// Returns the Raft handle.
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns the current time of the system clock.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        (self.clock)()
+    }
+
+    /// Returns the time at which commands are decided. Use it for every comparison with timestamps
+    /// from the log.
+    #[must_use]
+    pub fn log_time(&self) -> Timestamp {
+        self.log_clock.time(self.state.borrow().log.at)
+    }
+
+    /// Decides `command` and returns once its events are durable. If a principal is refused for
+    /// lack of permission, the refusal is logged too.
+    pub async fn submit(&self, actor: ActorName, command: Command) -> Result<CommandOutcome, SubmitError> {
+        let ActorName::Principal(person) = &actor else {
+            return self.carry_out(actor, command).await;
+        };
+        let (person, name) = (person.clone(), refusal_log::name(&command));
+        let outcome = self.carry_out(actor, command).await;
+        if let Err(SubmitError::Refused(refusal)) = &outcome
+            && refusal.kind() == RefusalKind::Forbidden
+        {
+            self.note_refused(&person, name, refusal.to_string()).await;
+        }
+        outcome
+    }
+
+    /// Records in the log that `person` was not permitted to run `command`, subject to a rate
+    /// limit.
+    pub(crate) async fn note_refused(&self, person: &PrincipalId, command: String, reason: String) {
+        if let Some(note) = self.refused.note(person, (command, reason), self.log_time())
+            && let Err(error) = self.carry_out(ActorName::Principal(person.clone()), note).await
+        {
+            tracing::warn!(%person, %error, "could not record a refused command");
+        }
+    }
+
+    async fn carry_out(&self, actor: ActorName, command: Command) -> Result<CommandOutcome, SubmitError> {
+        let request = REQUEST.try_with(|request| request.next(&actor)).ok();
+        let submission = Submission { actor, at: self.log_time(), command };
+        let policies = self.compile(&submission).await?;
+        let (answer, answered) = oneshot::channel();
+        let waiting = QueuedCommand { submission, policies, request, answer };
+        self.queue.try_send(waiting).map_err(|refused| {
+            SubmitError::Unavailable(match refused {
+                TrySendError::Full(_) => format!("{WAITING_COMMANDS_MAX} commands are waiting"),
+                TrySendError::Closed(_) => "it is stopping".to_owned(),
+            })
+        })?;
+        let ended = || SubmitError::Unknown("an internal error occurred while deciding the command".to_owned());
+        let outcome = answered.await.unwrap_or_else(|_| Err(ended()))?;
+        if !outcome.events.is_empty() {
+            let _ =
+                REQUEST.try_with(|request| request.0.has_written.store(true, Ordering::Relaxed));
+        }
+        Ok(outcome)
+    }
+
+    /// Compiles the policies in a command, if it has any. This can take seconds, so it happens
+    /// before the command is queued and delays no other command.
+    async fn compile(
+        &self,
+        submission: &Submission,
+    ) -> Result<Option<Result<(), String>>, SubmitError> {
+        let Command::Policy(policy::PolicySetCommand::ApplyPolicies { files }) = &submission.command else {
+            return Ok(None);
+        };
+        // Authorize first, so that an unauthorized caller cannot trigger a compilation.
+        decide(&self.state(), submission, &|_| Ok(()))?;
+        let _turn = self.compiles.lock().await;
+        let (check, files) = (Arc::clone(&self.check_policies), files.clone());
+        let checked = tokio::task::spawn_blocking(move || check(&files)).await;
+        Ok(Some(checked.unwrap_or_else(|_| Err("the policy compiler crashed".to_owned()))))
+    }
+}

@@ -1,0 +1,102 @@
+//! Records refused commands in the log, so that auditors can see who attempted what. A rate limit
+//! keeps one principal from flooding the log.
+
+use std::collections::HashMap;
+use std::fmt::{self, Write};
+
+use parking_lot::Mutex;
+use writ_control_core::{Command, identity};
+use writ_model::{DurationMs, PrincipalId, Timestamp};
+
+/// Maximum number of refusals recorded per principal within [`WINDOW`]. The next recorded refusal
+/// counts those that were omitted.
+const NOTED_MAX: u32 = 10;
+const WINDOW: DurationMs = DurationMs::from_seconds(60 * 60);
+/// A command's name lies within this many leading bytes of its `Debug` output.
+const NAME_BYTES_MAX: usize = 80;
+
+/// The refusals of one principal in the current window.
+#[derive(Debug)]
+struct RefusalWindow {
+    since: Timestamp,
+    noted: u32,
+    unnamed: u64,
+}
+
+/// The rate limiter for recording refusals, by principal.
+#[derive(Debug, Default)]
+pub(crate) struct RefusalRateLimiter(Mutex<HashMap<PrincipalId, RefusalWindow>>);
+
+/// A writer that keeps only the beginning of its input.
+struct PrefixWriter(String);
+
+impl Write for PrefixWriter {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0.push_str(text);
+        if self.0.len() < NAME_BYTES_MAX { Ok(()) } else { Err(fmt::Error) }
+    }
+}
+
+/// Returns a command's name, such as `set groups`, without any of its arguments.
+pub(crate) fn name(command: &Command) -> String {
+    let mut begin = PrefixWriter(String::new());
+    // The write fails on purpose once there are enough bytes.
+    let _ = write!(begin, "{command:?}");
+    let mut words = begin.0.split(|letter: char| !letter.is_ascii_alphanumeric());
+    let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let variant = if second.is_empty() { first } else { second };
+    let mut name = String::new();
+    for letter in variant.chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push(' ');
+        }
+        name.push(letter.to_ascii_lowercase());
+    }
+    name
+}
+
+impl RefusalRateLimiter {
+    /// Returns the command that records a refusal, or `None` if `who` has reached the rate limit.
+    pub(crate) fn note(
+        &self,
+        who: &PrincipalId,
+        (command, reason): (String, String),
+        at: Timestamp,
+    ) -> Option<Command> {
+        let mut all = self.0.lock();
+        all.retain(|_, lately| lately.unnamed > 0 || lately.since.plus(WINDOW) > at);
+        let new = || RefusalWindow { since: at, noted: 0, unnamed: 0 };
+        let lately = all.entry(who.clone()).or_insert_with(new);
+        if lately.since.plus(WINDOW) <= at {
+            (lately.since, lately.noted) = (at, 0);
+        }
+        if lately.noted >= NOTED_MAX {
+            lately.unnamed += 1;
+            return None;
+        }
+        lately.noted += 1;
+        let unnamed = std::mem::take(&mut lately.unnamed);
+        Some(Command::Identity(identity::IdentityCommand::NoteRefused { command, reason, unnamed }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_tries_all_day_is_noted_a_few_times() {
+        let dana: PrincipalId = "user:dana".parse().expect("id");
+        let groups = identity::IdentityCommand::SetGroups { id: dana.clone(), groups: [].into() };
+        let name = name(&Command::Identity(groups));
+        assert_eq!(name, "set groups");
+        let refused = RefusalRateLimiter::default();
+        let note = |at: i64| refused.note(&dana, (name.clone(), "no".to_owned()), Timestamp(at));
+        assert_eq!((0..100).filter_map(note).count(), 10);
+        let later = note(3_600_000_001).expect("noted");
+        let Command::Identity(identity::IdentityCommand::NoteRefused { unnamed, .. }) = later else {
+            panic!("{later:?}")
+        };
+        assert_eq!(unnamed, 90);
+    }
+}

@@ -1,0 +1,43 @@
+//! Detects a clone of this node, started from a copy of its disk.
+//!
+//! Two processes that vote as one node could elect two leaders. The process that is not reachable
+//! at the node's registered address stops.
+
+use std::time::Duration;
+
+use writ_proto::v1;
+use writ_proto::v1::replication_service_client::ReplicationServiceClient;
+
+use crate::leader::LeaderHandle;
+use crate::membership::peer_connector::PeerConnector;
+
+/// Interval at which a node checks which process answers at its own address.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// Timeout for the reply.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// Waits until a different process answers as this node at its registered address, and returns that
+/// address.
+pub(crate) async fn find(leader: &LeaderHandle, nodes: &PeerConnector, process: &[u8]) -> String {
+    let (mut standing, id) = (leader.standing(), nodes.own.id);
+    loop {
+        let now = standing.borrow_and_update().clone();
+        let address = now.nodes.get(&id).filter(|_| !now.is_alone());
+        let Some(channel) = address.and_then(|address| nodes.channel(id, address).ok()) else {
+            let _ = standing.changed().await;
+            continue;
+        };
+        // Until this node's registered address changes.
+        while standing.borrow().nodes.get(&id) == address {
+            let held = v1::EventsHeldRequest { call: Some(nodes.call(id)) };
+            let mut client = ReplicationServiceClient::new(channel.clone());
+            let reply = tokio::time::timeout(ANSWER_WITHIN, client.events_held(held)).await;
+            if let Ok(Ok(reply)) = reply
+                && reply.get_ref().process != process
+            {
+                return address.cloned().unwrap_or_default();
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+}

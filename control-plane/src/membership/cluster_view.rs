@@ -1,0 +1,133 @@
+//! This node's view of the cluster: the leader, the members and their replication progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::Instant;
+use openraft::type_config::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+
+use crate::raft::{PeerTracker, Raft};
+
+/// A node that has not replied for this long is considered unresponsive.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+
+/// A leader is considered lost after this long without a reply from a majority. A follower
+/// considers its leader lost after this long without a message from it.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
+/// Interval at which a node checks for a lost leader.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The leader and the members of the cluster, as this node sees them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ClusterView {
+    /// This node's id.
+    pub(crate) own: u64,
+    /// The current leader, if known. A failed leader is still reported for a short time.
+    pub(crate) leader: Option<u64>,
+    /// The Raft term, which differs for each period of leadership.
+    pub(crate) term: u64,
+    /// All nodes with their addresses.
+    pub(crate) nodes: BTreeMap<u64, String>,
+    /// The ids of the voting members.
+    pub(crate) voters: BTreeSet<u64>,
+}
+
+impl ClusterView {
+    pub(crate) fn of(raft: &Raft, contact: &PeerTracker) -> Self {
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let (own, members) = (metrics.id, &metrics.membership_config);
+        let voters: BTreeSet<u64> = members.voter_ids().collect();
+        let decides_alone = voters.iter().eq([&own]);
+        // By then the others have elected a new leader, or cannot elect one.
+        let is_cut_off = |leader: u64| match leader == own {
+            true => !decides_alone && majority_heard(raft) > Some(CUT_OFF_AFTER),
+            // Raft still names it as the leader, but requests forwarded to it would hang.
+            false => contact.silence(leader) > CUT_OFF_AFTER,
+        };
+        Self {
+            own,
+            leader: metrics.current_leader.filter(|leader| !is_cut_off(*leader)),
+            term: metrics.vote.leader_id.term,
+            nodes: members.nodes().map(|(id, node)| (*id, node.addr.clone())).collect(),
+            voters,
+        }
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leader == Some(self.own)
+    }
+
+    /// Returns true if this node is the only member.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.nodes.len() == 1 && self.nodes.contains_key(&self.own)
+    }
+}
+
+/// The replication progress of another node, as the leader sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ReplicationProgress {
+    /// The number of log entries that the node lacks.
+    pub(crate) behind: u64,
+    /// True if the node has not replied recently.
+    pub(crate) is_silent: bool,
+}
+
+/// Returns the progress of node `id`. Meaningful only on the leader.
+pub(crate) fn progress(raft: &Raft, id: u64) -> ReplicationProgress {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let last = metrics.last_log_index.unwrap_or(0);
+    if metrics.id == id {
+        return ReplicationProgress { behind: 0, is_silent: false };
+    }
+    let copies = metrics.replication.as_ref();
+    let has = copies.and_then(|copies| copies.get(&id).cloned().flatten()).map_or(0, |at| at.index);
+    let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&id).cloned().flatten());
+    let is_heard = heard.is_some_and(|at| at.elapsed() < SILENT_AFTER);
+    ReplicationProgress { behind: last.saturating_sub(has), is_silent: !is_heard }
+}
+
+/// Returns the time since a majority last acknowledged this node as the leader, or `None` if none
+/// has yet.
+pub(crate) fn majority_heard(raft: &Raft) -> Option<Duration> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.last_quorum_acked.map(|at| at.elapsed())
+}
+
+/// Starts a task that keeps the view current for as long as Raft runs.
+pub(crate) fn follow(raft: &Raft, contact: PeerTracker) -> watch::Receiver<ClusterView> {
+    let mut metrics = raft.server_metrics();
+    let (sender, standing) = watch::channel(ClusterView::of(raft, &contact));
+    let raft = raft.clone();
+    tokio::spawn(async move {
+        loop {
+            let now = ClusterView::of(&raft, &contact);
+            // A single node needs no heartbeats or elections, so Raft's timer is disabled.
+            raft.runtime_config().tick(!now.is_alone() || !now.leads());
+            let look = if now.is_alone() { Duration::MAX } else { LOOK_EVERY };
+            sender.send_if_modified(|known| {
+                let is_news = *known != now;
+                *known = now;
+                is_news
+            });
+            tokio::select! {
+                changed = metrics.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(look) => {}
+                () = sender.closed() => return,
+            }
+        }
+    });
+    standing
+}
+
+/// Waits until `is_so` returns true or Raft stops.
+pub(crate) async fn until(
+    mut standing: watch::Receiver<ClusterView>,
+    is_so: impl Fn(&ClusterView) -> bool,
+) {
+    // If Raft has stopped, the caller is about to be stopped too.
+    let _ = standing.wait_for(|standing| is_so(standing)).await.map(drop);
+}

@@ -1,0 +1,69 @@
+//! Prepares a machine to join an existing control plane. It receives the keys encrypted to a key
+//! pair of its own, and receives the log once it runs.
+
+use std::path::{Path, PathBuf};
+
+use writ_proto::v1;
+
+use crate::app::StartError;
+use crate::backup::{BackupError, RecoveryKey, SealError, ClaimedDataDir, keys_for};
+use crate::membership::member_identity::MemberIdentity;
+use crate::raft::{Durability, RaftStore};
+
+/// An error from joining a control plane.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The data directory or the key files could not be written.
+    #[error(transparent)]
+    Data(#[from] BackupError),
+    /// The received keys could not be decrypted.
+    #[error("could not decrypt the control plane's keys: {0}; ask for another join token")]
+    Keys(#[from] SealError),
+    /// The node's identity could not be stored with its log.
+    #[error(transparent)]
+    Log(#[from] StartError),
+}
+
+/// A join that is in progress. The data directory is claimed first, so that the cluster never adds
+/// a node that cannot store the log.
+pub struct PendingJoin {
+    key: RecoveryKey,
+    data_dir: PathBuf,
+    target: ClaimedDataDir,
+}
+
+impl std::fmt::Debug for PendingJoin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PendingJoin").field("data_dir", &self.data_dir).finish_non_exhaustive()
+    }
+}
+
+impl PendingJoin {
+    /// Claims `data_dir`, which must be empty, and generates the key pair that receives the keys.
+    /// Dropping the result before the join finishes leaves the directory empty.
+    pub fn new(data_dir: &Path) -> Result<Self, JoinError> {
+        let target = ClaimedDataDir::claim(data_dir)?;
+        Ok(Self { key: RecoveryKey::generate()?, data_dir: data_dir.to_owned(), target })
+    }
+
+    /// Builds the join request. `address` is the `host:port` at which the other nodes reach this
+    /// one.
+    #[must_use]
+    pub fn request(&self, join_token: String, address: String) -> v1::JoinClusterRequest {
+        v1::JoinClusterRequest { join_token, address, recipient: self.key.recipient().text() }
+    }
+
+    /// Writes the keys and the node's identity into the data directory. Returns the node's id.
+    pub fn finish(self, reply: &v1::JoinClusterReply) -> Result<u64, JoinError> {
+        let Self { key, data_dir, target } = self;
+        let v1::JoinClusterReply { id, log, recorded_as, keys } = reply;
+        target.put_keys(&keys_for(&key, keys)?)?;
+        let store = RaftStore::open(&data_dir.join(ClaimedDataDir::LOG), Durability::Synced);
+        let store = store.map_err(BackupError::Store)?;
+        let own = MemberIdentity { id: *id, log: log.clone(), recorded_as: *recorded_as };
+        own.settle(&data_dir, &store)?;
+        drop(store);
+        target.finish()?;
+        Ok(*id)
+    }
+}

@@ -1,0 +1,87 @@
+//! This node's identity in the cluster.
+//!
+//! The identity is kept in the log store and in a file beside it. A node that has the file but not
+//! the log has lost its Raft votes, and must not rejoin under the same id.
+
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::{IdGenerator, StartError};
+use crate::pki::keys::write_private;
+use crate::raft::RaftStore;
+
+/// The file's name in the data directory.
+const FILE: &str = "member.json";
+
+/// Removes the identity file that an unfinished join left behind.
+pub(crate) fn forget(data_dir: &Path) -> io::Result<()> {
+    match std::fs::remove_file(data_dir.join(FILE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The identity of a control plane node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberIdentity {
+    /// The node's id.
+    pub(crate) id: u64,
+    /// The id of the replicated log that the node holds a copy of. A restored log gets a new id,
+    /// because the old nodes have later entries and must not modify it.
+    pub(crate) log: String,
+    /// The id of the node that created the log. The lake stores the control plane's events under
+    /// that node's name.
+    pub(crate) recorded_as: u64,
+}
+
+impl MemberIdentity {
+    /// Returns true if this node created the log.
+    pub(crate) fn began(&self) -> bool {
+        self.id == self.recorded_as
+    }
+
+    /// Loads the identity of the node in `data_dir`. If there is no log yet, creates the first node
+    /// of a new cluster with id `id`.
+    pub(crate) fn load_or_begin(
+        data_dir: &Path,
+        store: &RaftStore,
+        id: u64,
+        ids: &IdGenerator,
+    ) -> Result<Self, StartError> {
+        let path = data_dir.join(FILE);
+        let failed = |source: io::Error| StartError::File { path: path.clone(), source };
+        let stored = store.member().map_err(failed)?;
+        let is_there = path.exists();
+        let own = match stored {
+            Some(text) => serde_json::from_slice(&text).map_err(|e| failed(e.into()))?,
+            None if is_there => return Err(StartError::Forgetful(data_dir.to_owned())),
+            None => {
+                let own = Self { id, log: ids.secret("log"), recorded_as: id };
+                own.keep_in(store).map_err(failed)?;
+                own
+            }
+        };
+        if !is_there {
+            own.note(&path)?;
+        }
+        Ok(own)
+    }
+
+    fn keep_in(&self, store: &RaftStore) -> io::Result<()> {
+        store.keep_member(&serde_json::to_vec(self)?)
+    }
+
+    fn note(&self, path: &Path) -> Result<(), StartError> {
+        let text = serde_json::to_vec(self).unwrap_or_default();
+        Ok(write_private(path, &text)?)
+    }
+
+    /// Stores this identity in a new `data_dir`.
+    pub(crate) fn settle(&self, data_dir: &Path, store: &RaftStore) -> Result<(), StartError> {
+        let path = data_dir.join(FILE);
+        self.keep_in(store).map_err(|source| StartError::File { path: path.clone(), source })?;
+        self.note(&path)
+    }
+}

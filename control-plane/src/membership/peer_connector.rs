@@ -1,0 +1,85 @@
+//! Outgoing connections from this node to the other control plane nodes and to the lake.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::transport::{Channel, Endpoint, Identity};
+use writ_proto::node::Clock;
+use writ_proto::peer::{self, EnrollmentCheck, ExpectedPeer, PeerRole};
+use writ_proto::v1;
+
+use crate::pki::ca::CertificateSubject;
+use crate::pki::keys::ControlPlaneKeys;
+use crate::membership::member_identity::MemberIdentity;
+
+/// Timeout for one connection attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between keep-alive pings to another node. A dead connection is re-established.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// Timeout for a keep-alive ping.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of concurrent requests on one connection to another node. The server allows at
+/// most 200.
+pub(crate) const REQUESTS_PER_CONNECTION: usize = 100;
+/// The HTTP/2 flow control window of one response, in bytes.
+const ANSWER_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The connection window fits all stream windows, so that a slow edge cannot stall other streams
+/// forwarded over the same connection.
+const CONNECTION_WINDOW_BYTES: u32 = (REQUESTS_PER_CONNECTION as u32 + 1) * ANSWER_WINDOW_BYTES;
+
+/// Maximum age of a connection. It is then replaced, because its client certificate expires.
+pub(crate) const CHANNEL_LASTS: Duration = Duration::from_secs(8 * 60 * 60);
+
+/// Opens authenticated connections to other control plane nodes and to the lake.
+#[derive(Clone)]
+pub(crate) struct PeerConnector {
+    pub(crate) keys: Arc<ControlPlaneKeys>,
+    pub(crate) clock: Clock,
+    pub(crate) own: MemberIdentity,
+}
+
+impl PeerConnector {
+    /// Returns the header that identifies this node and its log in a call to node `to`.
+    pub(crate) fn call(&self, to: u64) -> v1::NodeCall {
+        v1::NodeCall { log: self.own.log.clone(), from: self.own.id, to }
+    }
+
+    /// Returns a channel to node `id`. The server's certificate must name exactly that node.
+    pub(crate) fn channel(&self, id: u64, address: &str) -> Result<Channel, String> {
+        let name = id.to_string();
+        let is_it: EnrollmentCheck = Arc::new(move |peer, _| peer.name == name);
+        let expected = ExpectedPeer::enrolled(PeerRole::ControlPlane, is_it);
+        let endpoint = self.endpoint(self.own.id, address, expected)?;
+        let endpoint = endpoint
+            .initial_stream_window_size(ANSWER_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+            .keep_alive_while_idle(true);
+        Ok(endpoint.connect_lazy())
+    }
+
+    /// Returns a channel to the lake. Every node authenticates to the lake as the node that created
+    /// the log.
+    pub(crate) fn lake(&self, address: &str) -> Result<Channel, String> {
+        Ok(self.endpoint(self.own.recorded_as, address, PeerRole::Lake)?.connect_lazy())
+    }
+
+    fn endpoint(
+        &self,
+        id: u64,
+        address: &str,
+        expected: impl Into<ExpectedPeer>,
+    ) -> Result<Endpoint, String> {
+        let subject = CertificateSubject::ControlPlane(id);
+        let own = self.keys.ca.own(&subject, &[], (self.clock)()).map_err(|e| e.to_string())?;
+        let own = Identity::from_pem(own.certificate_pem, own.key_pem);
+        let endpoint = Endpoint::from_shared(format!("https://{address}"))
+            .map_err(|e| e.to_string())?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_nodelay(true);
+        let ca = self.keys.ca.pem().as_bytes();
+        peer::tls(endpoint, ca, expected, Some(own)).map_err(|e| e.to_string())
+    }
+}

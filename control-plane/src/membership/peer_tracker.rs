@@ -1,0 +1,126 @@
+//! Tracks the other control plane nodes: when each last sent entries as the leader, its feature
+//! level, and its clock offset.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use writ_model::Timestamp;
+
+/// Maximum tolerated clock skew between nodes, in milliseconds. This is half the leeway of token
+/// validation.
+const CLOCK_OFF_MS: u64 = 30_000;
+
+/// A shared handle to this node's observations of its peers.
+#[derive(Debug, Clone, Default)]
+pub struct PeerTracker(Arc<Mutex<PeerTrackerState>>);
+
+#[derive(Debug, Default)]
+struct PeerTrackerState {
+    appended: BTreeMap<u64, Instant>,
+    greetings: BTreeMap<u64, PeerReport>,
+    is_clock_off: bool,
+}
+
+/// The feature level and clock offset from a peer's latest reply.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct PeerReport {
+    /// The highest level of events that the peer understands, or 0 if it has not reported one.
+    pub(crate) level: u32,
+    /// A lower bound on how far the peer's clock is ahead of this node's, in milliseconds. Negative
+    /// if it is behind.
+    pub(crate) clock_ahead_ms: i64,
+}
+
+impl PeerReport {
+    /// Builds the report of a peer whose clock read `now` between the local times `asked` and
+    /// `answered`. A slow reply never counts as clock skew.
+    pub(crate) fn new(
+        level: u32,
+        now: Timestamp,
+        (asked, answered): (Timestamp, Timestamp),
+    ) -> Self {
+        let nearest = now.max(asked).min(answered);
+        let ahead = if now.0 == 0 { 0 } else { now.0.saturating_sub(nearest.0) };
+        Self { level, clock_ahead_ms: ahead / 1_000 }
+    }
+
+    /// Returns true if the two clocks differ by more than the tolerated skew.
+    pub(crate) fn clocks_differ(self) -> bool {
+        self.clock_ahead_ms.unsigned_abs() > CLOCK_OFF_MS
+    }
+}
+
+/// Returns true if a majority of the `voters` agree on a time that differs from this node's.
+/// `others` are the voters that just replied. Such a majority can also elect a leader without this
+/// node.
+pub(crate) fn is_clock_off(others: &[PeerReport], voters: usize) -> bool {
+    let differ = || others.iter().filter(|other| other.clocks_differ());
+    differ().any(|one| {
+        let is_near = |other: &&PeerReport| {
+            other.clock_ahead_ms.abs_diff(one.clock_ahead_ms) <= CLOCK_OFF_MS / 2
+        };
+        differ().filter(is_near).count() > voters / 2
+    })
+}
+
+impl PeerTracker {
+    /// Records that node `id` sent a message as the leader.
+    pub(crate) fn appends(&self, id: u64) {
+        self.0.lock().appended.insert(id, Instant::now());
+    }
+
+    /// Returns the time since node `id` last sent a message as the leader.
+    pub(crate) fn silence(&self, id: u64) -> Duration {
+        self.0.lock().appended.get(&id).map_or(Duration::MAX, Instant::elapsed)
+    }
+
+    pub(crate) fn greets(&self, id: u64, greeting: PeerReport) {
+        self.0.lock().greetings.insert(id, greeting);
+    }
+
+    pub(crate) fn greeting(&self, id: u64) -> PeerReport {
+        self.0.lock().greetings.get(&id).copied().unwrap_or_default()
+    }
+
+    /// Records the result of [`is_clock_off`]. Returns true if it changed.
+    pub(crate) fn note_own_clock(&self, is_off: bool) -> bool {
+        std::mem::replace(&mut self.0.lock().is_clock_off, is_off) != is_off
+    }
+
+    /// Returns false if this node's clock is skewed. The leader's clock expires approvals and
+    /// timestamps the log.
+    pub(crate) fn may_lead(&self) -> bool {
+        !self.0.lock().is_clock_off
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = 3_600_000;
+
+    fn is_off(others: &[i64], voters: usize) -> bool {
+        let greeting = |ahead: &i64| PeerReport { level: 0, clock_ahead_ms: *ahead };
+        is_clock_off(&others.iter().map(greeting).collect::<Vec<_>>(), voters)
+    }
+
+    #[test]
+    fn a_clock_is_off_where_a_majority_agrees_on_another_time() {
+        assert!(is_off(&[HOUR_MS, HOUR_MS + 900], 3) && is_off(&[-HOUR_MS, -HOUR_MS], 3));
+        assert!(!is_off(&[HOUR_MS, 0], 3), "the other one's is");
+        assert!(!is_off(&[HOUR_MS], 3), "one against one");
+        assert!(!is_off(&[HOUR_MS, -HOUR_MS], 3), "somebody has to lead");
+        assert!(!is_off(&[HOUR_MS, HOUR_MS, 0, 0], 5) && is_off(&[HOUR_MS, HOUR_MS, HOUR_MS], 5));
+    }
+
+    #[test]
+    fn a_slow_answer_makes_no_clock_look_off() {
+        let at = |ms: i64| Timestamp(ms * 1_000);
+        let ahead = |now| PeerReport::new(0, at(now), (at(HOUR_MS), at(3 * HOUR_MS))).clock_ahead_ms;
+        assert_eq!([ahead(HOUR_MS), ahead(3 * HOUR_MS), ahead(0)], [0; 3]);
+        assert_eq!([ahead(1), ahead(4 * HOUR_MS)], [1 - HOUR_MS, HOUR_MS]);
+    }
+}

@@ -1,0 +1,348 @@
+//! The control plane's certificate authority. A node's certificate establishes its identity.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType, SerialNumber,
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use writ_control_core::{EventHash, NodeKind};
+use writ_model::{DurationMs, EdgeId, Timestamp};
+use writ_proto::peer::{PeerIdentity, PeerRole};
+
+use crate::app::RandomSource;
+
+/// Lifetime of an edge's certificate. The edge renews it after two thirds of that time.
+///
+/// Clients see this certificate, so it must outlast a control plane outage of days. Removing a node
+/// does not rely on expiry: the control plane and the lakes check the node's key.
+pub const EDGE_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(30 * 24 * 60 * 60);
+/// Lifetime of a lake's certificate. Edges are not told when a lake is removed, so a copy of its
+/// key could receive their records until the certificate expires.
+pub const LAKE_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(7 * 24 * 60 * 60);
+/// Lifetime of the control plane's own certificate.
+pub const OWN_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(24 * 60 * 60);
+/// Lifetime of the CA certificate.
+pub const CA_CERTIFICATE_VALID: DurationMs = DurationMs::from_seconds(10 * 365 * 24 * 60 * 60);
+/// Certificates are backdated by this much, to tolerate clocks that are behind.
+const BEGINS_EARLIER_MICROS: i64 = 5 * 60 * 1_000_000;
+/// The control plane's own certificates are backdated further. A node whose clock is hours off must
+/// still connect to its peers to detect the skew.
+const OWN_BEGINS_EARLIER_MICROS: i64 = 12 * 60 * 60 * 1_000_000;
+/// Maximum size of a certificate signing request, in bytes.
+const CSR_BYTES_MAX: usize = 64 * 1024;
+
+/// An error from issuing a certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum CaError {
+    /// The signing request is invalid.
+    #[error("invalid certificate signing request: {0}")]
+    Request(String),
+    /// The CA's own key or certificate is not usable.
+    #[error("certificate authority error: {0}")]
+    Authority(String),
+}
+
+/// The identity that a certificate is issued to. It is encoded as a URI in the subject alternative
+/// names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CertificateSubject {
+    /// An edge or a lake.
+    Node(NodeKind, EdgeId),
+    /// A node of the control plane.
+    ControlPlane(u64),
+}
+
+impl fmt::Display for CertificateSubject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(kind, name) => write!(f, "writ://{}/{name}", kind.as_str()),
+            Self::ControlPlane(id) => write!(f, "writ://control-plane/{id}"),
+        }
+    }
+}
+
+impl CertificateSubject {
+    /// Returns the lifetime of this subject's certificates.
+    #[must_use]
+    pub fn certificate_valid(&self) -> DurationMs {
+        match self {
+            Self::Node(NodeKind::Edge, _) => EDGE_CERTIFICATE_VALID,
+            Self::Node(NodeKind::Lake, _) => LAKE_CERTIFICATE_VALID,
+            Self::ControlPlane(_) => OWN_CERTIFICATE_VALID,
+        }
+    }
+
+    fn named(peer: &PeerIdentity) -> Option<Self> {
+        match peer.role {
+            PeerRole::Edge => Some(Self::Node(NodeKind::Edge, peer.name.parse().ok()?)),
+            PeerRole::Lake => Some(Self::Node(NodeKind::Lake, peer.name.parse().ok()?)),
+            PeerRole::ControlPlane => Some(Self::ControlPlane(peer.name.parse().ok()?)),
+        }
+    }
+
+    /// Returns the subject of `certificate`. The TLS layer has already verified that this CA signed
+    /// it.
+    #[must_use]
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+        PeerIdentity::of(certificate).ok().as_ref().and_then(Self::named)
+    }
+}
+
+/// A certificate signing request with a verified signature, which proves that its sender holds the
+/// private key.
+pub struct SigningRequest(CertificateSigningRequestParams);
+
+impl SigningRequest {
+    /// Parses a PEM request and verifies its signature.
+    pub fn read(pem: &str) -> Result<Self, CaError> {
+        if pem.len() > CSR_BYTES_MAX {
+            return Err(CaError::Request(format!("it is larger than {CSR_BYTES_MAX} bytes")));
+        }
+        let request = CertificateSigningRequestParams::from_pem(pem);
+        request.map(Self).map_err(|e| CaError::Request(e.to_string()))
+    }
+
+    /// Returns the SHA-256 of the public key. It equals [`writ_proto::peer::key_digest`] of the
+    /// issued certificate.
+    #[must_use]
+    pub fn key(&self) -> EventHash {
+        EventHash::of(self.0.public_key.der_bytes())
+    }
+}
+
+/// A certificate and its private key, for use by this process.
+pub struct OwnCertificate {
+    /// The certificate chain, leaf first.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// The private key, in PKCS#8 format.
+    pub key: PrivateKeyDer<'static>,
+    /// The certificate, in PEM format.
+    pub certificate_pem: String,
+    /// The private key, in PEM format.
+    pub key_pem: String,
+}
+
+/// The authority that signs all node certificates.
+pub struct CertificateAuthority {
+    issuer: Issuer<'static, KeyPair>,
+    pem: String,
+    der: CertificateDer<'static>,
+    random: RandomSource,
+}
+
+impl fmt::Debug for CertificateAuthority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CertificateAuthority").finish_non_exhaustive()
+    }
+}
+
+fn authority(error: impl fmt::Display) -> CaError {
+    CaError::Authority(error.to_string())
+}
+
+fn moment(at: Timestamp) -> Result<time::OffsetDateTime, CaError> {
+    time::OffsetDateTime::from_unix_timestamp(at.seconds()).map_err(authority)
+}
+
+impl CertificateAuthority {
+    /// Generates a new authority. Returns its certificate and key, both in PEM format.
+    pub fn generate(cluster: &str, now: Timestamp) -> Result<(String, String), CaError> {
+        let key = KeyPair::generate().map_err(authority)?;
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, format!("Writ {cluster}"));
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params.not_before = moment(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
+        params.not_after = moment(now.plus(CA_CERTIFICATE_VALID))?;
+        let certificate = params.self_signed(&key).map_err(authority)?;
+        Ok((certificate.pem(), key.serialize_pem()))
+    }
+
+    /// Loads the authority from its certificate and key.
+    pub fn load(certificate_pem: &str, key_pem: &str, random: RandomSource) -> Result<Self, CaError> {
+        use rustls_pki_types::pem::PemObject;
+        let key = KeyPair::from_pem(key_pem).map_err(authority)?;
+        let issuer = Issuer::from_ca_cert_pem(certificate_pem, key).map_err(authority)?;
+        let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).map_err(authority)?;
+        Ok(Self { issuer, pem: certificate_pem.to_owned(), der, random })
+    }
+
+    /// Returns the CA certificate in PEM format.
+    #[must_use]
+    pub fn pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// Returns the CA certificate in DER format.
+    #[must_use]
+    pub fn der(&self) -> &CertificateDer<'static> {
+        &self.der
+    }
+
+    fn params(
+        &self,
+        subject: &CertificateSubject,
+        host_names: &[String],
+        now: Timestamp,
+    ) -> Result<CertificateParams, CaError> {
+        let request = |e: rcgen::Error| CaError::Request(e.to_string());
+        let mut params = CertificateParams::new(host_names.to_vec()).map_err(request)?;
+        let uri = subject.to_string().try_into().map_err(request)?;
+        params.subject_alt_names.push(SanType::URI(uri));
+        params.distinguished_name = DistinguishedName::new();
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        params.not_before = moment(Timestamp(now.0 - BEGINS_EARLIER_MICROS))?;
+        params.not_after = moment(now.plus(subject.certificate_valid()))?;
+        let mut serial = [0; 16];
+        (self.random)(&mut serial);
+        serial[0] &= 0x7f; // a serial number is positive
+        params.serial_number = Some(SerialNumber::from_slice(&serial));
+        Ok(params)
+    }
+
+    /// Issues a certificate for the key in `request`. Only the key is taken from the request; the
+    /// control plane chooses the subject and the host names.
+    pub fn sign(
+        &self,
+        request: &SigningRequest,
+        subject: &CertificateSubject,
+        host_names: &[String],
+        now: Timestamp,
+    ) -> Result<String, CaError> {
+        let params = self.params(subject, host_names, now)?;
+        let key = &request.0.public_key;
+        let certificate = params.signed_by(key, &self.issuer).map_err(authority)?;
+        Ok(certificate.pem())
+    }
+
+    /// Generates a new key and certificate for this process.
+    pub fn own(
+        &self,
+        subject: &CertificateSubject,
+        host_names: &[String],
+        now: Timestamp,
+    ) -> Result<OwnCertificate, CaError> {
+        let key = KeyPair::generate().map_err(authority)?;
+        let mut params = self.params(subject, host_names, now)?;
+        params.not_before = moment(Timestamp(now.0 - OWN_BEGINS_EARLIER_MICROS))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(authority)?;
+        Ok(OwnCertificate {
+            certificate_pem: certificate.pem(),
+            key_pem: key.serialize_pem(),
+            chain: vec![certificate.into()],
+            key: PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+        })
+    }
+}
+
+/// The certificate that a listener presents. It is renewed in the background and read at each
+/// handshake.
+#[derive(Debug)]
+pub struct ServerCertificateResolver(parking_lot::RwLock<Arc<rustls::sign::CertifiedKey>>);
+
+impl ServerCertificateResolver {
+    /// Creates a resolver that presents `own`.
+    pub fn new(own: OwnCertificate) -> Result<Self, CaError> {
+        Ok(Self(parking_lot::RwLock::new(certified(own)?)))
+    }
+
+    /// Presents `own` to new connections.
+    pub fn replace(&self, own: OwnCertificate) -> Result<(), CaError> {
+        *self.0.write() = certified(own)?;
+        Ok(())
+    }
+}
+
+fn certified(own: OwnCertificate) -> Result<Arc<rustls::sign::CertifiedKey>, CaError> {
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&own.key).map_err(authority)?;
+    Ok(Arc::new(rustls::sign::CertifiedKey::new(own.chain, key)))
+}
+
+impl rustls::server::ResolvesServerCert for ServerCertificateResolver {
+    fn resolve(
+        &self,
+        _hello: rustls::server::ClientHello<'_>,
+    ) -> Option<Arc<rustls::sign::CertifiedKey>> {
+        Some(Arc::clone(&self.0.read()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use x509_parser::prelude::{FromDer, X509Certificate};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_700_000_000_000_000);
+
+    fn ca() -> CertificateAuthority {
+        let (certificate, key) = CertificateAuthority::generate("test", NOW).expect("generated");
+        CertificateAuthority::load(&certificate, &key, Arc::new(|bytes: &mut [u8]| bytes.fill(5)))
+            .expect("loaded")
+    }
+
+    #[test]
+    fn a_request_chooses_only_its_key() {
+        use rustls_pki_types::pem::PemObject;
+        let key = KeyPair::generate().expect("a key");
+        let mut asked = CertificateParams::new(vec!["bank.example".to_owned()]).expect("params");
+        let uri = "writ://edge/other".try_into().expect("a uri");
+        asked.subject_alt_names.push(SanType::URI(uri));
+        asked.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let csr = asked.serialize_request(&key).expect("a request").pem().expect("pem");
+        let csr = SigningRequest::read(&csr).expect("signed by its key");
+        let subject = CertificateSubject::Node(NodeKind::Edge, "edge-1".parse().expect("id"));
+        let signed = ca().sign(&csr, &subject, &["localhost".to_owned()], NOW).expect("signed");
+        let der = CertificateDer::from_pem_slice(signed.as_bytes()).expect("pem");
+        assert_eq!(writ_proto::peer::key_digest(&der), Ok(csr.key().0));
+        assert_eq!(CertificateSubject::of(&der), Some(subject));
+        let (_, parsed) = X509Certificate::from_der(&der).expect("x509");
+        assert!(!parsed.is_ca());
+        let names = parsed.subject_alternative_name().expect("names").expect("names");
+        assert_eq!(names.value.general_names.len(), 2, "{names:?}");
+    }
+
+    #[test]
+    fn garbage_is_not_signed() {
+        for csr in ["", "hello", &"x".repeat(CSR_BYTES_MAX + 1)] {
+            let refused = SigningRequest::read(csr).err();
+            assert!(matches!(refused, Some(CaError::Request(_))), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn a_request_for_somebody_elses_key_is_none() {
+        let (own, other) = (KeyPair::generate().expect("a key"), KeyPair::generate().expect("one"));
+        let csr = |key| CertificateParams::default().serialize_request(key).expect("a request");
+        let (own, other) = (csr(&own), csr(&other));
+        // One's own request with the other's public key in it: both have the same length.
+        let at = |der: &[u8], key: &[u8]| der.windows(key.len()).position(|part| part == key);
+        let key = |der: &[u8]| {
+            let request = CertificateSigningRequestParams::from_der(&der.to_vec().into());
+            request.expect("whole").public_key.der_bytes().to_vec()
+        };
+        let mut forged = own.der().to_vec();
+        let (mine, theirs) = (key(own.der()), key(other.der()));
+        let place = at(&forged, &mine).expect("its key");
+        forged[place..place + theirs.len()].copy_from_slice(&theirs);
+        assert!(CertificateSigningRequestParams::from_der(&forged.into()).is_err());
+    }
+
+    #[test]
+    fn identities_round_trip() {
+        for text in ["writ://edge/a", "writ://lake/b", "writ://control-plane/3"] {
+            let peer = PeerIdentity::parse(text).expect("an identity");
+            assert_eq!(CertificateSubject::named(&peer).expect("a subject").to_string(), text);
+        }
+        let peer = PeerIdentity::parse("writ://control-plane/x").expect("an identity");
+        assert_eq!(CertificateSubject::named(&peer), None, "its nodes have numbers");
+    }
+}

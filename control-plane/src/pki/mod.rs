@@ -1,0 +1,8 @@
+//! The control plane's keys and their uses: issuing certificates, signing the log head and
+//! encrypting password verifiers.
+
+pub mod ca;
+pub(crate) mod client_ca;
+pub(crate) mod keys;
+pub(crate) mod log_head;
+pub(crate) mod sealing;

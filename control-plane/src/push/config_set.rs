@@ -1,0 +1,363 @@
+//! The configuration of one environment under one epoch (E5). It is encoded and signed once for all
+//! of that environment's nodes.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use writ_control_core::identity::password::ServicePasswords;
+use writ_control_core::{EventHash, ControlState};
+use writ_model::config::{EdgeConfig, EnrolledNode};
+use writ_model::{DurationMs, EnvironmentName, Epoch, PrincipalId, Timestamp};
+use writ_proto::config_store::{VerifiedEpoch, sign_statement, summary};
+use writ_proto::v1;
+use writ_proto::v1::control_to_edge::Message as ToEdge;
+use writ_proto::v1::resource::Kind;
+
+use super::frames;
+use crate::pki::keys::ControlPlaneKeys;
+
+/// An older signature is renewed for the next node that connects, because a node that starts
+/// without the control plane may measure its staleness from the signature.
+const SIGNATURE_AGE_MAX: DurationMs = DurationMs::from_seconds(30);
+/// Maximum total size of the deltas kept for reconnecting nodes, in bytes. The newest delta is
+/// always kept.
+const STEPS_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of deltas kept: half an hour at one change per second.
+const STEPS_MAX: usize = 1_800;
+
+/// A placeholder digest that matches no key.
+const NOBODYS_KEY: [u8; 32] = [0; 32];
+
+/// The version of a configuration set. A node proves which version it holds with the control
+/// plane's signature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct ConfigSetVersion {
+    pub(crate) epoch: Epoch,
+    /// The digest over all resources.
+    pub(crate) root: [u8; 32],
+}
+
+impl From<VerifiedEpoch> for ConfigSetVersion {
+    fn from(VerifiedEpoch { epoch, root, event: _ }: VerifiedEpoch) -> Self {
+        Self { epoch, root }
+    }
+}
+
+/// The encoded frames that bring a node up to date with a set.
+pub(crate) type EncodedFrames = Arc<[Bytes]>;
+
+/// An encoded resource. It does not implement `Debug`, because some resources are secret.
+#[derive(Clone)]
+struct EncodedResource {
+    bytes: Bytes,
+    digest: [u8; 32],
+}
+
+/// The difference between one set and the next.
+pub(super) struct ConfigSetDelta {
+    from: ConfigSetVersion,
+    /// The changed resources by key. `None` marks a removed resource.
+    changed: Vec<(Arc<str>, Option<Bytes>)>,
+    /// The principals whose sessions must end, because they were disabled or their tokens were
+    /// revoked.
+    ended: Vec<PrincipalId>,
+}
+
+impl ConfigSetDelta {
+    fn bytes(&self) -> usize {
+        let of = |(key, bytes): &(Arc<str>, Option<Bytes>)| {
+            key.len() + bytes.as_ref().map_or(0, Bytes::len)
+        };
+        self.changed.iter().map(of).sum()
+    }
+}
+
+/// The cached signature of a set, and the messages encoded with it.
+struct SignedMessageCache {
+    at: Timestamp,
+    signed: v1::SignedEpoch,
+    /// The messages, keyed by the version that the node holds. `None` is the full snapshot.
+    messages: HashMap<Option<ConfigSetVersion>, EncodedFrames>,
+}
+
+/// The configuration of one environment at one epoch.
+pub(crate) struct ConfigSet {
+    mark: ConfigSetVersion,
+    /// The state that the set was built from. Resources that are unchanged in the next state are
+    /// not encoded again.
+    state: Arc<ControlState>,
+    environment: Option<EnvironmentName>,
+    resources: BTreeMap<Arc<str>, EncodedResource>,
+    /// The deltas that lead to this set, newest last.
+    steps: Vec<Arc<ConfigSetDelta>>,
+    issued: tokio::sync::Mutex<Option<SignedMessageCache>>,
+}
+
+impl ConfigSet {
+    /// Builds the set of `environment` (`None` for lakes) from `state`, with the delta from the set
+    /// `before`.
+    pub(crate) fn make(
+        keys: &ControlPlaneKeys,
+        environment: Option<&EnvironmentName>,
+        state: Arc<ControlState>,
+        before: Option<&Self>,
+    ) -> Self {
+        let resources = resources(keys, environment, &state, before);
+        let summaries = resources.iter().map(|(key, resource)| (&**key, resource.digest));
+        let mark = ConfigSetVersion { epoch: state.epoch, root: summary(summaries) };
+        let steps = before.map(|before| before.and(&state, &resources)).unwrap_or_default();
+        let environment = environment.cloned();
+        Self { mark, state, environment, resources, steps, issued: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) fn mark(&self) -> ConfigSetVersion {
+        self.mark
+    }
+
+    /// Returns the state that the set was built from.
+    pub(crate) fn state(&self) -> &ControlState {
+        &self.state
+    }
+
+    /// Returns the delta history of the next set, which is built from `state` and has `resources`.
+    fn and(&self, state: &ControlState, resources: &BTreeMap<Arc<str>, EncodedResource>) -> Vec<Arc<ConfigSetDelta>> {
+        let known = |key: &Arc<str>| self.resources.get(key).map(|resource| resource.digest);
+        let new = resources.iter().filter(|(key, resource)| known(key) != Some(resource.digest));
+        let new = new.map(|(key, resource)| (Arc::clone(key), Some(resource.bytes.clone())));
+        let gone = self.resources.keys().filter(|key| !resources.contains_key(*key));
+        let changed = new.chain(gone.map(|key| (Arc::clone(key), None))).collect();
+        let ended = state.ended_since(&self.state).cloned().collect();
+        let step = ConfigSetDelta { from: self.mark, changed, ended };
+        let mut steps: Vec<Arc<ConfigSetDelta>> =
+            self.steps.iter().cloned().chain([Arc::new(step)]).collect();
+        let mut bytes: usize = steps.iter().map(|step| step.bytes()).sum();
+        let too_many = steps.len().saturating_sub(STEPS_MAX);
+        let mut first = 0;
+        while first + 1 < steps.len() && (first < too_many || bytes > STEPS_BYTES_MAX) {
+            bytes -= steps.get(first).map_or(0, |step| step.bytes());
+            first += 1;
+        }
+        steps.drain(..first);
+        steps
+    }
+
+    /// Returns the deltas from version `held` to this set, or `None` if `held` is not in the
+    /// history.
+    pub(super) fn since(&self, held: &ConfigSetVersion) -> Option<&[Arc<ConfigSetDelta>]> {
+        let first = self.steps.iter().position(|step| step.from == *held);
+        match first {
+            Some(first) => self.steps.get(first..),
+            None => (*held == self.mark).then(Default::default),
+        }
+    }
+
+    /// Returns the principals whose sessions have ended since version `held`.
+    pub(crate) fn ended(&self, held: &ConfigSetVersion) -> BTreeSet<&PrincipalId> {
+        let steps = self.since(held).unwrap_or_default();
+        steps.iter().flat_map(|step| &step.ended).collect()
+    }
+
+    /// Returns the messages that update a node of this environment from version `held` to this set.
+    /// They are encoded once for all nodes that hold the same version.
+    pub(crate) async fn messages(
+        self: &Arc<Self>,
+        held: Option<ConfigSetVersion>,
+        keys: &Arc<ControlPlaneKeys>,
+        now: Timestamp,
+    ) -> Option<EncodedFrames> {
+        let from = held.filter(|held| self.since(held).is_some());
+        let mut issued = self.issued.lock().await;
+        let young = issued.take().filter(|known| now.since(known.at) <= SIGNATURE_AGE_MAX);
+        let signed = || self.sign(keys, now);
+        let new = || SignedMessageCache { at: now, signed: signed(), messages: HashMap::new() };
+        let issued = issued.insert(young.unwrap_or_else(new));
+        if let Some(known) = issued.messages.get(&from) {
+            return Some(Arc::clone(known));
+        }
+        let (set, signed) = (Arc::clone(self), issued.signed.clone());
+        // Encoding a large set is slow, and Raft needs the runtime's threads.
+        let made = tokio::task::spawn_blocking(move || set.encode(from, signed)).await.ok()?;
+        issued.messages.insert(from, Arc::clone(&made));
+        Some(made)
+    }
+
+    fn sign(&self, keys: &ControlPlaneKeys, now: Timestamp) -> v1::SignedEpoch {
+        let environment = self.environment.as_ref().map(ToString::to_string).unwrap_or_default();
+        let signer = &keys.config;
+        let ConfigSetVersion { epoch, root } = self.mark;
+        let statement = v1::EpochStatement {
+            environment,
+            epoch: epoch.0,
+            root: root.to_vec(),
+            issued_at_micros: now.0,
+            names_lakes: true,
+            event: self.state.last.0,
+            event_hash: self.state.last_hash.0.to_vec(),
+        };
+        sign_statement(&statement, &signer.id, &signer.pair)
+    }
+
+    fn encode(&self, from: Option<ConfigSetVersion>, signed: v1::SignedEpoch) -> EncodedFrames {
+        let keyed = |key: &str, bytes: &Bytes| v1::KeyedResource {
+            key: key.to_owned(),
+            resource: bytes.to_vec(),
+        };
+        let signed = Some(signed);
+        let message = match from {
+            None => {
+                let all = self.resources.iter();
+                let resources = all.map(|(key, resource)| keyed(key, &resource.bytes)).collect();
+                ToEdge::Snapshot(v1::Snapshot { signed, resources })
+            }
+            Some(from) => {
+                let steps = self.since(&from).unwrap_or_default();
+                // The latest change of each key wins.
+                let changed: BTreeMap<_, _> = steps
+                    .iter()
+                    .flat_map(|step| step.changed.iter().map(|(key, bytes)| (key, bytes)))
+                    .collect();
+                let mut delta =
+                    v1::Delta { from_epoch: from.epoch.0, signed, ..v1::Delta::default() };
+                for (key, bytes) in changed {
+                    match bytes {
+                        Some(bytes) => delta.upserts.push(keyed(key, bytes)),
+                        None => delta.removes.push(key.to_string()),
+                    }
+                }
+                ToEdge::Delta(delta)
+            }
+        };
+        frames::of(message).into()
+    }
+}
+
+/// Encodes resources, and reuses the unchanged ones from the previous set.
+struct ResourceEncoder<'a> {
+    before: Option<&'a ConfigSet>,
+    resources: BTreeMap<Arc<str>, EncodedResource>,
+}
+
+impl ResourceEncoder<'_> {
+    fn put(&mut self, key: String, kind: Kind) {
+        let bytes = Bytes::from(v1::Resource { kind: Some(kind) }.encode_to_vec());
+        let digest = EventHash::of(&bytes).0;
+        self.resources.insert(key.into(), EncodedResource { bytes, digest });
+    }
+
+    /// Adds a resource, reusing its encoding if it is unchanged. `then` finds the value in the
+    /// previous state. States share unchanged values, so comparing pointers is enough.
+    fn put_shared<T>(
+        &mut self,
+        key: String,
+        now: &T,
+        then: impl Fn(&ControlState) -> Option<&T>,
+        kind: impl Fn(&T) -> Kind,
+    ) {
+        let is_same =
+            |before: &&ConfigSet| then(&before.state).is_some_and(|then| std::ptr::eq(then, now));
+        let known = self.before.filter(is_same);
+        match known.and_then(|before| before.resources.get_key_value(key.as_str())) {
+            Some((key, resource)) => {
+                self.resources.insert(Arc::clone(key), resource.clone());
+            }
+            None => self.put(key, kind(now)),
+        }
+    }
+}
+
+fn resources(
+    keys: &ControlPlaneKeys,
+    environment: Option<&EnvironmentName>,
+    state: &ControlState,
+    before: Option<&ConfigSet>,
+) -> BTreeMap<Arc<str>, EncodedResource> {
+    let mut all = ResourceEncoder { before, resources: BTreeMap::new() };
+    for (id, principal) in state.principals.iter() {
+        let key = format!("principal/{id}");
+        all.put_shared(
+            key,
+            principal,
+            |state| state.principals.get(id),
+            |principal| Kind::Principal(principal.into()),
+        );
+    }
+    let mut config = state.small_config(environment);
+    if let Some(environment) = environment {
+        for (name, columns) in state.classifications_of(environment) {
+            let key = format!("classification/{name}");
+            all.put_shared(
+                key,
+                columns,
+                |state| state.classifications.get(name),
+                |columns| {
+                    let columns = columns.effective().iter().map(Into::into).collect();
+                    let database = name.to_string();
+                    Kind::Classification(v1::DatabaseClassification { database, columns })
+                },
+            );
+        }
+        let vault = &keys.vault;
+        let here = |known: &ServicePasswords| known.list.iter().any(|p| p.is_for(environment));
+        let with = state.passwords.iter().filter(|(_, known)| here(known));
+        config.passwords =
+            with.map(|(id, known)| (id.clone(), vault.passwords(id, known, environment))).collect();
+        config.mock_salts = (!config.passwords.is_empty()).then(|| vault.mock_salts());
+    }
+    put_small(&mut all, &config);
+    all.resources
+}
+
+/// Adds all resources except the numerous ones: principals and classifications.
+fn put_small(all: &mut ResourceEncoder<'_>, config: &EdgeConfig) {
+    for name in &config.groups {
+        let owns = config.owners.get(name).into_iter().flatten().map(ToString::to_string).collect();
+        all.put(format!("group/{name}"), Kind::Group(v1::Group { name: name.to_string(), owns }));
+    }
+    for key in &config.token_keys {
+        all.put(format!("token_key/{}", key.id), Kind::TokenKey(key.into()));
+    }
+    for (name, database) in &config.databases {
+        all.put(format!("database/{name}"), Kind::Database(database.into()));
+    }
+    // Older nodes do not know this resource and reject the set. That fails closed, and only once a
+    // token has been revoked.
+    if !config.revoked_tokens.is_empty() {
+        let ids = config.revoked_tokens.iter().cloned().collect();
+        all.put("revoked_tokens".to_owned(), Kind::RevokedTokens(v1::RevokedTokens { ids }));
+    }
+    // Only edges check passwords; a lake has none.
+    for (id, passwords) in &config.passwords {
+        let passwords = writ_proto::passwords::to_wire(id, passwords);
+        all.put(format!("passwords/{id}"), Kind::Passwords(passwords));
+    }
+    if let Some(secret) = &config.mock_salts {
+        let secret = secret.expose().to_vec();
+        all.put("mock_salts".to_owned(), Kind::MockSalts(v1::MockSalts { secret }));
+    }
+    for (name, EnrolledNode { key, environment }) in &config.nodes {
+        let key = key.map(Vec::from).unwrap_or_default();
+        let environment = environment.as_ref().map(ToString::to_string).unwrap_or_default();
+        let node =
+            v1::EnrolledNode { name: name.to_string(), key, environment, departed: Vec::new() };
+        all.put(format!("node/{name}"), Kind::Node(node));
+    }
+    for (name, key) in &config.departed {
+        let node = v1::EnrolledNode {
+            name: name.to_string(),
+            key: NOBODYS_KEY.to_vec(),
+            environment: String::new(),
+            departed: key.to_vec(),
+        };
+        // Sorts before "node/…", so the name's current holder wins, even on nodes that do not
+        // support departures.
+        all.put(format!("departure/{name}/{}", hex::encode(key)), Kind::Node(node));
+    }
+    // Only an environment's nodes decide statements; a lake has none.
+    if let Some(environment) = &config.environment {
+        all.put(format!("environment/{}", environment.name), Kind::Environment(environment.into()));
+        let files = config.policies.iter().map(Into::into).collect();
+        all.put("policies".to_owned(), Kind::Policies(v1::PolicySet { files }));
+    }
+}

@@ -1,0 +1,51 @@
+//! Fast failover after the leader's process exits.
+//!
+//! The leader's machine then refuses connections, which distinguishes it from a leader that is
+//! merely silent. The followers wait only for the leader's lease to expire instead of a full
+//! election timeout.
+
+use std::time::Duration;
+
+use openraft::type_config::async_runtime::WatchReceiver;
+
+use super::start::LEASE;
+use super::{PeerNetwork, Raft};
+use crate::membership::peer_tracker::PeerTracker;
+
+/// Interval between election attempts. The other nodes' leases expire slightly before or after this
+/// node's.
+const ASK_EVERY: Duration = Duration::from_millis(50);
+
+/// Monitors the leader for as long as Raft runs. A false alarm is harmless: the election starts
+/// with a pre-vote, which no node grants while it hears from a leader.
+pub(super) async fn watch(raft: Raft, network: PeerNetwork, contact: PeerTracker) {
+    let mut metrics = raft.server_metrics();
+    loop {
+        let leader = {
+            let now = metrics.borrow_and_update();
+            let members = &now.membership_config;
+            let votes = members.voter_ids().any(|id| id == now.id);
+            let leader = now.current_leader.filter(|leader| votes && *leader != now.id);
+            let found = members.nodes().find(|(id, _)| Some(**id) == leader);
+            found.map(|(id, node)| (*id, node.addr.clone()))
+        };
+        let wait = match leader {
+            None => Duration::MAX,
+            Some((id, _)) if contact.silence(id) < LEASE => {
+                LEASE.saturating_sub(contact.silence(id))
+            }
+            Some((id, address)) => {
+                let is_gone = contact.may_lead() && network.is_gone(id, &address).await;
+                // Skip this if an election has started in the meantime.
+                let is_last = metrics.borrow_watched().current_leader == Some(id);
+                if is_gone && is_last && raft.trigger().elect(true).await.is_err() {
+                    return;
+                }
+                ASK_EVERY
+            }
+        };
+        if let Ok(Err(_)) = tokio::time::timeout(wait, metrics.changed()).await {
+            return;
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Periodically probes the other nodes for their feature levels and clocks. This also keeps open
+//! the connections that a new leader needs.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::type_config::async_runtime::WatchReceiver;
+
+use super::{PeerFeatureLevel, PeerNetwork, Raft, leadership_transfer};
+use crate::membership::peer_tracker::{PeerTracker, PeerReport, is_clock_off};
+use crate::membership::cluster_view::ClusterView;
+use crate::membership::feature_level::ALONE;
+
+/// Interval between probes.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Probes the other nodes for as long as Raft runs.
+pub(super) async fn exchange(
+    raft: Raft,
+    network: PeerNetwork,
+    contact: PeerTracker,
+    known_to_all: PeerFeatureLevel,
+) {
+    let mut members = raft.server_metrics();
+    loop {
+        let standing = ClusterView::of(&raft, &contact);
+        let others = || standing.nodes.iter().filter(|(id, _)| **id != standing.own);
+        let ask =
+            others().map(async |(id, address)| Some((*id, network.greet(*id, address).await?)));
+        let mut answers: Vec<(u64, PeerReport)> = join_all(ask).await.into_iter().flatten().collect();
+        answers.iter().for_each(|(id, greeting)| contact.greets(*id, *greeting));
+        // A node that does not reply counts as level 0: it may be rolling back to the previous
+        // version.
+        let level =
+            |id: &u64| answers.iter().find(|(its, _)| its == id).map_or(0, |(_, said)| said.level);
+        let known = others().map(|(id, _)| level(id)).min();
+        known_to_all.set(known.unwrap_or(ALONE));
+        answers.retain(|(id, _)| standing.voters.contains(id));
+        heed_clocks(&raft, &contact, &standing, &answers).await;
+        let wait = if known.is_none() { Duration::MAX } else { LOOK_EVERY };
+        if let Ok(Err(_)) = tokio::time::timeout(wait, members.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Prevents a node with a skewed clock from leading. It still replicates and votes, which need no
+/// clock.
+async fn heed_clocks(
+    raft: &Raft,
+    contact: &PeerTracker,
+    standing: &ClusterView,
+    voters: &[(u64, PeerReport)],
+) {
+    let greetings: Vec<PeerReport> = voters.iter().map(|(_, greeting)| *greeting).collect();
+    let is_off = is_clock_off(&greetings, standing.voters.len());
+    if contact.note_own_clock(is_off) {
+        raft.runtime_config().elect(!is_off);
+        if is_off {
+            tracing::error!(
+                "this machine's clock differs from the other nodes'; this node will not lead until the clock is corrected"
+            );
+        }
+    }
+    let next = voters.iter().find(|(_, greeting)| greeting.clocks_differ());
+    if let Some((next, _)) = next.filter(|_| is_off && standing.leads())
+        && let Err(error) = hand_over(raft.clone(), *next).await
+    {
+        tracing::warn!(%error, "no other node has taken over yet");
+    }
+}

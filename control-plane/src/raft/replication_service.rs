@@ -1,0 +1,196 @@
+//! The server side of Raft's RPCs from the other control plane nodes.
+
+use std::sync::Arc;
+
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest,
+};
+use tokio::sync::watch;
+use tokio_stream::StreamExt;
+use tonic::{Request, Response, Status, Streaming};
+use writ_control_core::{LEVEL, ControlState};
+use writ_model::EventSeq;
+use writ_proto::node::Clock;
+use writ_proto::v1;
+use writ_proto::v1::append_reply::Outcome;
+use writ_proto::v1::replication_service_server::ReplicationService;
+
+use super::state_machine::{Snapshot, SnapshotMeta};
+use super::{PeerTracker, Raft, SnapshotRef, RaftStore, codec, wire};
+use crate::pki::ca::CertificateSubject;
+use crate::membership::member_identity::MemberIdentity;
+
+/// The implementation of `ReplicationService`.
+pub(crate) struct ReplicationHandler {
+    pub(crate) raft: Raft,
+    pub(crate) store: Arc<RaftStore>,
+    pub(crate) own: MemberIdentity,
+    pub(crate) state: watch::Receiver<Arc<ControlState>>,
+    pub(crate) contact: PeerTracker,
+    pub(crate) clock: Clock,
+    /// A random id of this process, generated at each start.
+    pub(crate) process: Vec<u8>,
+}
+
+fn failed(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+impl ReplicationHandler {
+    /// C6: checks that the caller is the node named in its certificate, holds the same log, and has
+    /// not been removed.
+    fn check<T>(&self, request: &Request<T>, call: Option<&v1::NodeCall>) -> Result<(), Status> {
+        let certificates = request.peer_certs().unwrap_or_default();
+        let subject = certificates.first().and_then(CertificateSubject::of);
+        self.check_call(subject, call)
+    }
+
+    fn check_call(
+        &self,
+        subject: Option<CertificateSubject>,
+        call: Option<&v1::NodeCall>,
+    ) -> Result<(), Status> {
+        let call = call.ok_or_else(|| Status::invalid_argument("the request does not identify its caller"))?;
+        let v1::NodeCall { log, from, to } = call;
+        if subject != Some(CertificateSubject::ControlPlane(*from)) {
+            return Err(Status::permission_denied(format!("the client certificate does not belong to node {from}")));
+        }
+        if *log != self.own.log || *to != self.own.id {
+            return Err(Status::failed_precondition(format!(
+                "node {from} and this node have different logs: one of them was restored or belongs to another cluster; join it again as a new node"
+            )));
+        }
+        if self.state.borrow().log.nodes.removed.contains(from) {
+            return Err(Status::permission_denied(format!("node {from} was removed")));
+        }
+        Ok(())
+    }
+
+    /// Stores the events of a snapshot and verifies their hash chain. They take effect only once
+    /// Raft installs the snapshot.
+    async fn take(
+        &self,
+        mut parts: Streaming<v1::InstallPart>,
+        (last, last_hash): (EventSeq, Vec<u8>),
+    ) -> Result<(), Status> {
+        let held = self.state.borrow().last;
+        let mut links = self.store.links(held).map_err(failed)?.unwrap_or_default();
+        while let Some(v1::InstallPart { events, .. }) = parts.next().await.transpose()? {
+            let store = Arc::clone(&self.store);
+            let put = move || store.put_stored(links, &events);
+            links = tokio::task::spawn_blocking(put).await.map_err(failed)?.map_err(failed)?;
+        }
+        let is_whole = links.seq() == last && links.hash().0[..] == last_hash[..];
+        // This node may already be past the snapshot.
+        if is_whole || last <= held {
+            return Ok(());
+        }
+        Err(Status::data_loss(format!("the snapshot's events end at {}, expected {last}", links.seq())))
+    }
+}
+
+#[tonic::async_trait]
+impl ReplicationService for ReplicationHandler {
+    async fn append(
+        &self,
+        request: Request<v1::AppendRequest>,
+    ) -> Result<Response<v1::AppendReply>, Status> {
+        self.check(&request, request.get_ref().call.as_ref())?;
+        let v1::AppendRequest { call, vote, previous, entries, committed } = request.into_inner();
+        self.contact.appends(call.map_or(0, |call| call.from));
+        let rpc = AppendEntriesRequest {
+            vote: wire::of_vote(vote)?,
+            prev_log_id: previous.map(wire::log_id),
+            entries: wire::entries(&entries)?,
+            leader_commit: committed.map(wire::log_id),
+        };
+        let done = self.raft.append_entries(rpc).await.map_err(failed)?;
+        let (outcome, upto, vote) = match done {
+            AppendEntriesResponse::Success => (Outcome::Whole, None, None),
+            AppendEntriesResponse::PartialSuccess(upto) => (Outcome::Part, upto, None),
+            AppendEntriesResponse::Conflict => (Outcome::Conflict, None, None),
+            AppendEntriesResponse::HigherVote(vote) => (Outcome::NewerVote, None, Some(vote)),
+        };
+        Ok(Response::new(v1::AppendReply {
+            outcome: outcome.into(),
+            upto: upto.map(wire::position),
+            vote: vote.as_ref().map(wire::vote),
+        }))
+    }
+
+    async fn elect(
+        &self,
+        request: Request<v1::ElectRequest>,
+    ) -> Result<Response<v1::ElectReply>, Status> {
+        self.check(&request, request.get_ref().call.as_ref())?;
+        let v1::ElectRequest { call: _, vote, last, handed_over, trial } = request.into_inner();
+        let rpc = VoteRequest {
+            vote: wire::of_vote(vote)?,
+            last_log_id: last.map(wire::log_id),
+            leadership_transfer: handed_over,
+        };
+        let reply = match trial {
+            true => self.raft.pre_vote(rpc).await,
+            false => self.raft.vote(rpc).await,
+        };
+        let reply = reply.map_err(failed)?;
+        Ok(Response::new(v1::ElectReply {
+            vote: Some(wire::vote(&reply.vote)),
+            granted: reply.vote_granted,
+            last: reply.last_log_id.map(wire::position),
+        }))
+    }
+
+    async fn hand_over(
+        &self,
+        request: Request<v1::HandOverRequest>,
+    ) -> Result<Response<v1::HandOverReply>, Status> {
+        self.check(&request, request.get_ref().call.as_ref())?;
+        let v1::HandOverRequest { call: _, vote, last, next } = request.into_inner();
+        let (vote, last) = (wire::of_vote(vote)?, last.map(wire::log_id));
+        let asked = TransferLeaderRequest::new(vote, next, last);
+        let taken = self.raft.handle_transfer_leader(asked).await.map_err(failed)?;
+        let refused = taken.err().map(|error| error.to_string()).unwrap_or_default();
+        Ok(Response::new(v1::HandOverReply { refused }))
+    }
+
+    async fn events_held(
+        &self,
+        request: Request<v1::EventsHeldRequest>,
+    ) -> Result<Response<v1::EventsHeldReply>, Status> {
+        self.check(&request, request.get_ref().call.as_ref())?;
+        let state = self.state.borrow();
+        let (event, hash) = (state.last.0, state.last_hash.0.to_vec());
+        Ok(Response::new(v1::EventsHeldReply {
+            event,
+            hash,
+            process: self.process.clone(),
+            level: LEVEL,
+            now_micros: (self.clock)().0,
+        }))
+    }
+
+    async fn install(
+        &self,
+        request: Request<Streaming<v1::InstallPart>>,
+    ) -> Result<Response<v1::InstallReply>, Status> {
+        let certificates = request.peer_certs().unwrap_or_default();
+        let subject = certificates.first().and_then(CertificateSubject::of);
+        let mut parts = request.into_inner();
+        let first = parts.next().await.transpose()?;
+        let first = first.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
+        self.check_call(subject, first.call.as_ref())?;
+        let v1::InstallPart { vote, position, last_event, last_hash, answered, .. } = first;
+        let (vote, last) = (wire::of_vote(vote)?, EventSeq(last_event));
+        let (last_log_id, last_membership, _) = codec::decode_applied(&position).map_err(failed)?;
+        self.take(parts, (last, last_hash)).await?;
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        let snapshot = SnapshotRef { store: Arc::clone(&self.store), last, answered };
+        let reply = self
+            .raft
+            .install_full_snapshot(vote, Snapshot { meta, snapshot })
+            .await
+            .map_err(failed)?;
+        Ok(Response::new(v1::InstallReply { vote: Some(wire::vote(&reply.vote)) }))
+    }
+}

@@ -1,0 +1,344 @@
+//! The Raft state machine: the event log, and the state derived by folding it (C1).
+
+use std::io;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
+use parking_lot::Mutex;
+use rocksdb::WriteBatch;
+use tokio::sync::watch;
+use writ_control_core::{EventEnvelope, LEVEL, ControlState};
+use writ_model::EventSeq;
+
+use super::checkpoint::StateCheckpoint;
+use super::store::{LOG, META, RaftStore, unfoldable};
+use super::{DedupEntry, DedupCache, ApplyOutcome, EventBatch, LogId, StoredMembership, Types, codec};
+
+const APPLIED: &str = "applied";
+const SNAPSHOT: &str = "snapshot";
+/// The number of events read in one page.
+const PAGE_EVENTS: usize = 1_024;
+/// The number of Raft log entries scanned at startup to rebuild the deduplication cache.
+const ENTRIES_LOOKED_THROUGH: u64 = 512;
+
+pub(super) type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotRef>;
+pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
+
+/// A Raft snapshot. It is only a position in the event log, because that log is never truncated.
+#[derive(Debug, Clone)]
+pub struct SnapshotRef {
+    /// The store that holds the events.
+    pub(super) store: Arc<RaftStore>,
+    /// The last event in the snapshot.
+    pub(super) last: EventSeq,
+    /// The results of recent requests, as serialized by [`DedupCache`].
+    pub(super) answered: Vec<u8>,
+}
+
+/// A slot for the state that the writer computed while deciding a batch, so that the state machine
+/// need not apply the same events again.
+#[derive(Debug, Clone, Default)]
+pub struct PreparedStateSlot(Arc<Mutex<Option<Arc<ControlState>>>>);
+
+impl PreparedStateSlot {
+    /// Stores the state that results from the batch about to be proposed.
+    pub fn put(&self, state: Arc<ControlState>) {
+        *self.0.lock() = Some(state);
+    }
+
+    /// Takes the stored state if it is the state after `last`. The hash covers all earlier events,
+    /// and so identifies the state.
+    fn take(&self, last: &EventEnvelope) -> Option<Arc<ControlState>> {
+        self.0.lock().take().filter(|state| state.last_hash == last.hash())
+    }
+}
+
+/// The state machine, which applies batches and publishes each new state.
+#[derive(Debug)]
+pub struct EventStateMachine {
+    store: Arc<RaftStore>,
+    prepared: PreparedStateSlot,
+    checkpoint: StateCheckpoint,
+    unchecked: EventSeq,
+    answered: DedupCache,
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    state: watch::Sender<Arc<ControlState>>,
+}
+
+impl EventStateMachine {
+    /// Rebuilds the state from the events in `store`, starting at the last checkpoint if there is
+    /// one.
+    pub fn open(store: Arc<RaftStore>) -> io::Result<Self> {
+        let (applied, membership, end) = match store.meta(APPLIED)? {
+            Some(bytes) => codec::decode_applied(&bytes)?,
+            None => (None, StoredMembership::default(), None),
+        };
+        // Discard the events of a snapshot transfer that was interrupted.
+        end.map_or(Ok(()), |end| store.forget_after(end))?;
+        let answered = DedupCache::default();
+        if membership.nodes().count() > 1 {
+            answered.add(&answers(&store, applied)?);
+        }
+        let checkpoint = StateCheckpoint::new(store.path());
+        let mut state =
+            checkpoint.load().and_then(|state| is_of(&store, state)).unwrap_or_else(|error| {
+                if error.kind() != io::ErrorKind::NotFound {
+                    tracing::info!(%error, "the state checkpoint is unusable; replaying the whole log");
+                }
+                ControlState::default()
+            });
+        let unchecked = state.last;
+        checkpoint.is_at(unchecked);
+        loop {
+            let page = store.events(EventSeq(state.last.0.saturating_add(1)), PAGE_EVENTS)?;
+            if page.is_empty() {
+                break;
+            }
+            for envelope in &page {
+                state.apply(envelope).map_err(unfoldable)?;
+            }
+        }
+        if checkpoint.is_due(state.last) {
+            checkpoint.make(&state);
+        }
+        let (state, _) = watch::channel(Arc::new(state));
+        let prepared = PreparedStateSlot::default();
+        Ok(Self { store, prepared, checkpoint, unchecked, answered, applied, membership, state })
+    }
+
+    /// Returns a receiver of the current state and its changes.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
+        self.state.subscribe()
+    }
+
+    /// Returns the last event that startup skipped. [`super::check`] verifies the events up to it.
+    #[must_use]
+    pub fn unchecked(&self) -> EventSeq {
+        self.unchecked
+    }
+
+    /// Returns the cache of recent request results.
+    #[must_use]
+    pub fn answered(&self) -> DedupCache {
+        self.answered.clone()
+    }
+
+    /// Returns the slot where the writer stores precomputed states.
+    #[must_use]
+    pub fn prepared(&self) -> PreparedStateSlot {
+        self.prepared.clone()
+    }
+
+    /// Applies one batch to `state` and `write`; on an error neither may be used.
+    fn apply_batch(
+        &self,
+        state: &mut Arc<ControlState>,
+        write: &mut WriteBatch,
+        batch: &EventBatch,
+    ) -> io::Result<ApplyOutcome> {
+        if batch.after > state.last {
+            // The proposer had applied the earlier events, so this node should have them too.
+            // Continuing would silently lose events.
+            return Err(io::Error::other(format!(
+                "this node's event log ends at {}, but a replicated entry continues from {}; remove the node and join its machine again",
+                state.last, batch.after
+            )));
+        }
+        if batch.after < state.last {
+            return Ok(ApplyOutcome::Superseded);
+        }
+        match batch.events.last().and_then(|last| self.prepared.take(last)) {
+            Some(ready) => *state = ready,
+            None => {
+                let next = Arc::make_mut(state);
+                batch.events.iter().try_for_each(|e| next.apply(e)).map_err(unfoldable)?;
+            }
+        }
+        batch.events.iter().try_for_each(|envelope| self.store.put_event(write, envelope))?;
+        self.answered.add(&batch.answered);
+        Ok(ApplyOutcome::Done)
+    }
+
+    /// Adds the applied position to `write`, with `last` as the last applied event.
+    fn put_applied(&self, write: &mut WriteBatch, last: EventSeq) -> io::Result<()> {
+        let bytes = codec::encode_applied(self.applied, &self.membership, Some(last));
+        write.put_cf(self.store.family(META)?, APPLIED, bytes);
+        Ok(())
+    }
+}
+
+impl RaftStateMachine<Types> for EventStateMachine {
+    type SnapshotData = SnapshotRef;
+    type SnapshotBuilder = EventSnapshotBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
+    where
+        Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+    {
+        while let Some(entry) = entries.next().await {
+            let (entry, responder) = entry?;
+            let mut state = Arc::clone(&self.state.borrow());
+            let mut write = WriteBatch::default();
+            let mut answer = ApplyOutcome::Done;
+            match &entry.payload {
+                EntryPayload::Blank => {}
+                EntryPayload::Normal(batch) => {
+                    answer = self.apply_batch(&mut state, &mut write, batch)?;
+                }
+                EntryPayload::Membership(membership) => {
+                    self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
+                }
+            }
+            self.applied = Some(entry.log_id);
+            self.put_applied(&mut write, state.last)?;
+            // Not synced: events and position are one write, and the Raft log can always repeat it.
+            self.store.write(write)?;
+            if state.last != self.state.borrow().last {
+                if self.checkpoint.is_due(state.last) {
+                    let (checkpoint, state) = (self.checkpoint.clone(), Arc::clone(&state));
+                    tokio::task::spawn_blocking(move || checkpoint.make(&state));
+                }
+                self.state.send_replace(state);
+            }
+            if let Some(responder) = responder {
+                responder.send(answer);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> EventSnapshotBuilder {
+        EventSnapshotBuilder {
+            store: Arc::clone(&self.store),
+            applied: self.applied,
+            membership: self.membership.clone(),
+            last: self.state.borrow().last,
+            answered: self.answered.clone(),
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotRef,
+    ) -> io::Result<()> {
+        let (before, store) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.store));
+        let from = snapshot.clone();
+        let take = move || take(&store, before, &from);
+        let state = tokio::task::spawn_blocking(take).await.map_err(io::Error::other)??;
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
+        self.answered.add_bytes(&snapshot.answered);
+        // One atomic write: after a crash the node has either the old log or the new one.
+        let mut write = WriteBatch::default();
+        self.put_applied(&mut write, state.last)?;
+        write.put_cf(self.store.family(META)?, SNAPSHOT, encode_snapshot(meta, state.last));
+        self.store.write(write)?;
+        let store = Arc::clone(&self.store);
+        tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
+        self.state.send_replace(state);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let Some(bytes) = self.store.meta(SNAPSHOT)? else { return Ok(None) };
+        let (last, position) = bytes
+            .split_first_chunk::<8>()
+            .ok_or_else(|| io::Error::other("the snapshot's position is damaged"))?;
+        let (last_log_id, last_membership, _) = codec::decode_applied(position)?;
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        let last = EventSeq(u64::from_be_bytes(*last));
+        let (store, answered) = (Arc::clone(&self.store), self.answered.to_bytes());
+        Ok(Some(Snapshot { meta, snapshot: SnapshotRef { store, last, answered } }))
+    }
+}
+
+/// Applies the snapshot's events that follow `state`, and copies them into `store` unless they are
+/// already there.
+fn take(store: &RaftStore, mut state: Arc<ControlState>, snapshot: &SnapshotRef) -> io::Result<Arc<ControlState>> {
+    // Committed events are a prefix of the leader's: only what is missing here is taken.
+    while state.last < snapshot.last {
+        let from = EventSeq(state.last.0.saturating_add(1));
+        let page = snapshot.store.events(from, PAGE_EVENTS)?;
+        if page.is_empty() {
+            return Err(io::Error::other("the snapshot is missing events"));
+        }
+        let mut write = WriteBatch::default();
+        for envelope in page.iter().take_while(|e| e.seq <= snapshot.last) {
+            Arc::make_mut(&mut state).apply(envelope).map_err(unfoldable)?;
+            store.put_event(&mut write, envelope)?;
+        }
+        if !std::ptr::eq(store, &*snapshot.store) {
+            store.write(write)?;
+        }
+    }
+    Ok(state)
+}
+
+/// Reads the request results from the newest applied entries.
+fn answers(store: &RaftStore, applied: Option<LogId>) -> io::Result<Vec<DedupEntry>> {
+    let Some(LogId { index: last, .. }) = applied else { return Ok(Vec::new()) };
+    let mut answers = Vec::new();
+    for row in store.rows(LOG, last.saturating_sub(ENTRIES_LOOKED_THROUGH))? {
+        let (index, bytes) = row?;
+        if index > last {
+            break;
+        }
+        if let EntryPayload::Normal(batch) = codec::decode_entry(&bytes)?.payload {
+            answers.extend(batch.answered);
+        }
+    }
+    Ok(answers)
+}
+
+/// Returns `state` if it was derived from the log in `store` and this version supports its level.
+fn is_of(store: &RaftStore, state: ControlState) -> io::Result<ControlState> {
+    let invalid = |reason: &str| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    if state.log.level > LEVEL {
+        return invalid("the checkpoint was written by a newer version");
+    }
+    match store.hash(state.last)? {
+        Some(hash) if hash == state.last_hash => Ok(state),
+        _ => invalid("the checkpoint belongs to a different log"),
+    }
+}
+
+fn encode_snapshot(meta: &SnapshotMeta, last: EventSeq) -> Vec<u8> {
+    let mut bytes = last.0.to_be_bytes().to_vec();
+    bytes.extend(codec::encode_applied(meta.last_log_id, &meta.last_membership, None));
+    bytes
+}
+
+/// Builds a snapshot of the state machine's position at the time the builder was created.
+#[derive(Debug)]
+pub struct EventSnapshotBuilder {
+    store: Arc<RaftStore>,
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    last: EventSeq,
+    answered: DedupCache,
+}
+
+impl RaftSnapshotBuilder<Types> for EventSnapshotBuilder {
+    type SnapshotData = SnapshotRef;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let meta =
+            SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
+        self.store.put_meta(SNAPSHOT, &encode_snapshot(&meta, self.last))?;
+        // The log before it may be purged once this returns.
+        let store = Arc::clone(&self.store);
+        tokio::task::spawn_blocking(move || store.sync()).await.map_err(io::Error::other)??;
+        let (store, answered) = (Arc::clone(&self.store), self.answered.to_bytes());
+        let snapshot = SnapshotRef { store, last: self.last, answered };
+        Ok(Snapshot { meta, snapshot })
+    }
+}
