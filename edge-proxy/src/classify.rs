@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use writ_classify::{ColumnSample, DataCategory, Scanner, classify_table};
-use writ_edge_core::screen::Detect;
+use writ_edge_core::screen::ValueDetector;
 use writ_model::config::{ClassificationSource, ColumnClassification};
 use writ_model::{ColumnRef, Tag};
 
@@ -37,7 +37,7 @@ impl Default for Detector {
     }
 }
 
-impl Detect for Detector {
+impl ValueDetector for Detector {
     fn tags(&self) -> &[Tag] {
         &self.tags
     }

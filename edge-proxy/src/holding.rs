@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use writ_edge_core::{ApprovalAsk, ApprovalNews, Cx, EndReason, Purpose};
+use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, StepContext, EndReason, ApprovalPurpose};
 use writ_model::{ApprovalId, BindingDigest, Epoch, sqlstate};
 
 use crate::approvals::{News, Requester, Using};
@@ -15,7 +15,7 @@ impl Connection {
         News { number, events: self.events.clone() }
     }
 
-    pub(crate) fn request_approval(&mut self, ask: ApprovalAsk) {
+    pub(crate) fn request_approval(&mut self, ask: ApprovalSubmission) {
         let requester = Requester {
             profile: self.session.profile().clone(),
             database_owner: self.served.database().owner.clone(),
@@ -26,7 +26,7 @@ impl Connection {
         let path = ask.binding.search_path.clone();
         let text = String::from_utf8_lossy(&ask.sent).into_owned();
         let bind = ask.binding.bind.clone();
-        let runs_now = !matches!(ask.purpose, Purpose::Ahead(_));
+        let runs_now = !matches!(ask.purpose, ApprovalPurpose::Ahead(_));
         let rows = async move {
             if !runs_now {
                 return None;
@@ -63,9 +63,9 @@ impl Connection {
         }
     }
 
-    pub(crate) fn on_approval(&mut self, number: u64, news: ApprovalNews) {
+    pub(crate) fn on_approval(&mut self, number: u64, news: ApprovalUpdate) {
         let ended = match &news {
-            ApprovalNews::Ended(reason) => Some(reason.clone()),
+            ApprovalUpdate::Ended(reason) => Some(reason.clone()),
             _ => None,
         };
         // If the session is holding another statement, the update is about that one.
@@ -76,7 +76,7 @@ impl Connection {
             self.cancel_running();
         }
         let now = (self.shared.clock)();
-        let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match ended {
             Some(reason) if runs => {
                 let text = format!("the approval for the running statement has ended: {reason}");

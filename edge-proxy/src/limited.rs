@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use writ_edge_core::write::Message;
-use writ_edge_core::{Cx, EndReason};
+use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_core::{StepContext, EndReason};
 use writ_model::Timestamp;
 
 use crate::connection::Connection;
@@ -50,9 +50,9 @@ impl Connection {
         }
         self.shared.metrics.limited(Limit::Buffers);
         let crate::client::Refused { code, reason, hint } = self.buffers.all().refusal();
-        let message = Message::fatal(code, reason, hint);
+        let message = DiagnosticMessage::fatal(code, reason, hint);
         let now = (self.shared.clock)();
-        let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use writ_edge_core::rate::Rate;
+use writ_edge_core::rate_limit::TokenBucket;
 use writ_model::sqlstate::SqlState;
 use writ_model::{DatabaseName, PrincipalId, PrincipalKind, Timestamp};
 
@@ -92,7 +92,7 @@ impl Limit {
 struct Account {
     sessions: AtomicUsize,
     by_database: Mutex<HashMap<DatabaseName, usize>>,
-    rate: Option<Arc<Rate>>,
+    rate: Option<Arc<TokenBucket>>,
 }
 
 /// A guard that counts a session against its principal's limits until it is dropped.
@@ -102,7 +102,7 @@ pub struct Seat(Arc<Account>, Option<DatabaseName>);
 impl Seat {
     /// Returns the principal's statement rate limiter, or `None` if the rate is unlimited.
     #[must_use]
-    pub fn rate(&self) -> Option<Arc<Rate>> {
+    pub fn rate(&self) -> Option<Arc<TokenBucket>> {
         self.0.rate.clone()
     }
 }
@@ -122,7 +122,7 @@ pub struct Limits {
     config: LimitsConfig,
     principals: Mutex<HashMap<PrincipalId, Arc<Account>>>,
     buffers: Arc<Buffers>,
-    vain_cancels: Mutex<HashMap<IpAddr, Rate>>,
+    vain_cancels: Mutex<HashMap<IpAddr, TokenBucket>>,
 }
 
 impl Limits {
@@ -158,7 +158,7 @@ impl Limits {
             principals.retain(|_, account| account.sessions.load(Ordering::Relaxed) > 0);
         }
         let account = principals.entry(principal.clone()).or_insert_with(|| {
-            let rate = (per_second > 0).then(|| Arc::new(Rate::new(per_second)));
+            let rate = (per_second > 0).then(|| Arc::new(TokenBucket::new(per_second)));
             Arc::new(Account { sessions: AtomicUsize::new(0), by_database: Mutex::default(), rate })
         });
         // The count only increases while the map is locked, so this check cannot race.
@@ -233,8 +233,8 @@ impl Limits {
 
 /// Returns a new rate limiter for cancel requests.
 #[must_use]
-pub fn cancel_rate() -> Rate {
-    Rate::new(CANCELS_PER_SECOND)
+pub fn cancel_rate() -> TokenBucket {
+    TokenBucket::new(CANCELS_PER_SECOND)
 }
 
 /// The memory budget for the buffers of all sessions.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use writ_edge_core::{Activity, Doing};
+use writ_edge_core::{ActivitySnapshot, SessionState};
 use writ_model::SessionId;
 use writ_proto::v1;
 use writ_proto::v1::SessionState;
@@ -84,15 +84,15 @@ fn row(reach: &Reach, described: Option<&Described>, shows_text: bool) -> v1::Li
         ..v1::LiveSession::default()
     };
     let Some(Described { session: _, activity, held_since }) = described else { return row };
-    let Activity { doing, statements, text } = activity;
+    let ActivitySnapshot { doing, statements, text } = activity;
     let (state, since, request) = match doing {
-        Doing::Idle => (SessionState::Idle, None, None),
-        Doing::InTransaction => (SessionState::InTransaction, None, None),
-        Doing::FailedTransaction => (SessionState::FailedTransaction, None, None),
-        Doing::Running { since } => (SessionState::Running, Some(*since), None),
-        Doing::Held { request } => (SessionState::Held, *held_since, request.as_ref()),
-        Doing::Recording => (SessionState::Recording, None, None),
-        Doing::WaitingForConnection => (SessionState::WaitingForConnection, None, None),
+        SessionState::Idle => (SessionState::Idle, None, None),
+        SessionState::InTransaction => (SessionState::InTransaction, None, None),
+        SessionState::FailedTransaction => (SessionState::FailedTransaction, None, None),
+        SessionState::Running { since } => (SessionState::Running, Some(*since), None),
+        SessionState::Held { request } => (SessionState::Held, *held_since, request.as_ref()),
+        SessionState::Recording => (SessionState::Recording, None, None),
+        SessionState::WaitingForConnection => (SessionState::WaitingForConnection, None, None),
     };
     row.set_state(state);
     row.since_micros = since.unwrap_or_default().0;
@@ -121,10 +121,10 @@ mod tests {
     use crate::sessions::SessionEvent;
     use crate::sessions::testing::enter;
 
-    fn says(event: Option<SessionEvent>, doing: Doing, text: &str) {
+    fn says(event: Option<SessionEvent>, doing: SessionState, text: &str) {
         let Some(SessionEvent::Describe(tell)) = event else { panic!("{event:?}") };
         let session: SessionId = text.parse().expect("an id");
-        let activity = Activity { doing, statements: 3, text: format!("text of {text}") };
+        let activity = ActivitySnapshot { doing, statements: 3, text: format!("text of {text}") };
         tell.send(Described { session, activity, held_since: Some(Timestamp(8)) })
             .expect("awaited");
     }
@@ -139,8 +139,8 @@ mod tests {
             v1::ListSessions { number: 4, session: String::new(), texts_of: vec!["shop".into()] };
         let answering = async {
             let request = Some("apr-1".parse().expect("an id"));
-            says(b.recv().await, Doing::Held { request }, "held");
-            says(a.recv().await, Doing::Idle, "idle");
+            says(b.recv().await, SessionState::Held { request }, "held");
+            says(a.recv().await, SessionState::Idle, "idle");
         };
         let (listed, ()) = tokio::join!(list(&sessions, ask), answering);
         let rows: Vec<_> =
@@ -168,7 +168,7 @@ mod tests {
             let texts_of = texts_of.into_iter().map(str::to_owned).collect();
             let ask = v1::ListSessions { number: 1, session: "one".into(), texts_of };
             let answering =
-                async { says(one.recv().await, Doing::Running { since: Timestamp(9) }, "one") };
+                async { says(one.recv().await, SessionState::Running { since: Timestamp(9) }, "one") };
             let (listed, ()) = tokio::join!(list(&sessions, ask), answering);
             assert_eq!(listed.sessions.len(), 1, "only the one");
             assert_eq!(listed.sessions[0].statement_text, shown);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use writ_edge_core::gate::Definitions;
+use writ_edge_core::gate::CatalogFreshness;
 
 /// The counters of DDL transactions for one database.
 #[derive(Debug, Default)]
@@ -27,13 +27,13 @@ impl Redefinitions {
     /// Returns the state of the cached catalog relative to DDL. `own` is true if one of the ending
     /// transactions is the caller's.
     #[must_use]
-    pub fn now(&self, own: bool) -> Definitions {
+    pub fn now(&self, own: bool) -> CatalogFreshness {
         if !self.are_read() {
-            Definitions::Changed
+            CatalogFreshness::Changed
         } else if self.open.load(Ordering::Acquire) > u64::from(own) {
-            Definitions::Changing
+            CatalogFreshness::Changing
         } else {
-            Definitions::Known
+            CatalogFreshness::Known
         }
     }
 
@@ -76,20 +76,20 @@ mod tests {
     #[test]
     fn a_change_is_known_once_the_catalog_was_read_after_it() {
         let all = Arc::new(Redefinitions::default());
-        assert_eq!(all.now(false), Definitions::Known);
+        assert_eq!(all.now(false), CatalogFreshness::Known);
         let (one, other) = (all.begin(), all.begin());
-        assert_eq!(all.now(false), Definitions::Changing);
-        assert_eq!(all.now(true), Definitions::Changing, "the other one's");
+        assert_eq!(all.now(false), CatalogFreshness::Changing);
+        assert_eq!(all.now(true), CatalogFreshness::Changing, "the other one's");
         let before = all.changed();
         drop(one);
         // This reading began too early.
         all.note_read(before);
-        assert_eq!(all.now(false), Definitions::Changed);
+        assert_eq!(all.now(false), CatalogFreshness::Changed);
         all.note_read(all.changed());
-        assert_eq!(all.now(false), Definitions::Changing);
-        assert_eq!(all.now(true), Definitions::Known, "one's own");
+        assert_eq!(all.now(false), CatalogFreshness::Changing);
+        assert_eq!(all.now(true), CatalogFreshness::Known, "one's own");
         drop(other);
         all.note_read(all.changed());
-        assert_eq!(all.now(false), Definitions::Known);
+        assert_eq!(all.now(false), CatalogFreshness::Known);
     }
 }

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use writ_audit::SessionProfile;
-use writ_edge_core::policy_gate::OwnSessions;
-use writ_edge_core::rate::Rate;
-use writ_edge_core::startup::CancelRequest;
-use writ_edge_core::{Activity, ApprovalNews, EndReason, FIRST_PROCESS_ID, Stop};
+use writ_edge_core::policy_gate::OwnSessionPredicate;
+use writ_edge_core::rate_limit::TokenBucket;
+use writ_edge_core::wire::startup::CancelRequest;
+use writ_edge_core::{ActivitySnapshot, ApprovalUpdate, EndReason, FIRST_PROCESS_ID, StopRequest};
 use writ_model::config::EdgeConfig;
 use writ_model::login::CertificateLogin;
 use writ_model::{PrincipalId, Secret, SessionId, Timestamp};
@@ -34,7 +34,7 @@ pub enum SessionEvent {
     /// A cancel request that the session itself sent to the server has finished.
     CancelSent,
     /// An update on the approval request for the statement with this number.
-    Approval(u64, ApprovalNews),
+    Approval(u64, ApprovalUpdate),
     /// The database's catalog was reloaded.
     DatabaseFresh,
     /// Reloading the database's catalog failed.
@@ -59,7 +59,7 @@ pub struct Described {
     /// The session's id.
     pub session: SessionId,
     /// The session's current activity.
-    pub activity: Activity,
+    pub activity: ActivitySnapshot,
     /// The time at which its statement began to wait for approval, if it is waiting.
     pub held_since: Option<Timestamp>,
 }
@@ -102,7 +102,7 @@ pub struct Reach {
 /// A registry entry.
 struct Open {
     reach: Reach,
-    cancels: Rate,
+    cancels: TokenBucket,
 }
 
 /// The outcome of a cancel request. It is not reported to the client.
@@ -190,7 +190,7 @@ impl Sessions {
     }
 
     /// Returns a test for whether [`Self::stop`] would find a session of `principal` under a process id.
-    pub fn of(self: &Arc<Self>, principal: PrincipalId) -> OwnSessions {
+    pub fn of(self: &Arc<Self>, principal: PrincipalId) -> OwnSessionPredicate {
         let sessions = Arc::clone(self);
         Box::new(move |process_id| {
             let open = sessions.open.lock();
@@ -200,7 +200,7 @@ impl Sessions {
 
     /// Cancels or terminates a session on behalf of `principal`. Returns false unless a session
     /// that depends on `principal` has that process id.
-    pub fn stop(&self, principal: &PrincipalId, stop: Stop, now: Timestamp) -> bool {
+    pub fn stop(&self, principal: &PrincipalId, stop: StopRequest, now: Timestamp) -> bool {
         let open = self.open.lock();
         let Some(Open { reach, cancels }) =
             open.get(&stop.process_id).filter(|open| open.reach.proven.rests_on(principal))
@@ -458,7 +458,7 @@ mod tests {
         let (place, mut incoming) = enter(&sessions, "user:ada", "a");
         let mut stops = |who: &str, process_id, ends| {
             let who: PrincipalId = who.parse().expect("an id");
-            (sessions.stop(&who, Stop { process_id, ends }, NOW), incoming.try_recv())
+            (sessions.stop(&who, StopRequest { process_id, ends }, NOW), incoming.try_recv())
         };
         assert!(matches!(stops("user:dana", place.process_id, true), (false, None)), "another's");
         assert!(matches!(stops("user:ada", place.process_id + 1, true), (false, None)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
-use writ_edge_core::ledger::Ledger;
+use writ_edge_core::usage_ledger::UsageLedger;
 
 use writ_proto::node::{Clock, files};
 use writ_proto::usage::{UsageTable, wire_count};
@@ -23,7 +23,7 @@ pub(crate) struct SharedUsage {
     /// The name under which this process reports its counts. Each process has a new one.
     process: String,
     path: PathBuf,
-    ledger: Arc<Ledger>,
+    ledger: Arc<UsageLedger>,
     clock: Clock,
     known: Mutex<Known>,
 }
@@ -41,7 +41,7 @@ impl SharedUsage {
     pub(crate) fn open(
         data_dir: &Path,
         process: String,
-        ledger: Arc<Ledger>,
+        ledger: Arc<UsageLedger>,
         clock: Clock,
     ) -> Self {
         // The file name dates from when only guesses were counted.
@@ -102,8 +102,8 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_000_000_000_000_000);
 
-    fn open(dir: &Path, process: &str) -> (SharedUsage, Arc<Ledger>) {
-        let ledger = Arc::new(Ledger::default());
+    fn open(dir: &Path, process: &str) -> (SharedUsage, Arc<UsageLedger>) {
+        let ledger = Arc::new(UsageLedger::default());
         let shared = SharedUsage::open(dir, process.into(), Arc::clone(&ledger), Arc::new(|| NOW));
         (shared, ledger)
     }
@@ -119,7 +119,7 @@ mod tests {
             rows_max: Some(1),
             bytes_max: None,
         };
-        let told = |ledger: &Ledger| {
+        let told = |ledger: &UsageLedger| {
             let account = ledger.account(&who, NOW);
             (account.bits(NOW), account.of_budget(&budget, NOW).rows)
         };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use writ_edge_core::Cx;
+use writ_edge_core::StepContext;
 use writ_edge_core::EndReason;
-use writ_edge_core::write::Message;
+use writ_edge_core::wire::write::DiagnosticMessage;
 
 use crate::client::{Refused, client_encoding, connect, no_connection, put_parameter};
 use crate::connection::{Acquired, Connection, Link, Sharing};
@@ -44,9 +44,9 @@ impl Connection {
             Ok(leased) => self.attach(leased),
             Err(error) => {
                 let Refused { code, reason, hint } = no_connection(&self.served, error);
-                let message = Message::fatal(code, reason, hint);
+                let message = DiagnosticMessage::fatal(code, reason, hint);
                 let now = (self.shared.clock)();
-                let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.end_saying(&message, EndReason::Unavailable, &mut cx);
             }
         }

@@ -134,8 +134,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Side<S> {
     /// Returns the size limit of the receive buffer. The limit is raised to fit a message that must
     /// be inspected whole.
     fn room(&self) -> usize {
-        match writ_edge_core::frame::scan(&self.inbox) {
-            writ_edge_core::frame::Scan::Frame(header)
+        match writ_edge_core::wire::frame::scan(&self.inbox) {
+            writ_edge_core::wire::frame::FrameScan::Frame(header)
                 if header.total <= writ_edge_core::client_message_bytes_max(header.tag) =>
             {
                 header.total.max(BACKLOG_BYTES_MAX)

@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use writ_edge_core::ahead::{ApprovedChange, Footing};
-use writ_edge_core::gate::Definitions;
-use writ_edge_core::ledger::Ledger;
-use writ_edge_core::policy_gate::Current;
+use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
+use writ_edge_core::gate::CatalogFreshness;
+use writ_edge_core::usage_ledger::UsageLedger;
+use writ_edge_core::policy_gate::DatabaseStateSource;
 use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 use writ_edge_core::policy_gate::state::DatabaseState;
-use writ_edge_core::screen::Detect;
+use writ_edge_core::screen::ValueDetector;
 use writ_model::pre_approval::DigestList;
 use writ_model::config::{ColumnClassification, Database, EdgeConfig, PolicyFile};
 use writ_model::{Catalog, DatabaseName, DurationMs, Timestamp};
@@ -65,9 +65,9 @@ pub struct Databases {
     applied: Arc<Mutex<Option<Applied>>>,
     last_heard: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
-    ledger: Arc<Ledger>,
+    ledger: Arc<UsageLedger>,
     classify: Classifier,
-    detect: Arc<dyn Detect>,
+    detect: Arc<dyn ValueDetector>,
     report: ReportPort,
     metrics: Arc<Metrics>,
     credentials: Arc<Credentials>,
@@ -88,8 +88,8 @@ pub struct Served {
     applied: Arc<Mutex<Option<Applied>>>,
     last_heard: Arc<ArcSwap<LastContact>>,
     changes: Arc<ArcSwap<Vec<Arc<ApprovedChange>>>>,
-    ledger: Arc<Ledger>,
-    detect: Arc<dyn Detect>,
+    ledger: Arc<UsageLedger>,
+    detect: Arc<dyn ValueDetector>,
     /// The inputs of the current state. The lock also serializes rebuilds.
     built_of: Mutex<Option<(Arc<EdgeConfig>, Arc<DatabaseView>)>>,
     /// The last catalog in which every table had been classified.
@@ -114,7 +114,7 @@ impl Databases {
     #[must_use]
     pub fn new(
         classify: Classifier,
-        detect: Arc<dyn Detect>,
+        detect: Arc<dyn ValueDetector>,
         report: ReportPort,
         metrics: Arc<Metrics>,
         credentials: Arc<Credentials>,
@@ -162,7 +162,7 @@ impl Databases {
 
     /// Returns the ledger of each principal's budget usage across all databases.
     #[must_use]
-    pub fn ledger(&self) -> Arc<Ledger> {
+    pub fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.ledger)
     }
 
@@ -290,7 +290,7 @@ fn approved_change(wire: v1::ApprovedChange) -> Option<ApprovedChange> {
         principal: principal.parse().ok()?,
         database: database.parse().ok()?,
         statements: DigestList::from_bytes(&statements)?.0,
-        footing: Footing::from(&DigestList::from_bytes(&footing)?),
+        footing: DependencyDigests::from(&DigestList::from_bytes(&footing)?),
         used: used.into_iter().collect(),
         usable_until: Timestamp(usable_until_micros),
     })
@@ -486,7 +486,7 @@ impl Served {
     }
 }
 
-impl Current for Served {
+impl DatabaseStateSource for Served {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         self.state.load_full()
     }
@@ -504,7 +504,7 @@ impl Current for Served {
         self.watch.as_of()
     }
 
-    fn definitions(&self, own: bool) -> Definitions {
+    fn definitions(&self, own: bool) -> CatalogFreshness {
         self.redefinitions.now(own)
     }
 
@@ -516,11 +516,11 @@ impl Current for Served {
         self.changes.load_full()
     }
 
-    fn ledger(&self) -> Arc<Ledger> {
+    fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.ledger)
     }
 
-    fn detect(&self) -> Option<Arc<dyn Detect>> {
+    fn detect(&self) -> Option<Arc<dyn ValueDetector>> {
         Some(Arc::clone(&self.detect))
     }
 }

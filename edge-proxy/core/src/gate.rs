@@ -13,19 +13,19 @@ use writ_model::{
 };
 use writ_sql::{QualifiedSql, MaskWriteBack};
 
-use crate::ahead::{ApprovedChange, Footing};
-use crate::catalog::NamesRow;
-use crate::frame;
-use crate::messages;
-use crate::screen::{Detect, Screen};
+use crate::pre_approval::{ApprovedChange, DependencyDigests};
+use crate::catalog::NameResolutionRow;
+use crate::wire::frame;
+use crate::message_redaction;
+use crate::screen::{ValueDetector, ScreeningRules};
 use crate::secrets;
-use crate::stop::Stop;
-use crate::write::Positions;
+use crate::stop_session::StopRequest;
+use crate::wire::write::ErrorPositions;
 
 /// A version number for every input to a decision except the SQL: epoch, catalog and name
 /// resolution. Within one gate, the same SQL and the same stamp give the same decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Stamp(pub u64);
+pub struct DecisionVersion(pub u64);
 
 /// A column that a statement accesses, as shown to an approver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct TouchedColumn {
 
 /// The decision on one SQL string, with everything needed to enforce and record it.
 #[derive(Debug, PartialEq)]
-pub struct Ruling {
+pub struct StatementDecision {
     /// The exact SQL that was decided.
     pub text: Box<[u8]>,
     /// The statement facts from SQL analysis.
@@ -69,7 +69,7 @@ pub struct Ruling {
     /// be involved.
     pub redact_binds: bool,
     /// The screening to apply to results. `None` forwards them unchanged.
-    pub screen: Option<Arc<Screen>>,
+    pub screen: Option<Arc<ScreeningRules>>,
     /// The number of masked values per row of which the statement could leak one bit if its changes
     /// were rolled back.
     pub guesses: u32,
@@ -85,23 +85,23 @@ pub struct Ruling {
     /// Values written to masked columns that may be masks which the client read earlier.
     pub written_back: Box<[MaskWriteBack]>,
     /// The session that the statement cancels or terminates. The edge does this itself.
-    pub stops: Option<Stop>,
-    /// See [`Ruling::in_ascii`].
-    pub ascii: AsciiText,
+    pub stops: Option<StopRequest>,
+    /// See [`StatementDecision::in_ascii`].
+    pub ascii: LazyAsciiSql,
 }
 
 /// A lazily computed ASCII-only form of a statement's SQL.
 #[derive(Debug, Default)]
-pub struct AsciiText(OnceLock<Option<Box<[u8]>>>);
+pub struct LazyAsciiSql(OnceLock<Option<Box<[u8]>>>);
 
-impl PartialEq for AsciiText {
-    /// Always true: the value is derived from the other fields of the `Ruling`.
+impl PartialEq for LazyAsciiSql {
+    /// Always true: the value is derived from the other fields of the `StatementDecision`.
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Ruling {
+impl StatementDecision {
     /// Returns `allow`, `mask`, `hold` or `deny`.
     #[must_use]
     pub fn decided(&self) -> &'static str {
@@ -160,7 +160,7 @@ impl Ruling {
             expected: self.expected,
             written_back: Box::default(),
             stops: None,
-            ascii: AsciiText::default(),
+            ascii: LazyAsciiSql::default(),
         })
     }
 
@@ -191,20 +191,20 @@ impl Ruling {
     /// Returns how to translate the positions in an error for this statement. Positions in
     /// rewritten SQL would mislead the client.
     #[must_use]
-    pub fn positions(&self, error: &[u8]) -> Positions {
+    pub fn positions(&self, error: &[u8]) -> ErrorPositions {
         if self.ascii.0.get().is_some() {
-            return Positions::LeftOut;
+            return ErrorPositions::LeftOut;
         }
         let told = frame::error_field(error, b'P').and_then(|told| std::str::from_utf8(told).ok());
         let told = told.and_then(|told| told.parse().ok());
         match (&self.rewritten, &self.qualified) {
             (Some(sent), _) => told
                 .and_then(|told| position_before_rewrite(&self.text, sent, told))
-                .map_or(Positions::LeftOut, Positions::At),
+                .map_or(ErrorPositions::LeftOut, ErrorPositions::At),
             (None, Some(qualified)) => {
-                told.map_or(Positions::Kept, |told| Positions::At(qualified.position_before(told)))
+                told.map_or(ErrorPositions::Kept, |told| ErrorPositions::At(qualified.position_before(told)))
             }
-            (None, None) => Positions::Kept,
+            (None, None) => ErrorPositions::Kept,
         }
     }
 
@@ -248,8 +248,8 @@ pub struct SessionNames {
     pub login_path: Vec<String>,
 }
 
-impl From<NamesRow> for SessionNames {
-    fn from(row: NamesRow) -> Self {
+impl From<NameResolutionRow> for SessionNames {
+    fn from(row: NameResolutionRow) -> Self {
         Self {
             role: row.role,
             search_path: row.search_path,
@@ -264,7 +264,7 @@ impl From<NamesRow> for SessionNames {
 
 /// The view of the catalog in which names are resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum CatalogView {
     /// This session's view, including its uncommitted DDL.
     Here,
     /// The shared view of committed definitions.
@@ -276,16 +276,16 @@ pub enum Seen {
 
 /// The remaining row and byte budgets. `None` means that there is no budget.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Left {
+pub struct RemainingBudgets {
     /// The remaining rows.
-    pub rows: Option<Rest>,
+    pub rows: Option<BudgetBalance>,
     /// The remaining bytes.
-    pub bytes: Option<Rest>,
+    pub bytes: Option<BudgetBalance>,
 }
 
 /// The balance of the budget that is closest to exhaustion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rest {
+pub struct BudgetBalance {
     /// The remaining amount.
     pub left: u64,
     /// The period that the budget covers.
@@ -294,7 +294,7 @@ pub struct Rest {
 
 /// The remaining hourly budget for bits of masked values that rolled-back changes may leak.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BitsLeft {
+pub struct LeakBudgetBalance {
     /// The principal in the delegation chain with the smallest balance.
     pub principal: PrincipalId,
     /// The hourly limit.
@@ -305,7 +305,7 @@ pub struct BitsLeft {
 
 /// A column whose values a session has retained, with the masking that applied when they were read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TakenColumn {
+pub struct RetainedColumn {
     /// The relation's oid.
     pub relation: u32,
     /// The column's number.
@@ -318,7 +318,7 @@ pub struct TakenColumn {
 
 /// The catalog as read by a session that has uncommitted DDL.
 #[derive(Debug, Clone, Copy)]
-pub struct OwnReading<'a> {
+pub struct LocalCatalogResult<'a> {
     /// The result of [`crate::catalog::CATALOG_QUERY`].
     pub json: &'a [u8],
     /// A time no later than the start of the transaction. Some isolation levels keep the snapshot
@@ -328,7 +328,7 @@ pub struct OwnReading<'a> {
 
 /// The freshness of the cached catalog that statements are decided against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Definitions {
+pub enum CatalogFreshness {
     /// The catalog is current, as far as this edge knows.
     Known,
     /// Another session is committing DDL.
@@ -340,11 +340,11 @@ pub enum Definitions {
 }
 
 /// Reports DDL by other sessions that may race with statements in flight.
-pub trait Watch {
+pub trait DdlWatch {
     /// Returns the current freshness of the catalog. `own` means that this session has uncommitted
     /// DDL, which is ignored.
-    fn definitions(&self, _own: bool) -> Definitions {
-        Definitions::Known
+    fn definitions(&self, _own: bool) -> CatalogFreshness {
+        CatalogFreshness::Known
     }
     /// Returns true if the catalog was missing other sessions' DDL at the last refresh.
     fn is_outdated(&self) -> bool {
@@ -365,28 +365,28 @@ pub trait Watch {
 }
 
 /// Decides statements for one session.
-pub trait Gate: Watch {
+pub trait Gate: DdlWatch {
     /// Switches to the latest configuration and catalog. An error means that the principal or the
     /// database is gone, and ends the session.
     fn refresh(&mut self, now: Timestamp) -> Result<(), String>;
     /// Returns the current version of the inputs to decisions.
-    fn stamp(&self) -> Stamp;
+    fn stamp(&self) -> DecisionVersion;
     /// Decides `text`.
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<Ruling>;
+    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision>;
     /// Decides SQL that runs prepared statements with EXECUTE. `prepared` has their decisions under
     /// the current stamp, with `None` for a statement that this session does not know.
     fn rule_execute(
         &mut self,
-        outer: &Ruling,
-        prepared: &[Option<Arc<Ruling>>],
+        outer: &StatementDecision,
+        prepared: &[Option<Arc<StatementDecision>>],
         now: Timestamp,
-    ) -> Arc<Ruling>;
+    ) -> Arc<StatementDecision>;
     /// Returns the basis of the decision on a held statement (C4). `executes` is the SQL of the
     /// prepared statements that it runs.
     ///
     /// The decision stays valid while the basis is unchanged (E5). The default implementation uses
     /// the epoch.
-    fn basis(&self, ruling: &Ruling, _executes: &[&[u8]]) -> BasisDigest {
+    fn basis(&self, ruling: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
         let mut digest = [0; 32];
         let epoch = ruling.decision.epoch.0.to_be_bytes();
         digest.iter_mut().zip(epoch).for_each(|(to, from)| *to = from);
@@ -397,8 +397,8 @@ pub trait Gate: Watch {
         Vec::new()
     }
     /// Returns digests of the definitions that these statements depend on.
-    fn footing(&self, _rulings: &[&Ruling], _seen: Seen) -> Footing {
-        Footing::default()
+    fn footing(&self, _rulings: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
+        DependencyDigests::default()
     }
     /// Returns true if a statement with these facts reads columns that are masked for this
     /// principal.
@@ -407,34 +407,34 @@ pub trait Gate: Watch {
     }
     /// Returns the decision to record for a statement that requests pre-approval of other
     /// statements. It is recorded as held, not as denied.
-    fn asking(&mut self, ruling: &Arc<Ruling>, _decision: Decision) -> Arc<Ruling> {
+    fn asking(&mut self, ruling: &Arc<StatementDecision>, _decision: Decision) -> Arc<StatementDecision> {
         Arc::clone(ruling)
     }
     /// Returns the decision that a refused statement would get if its unresolved names existed.
-    fn once_defined(&self, ruling: &Ruling) -> Decision {
+    fn once_defined(&self, ruling: &StatementDecision) -> Decision {
         Decision::clone(&ruling.decision)
     }
     /// Returns statements that, when prepared, make the server lock the objects that an approved
     /// statement references. They execute nothing. Returns `None` if the statement references
     /// nothing that could change.
-    fn locks(&self, _ruling: &Ruling) -> Option<Vec<String>> {
+    fn locks(&self, _ruling: &StatementDecision) -> Option<Vec<String>> {
         None
     }
     /// Returns SQL that is equivalent to a FunctionCall of `oid` with this many arguments, or
     /// `None` if the function is unknown.
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String>;
     /// Builds a refusal for input that is not readable SQL, such as an oversized message.
-    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<Ruling>;
+    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision>;
     /// Returns true if errors must not quote rows of this relation, because it has masked columns.
     fn hides_rows(&self, schema: &str, relation: &str) -> bool;
     /// Decides the SQL of `before` again, using name resolution state that the session had at
     /// another time.
     fn rule_as(
         &mut self,
-        before: &Ruling,
+        before: &StatementDecision,
         _names: &Arc<SessionNames>,
         now: Timestamp,
-    ) -> Arc<Ruling> {
+    ) -> Arc<StatementDecision> {
         self.rule(&before.text, now)
     }
     /// Returns true if the user-defined functions called by a statement that was planned with these
@@ -448,7 +448,7 @@ pub trait Gate: Watch {
     fn set_names(&mut self, names: SessionNames);
     /// Switches to a session-local catalog that includes the session's uncommitted DDL. `None`
     /// switches back to the shared catalog.
-    fn set_own_catalog(&mut self, read: Option<OwnReading<'_>>) -> Result<(), String>;
+    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String>;
     /// Returns true if the session-local catalog has other sessions' tables that have not been
     /// classified yet.
     fn own_catalog_has_more(&self) -> bool {
@@ -467,17 +467,17 @@ pub trait Gate: Watch {
     /// Charges the bits of masked values that rolled-back changes could have leaked.
     fn charge_bits(&self, _now: Timestamp, _bits: u64) {}
     /// Returns the remaining hourly budget for leaked bits, or `None` if there is no limit.
-    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<BitsLeft> {
+    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<LeakBudgetBalance> {
         None
     }
     /// Returns true if a rule needs the planner's row estimate for this statement and it is not
     /// known yet.
-    fn wants_estimate(&self, _ruling: &Ruling) -> bool {
+    fn wants_estimate(&self, _ruling: &StatementDecision) -> bool {
         false
     }
     /// Decides `text` again with the planner's row estimate. `None` means that the planner gave no
     /// estimate.
-    fn rule_expecting(&mut self, text: &[u8], _rows: Option<u64>, now: Timestamp) -> Arc<Ruling> {
+    fn rule_expecting(&mut self, text: &[u8], _rows: Option<u64>, now: Timestamp) -> Arc<StatementDecision> {
         self.rule(text, now)
     }
     /// Records that a statement exceeded its limit on changed rows and was rolled back. Returns
@@ -486,25 +486,25 @@ pub trait Gate: Watch {
         false
     }
     /// Returns the detector that finds sensitive values in screened results.
-    fn detect(&self) -> Option<&dyn Detect> {
+    fn detect(&self) -> Option<&dyn ValueDetector> {
         None
     }
     /// Returns the values to redact from messages sent by code in the database. `None` forwards the
     /// messages unchanged.
-    fn hidden_in_messages(&self) -> Option<Arc<messages::Hidden>> {
+    fn hidden_in_messages(&self) -> Option<Arc<message_redaction::RedactionRules>> {
         None
     }
     /// Returns the columns that a statement with these facts reads, with their current masking.
-    fn columns_taken(&self, _facts: &StatementFacts) -> Vec<TakenColumn> {
+    fn columns_taken(&self, _facts: &StatementFacts) -> Vec<RetainedColumn> {
         Vec::new()
     }
     /// Returns true if the column is masked more strictly now than when it was read.
-    fn is_narrower(&self, _taken: &TakenColumn) -> bool {
+    fn is_narrower(&self, _taken: &RetainedColumn) -> bool {
         false
     }
     /// Returns the balance of these budgets.
-    fn left(&self, _budgets: &[Budget], _now: Timestamp) -> Left {
-        Left::default()
+    fn left(&self, _budgets: &[Budget], _now: Timestamp) -> RemainingBudgets {
+        RemainingBudgets::default()
     }
 }
 

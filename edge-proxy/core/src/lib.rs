@@ -3,34 +3,27 @@
 //! A session asks its gate before it forwards any byte of a statement (E1), has the server itself
 //! raise refusals (E4), and writes an audit record for every statement (E6).
 
-pub mod ahead;
-pub mod attempts;
-mod binary;
+pub mod wire;
+pub mod auth;
+pub mod pre_approval;
 pub mod catalog;
-pub mod certificate;
-pub mod frame;
 pub mod gate;
 pub mod hardening;
-pub mod ledger;
-pub mod login;
-pub mod messages;
-pub mod oauthbearer;
+pub mod usage_ledger;
+pub mod message_redaction;
 pub mod outbox;
 pub mod policy_gate;
-pub mod rate;
-pub mod scram;
+pub mod rate_limit;
 pub mod screen;
 mod secrets;
 pub mod session;
-pub mod shown;
-pub mod startup;
-mod stop;
+pub mod approver_view;
+mod stop_session;
 pub mod trace_context;
-pub mod write;
 
-pub use gate::{Gate, Ruling, SessionNames, Stamp};
+pub use gate::{Gate, StatementDecision, SessionNames, DecisionVersion};
 pub use outbox::{
-    ApprovalAsk, ApprovalNews, Effect, EndReason, Journal, JournalFull, Outbox, Purpose,
+    ApprovalSubmission, ApprovalUpdate, Effect, EndReason, Journal, JournalFull, Outbox, ApprovalPurpose,
 };
-pub use session::{Activity, Backend, Cx, Doing, Session, client_message_bytes_max, is_meaningful};
-pub use stop::{FIRST_PROCESS_ID, Stop};
+pub use session::{ActivitySnapshot, BackendStatements, StepContext, SessionState, Session, client_message_bytes_max, is_meaningful};
+pub use stop_session::{FIRST_PROCESS_ID, StopRequest};

@@ -8,8 +8,8 @@ use writ_model::approval::GrantBinding;
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, HoldTerms, Timestamp};
 
 use crate::gate::{Permit, TouchedColumn};
-use crate::shown::Shown;
-use crate::stop::Stop;
+use crate::approver_view::ApproverView;
+use crate::stop_session::StopRequest;
 
 /// The audit spool is full, so the record was not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub trait Journal {
 
 /// The purpose of an approval request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ApprovalPurpose {
     /// The statement is held until the request is decided.
     Waits,
     /// The statement is part of a pre-approved change.
@@ -47,7 +47,7 @@ pub enum Purpose {
 
 /// A request for approval of a statement or a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ApprovalAsk {
+pub struct ApprovalSubmission {
     /// The statement's number in the session. Updates carry it, so that an update for an older
     /// request is not applied to a newer one.
     pub number: u64,
@@ -69,11 +69,11 @@ pub struct ApprovalAsk {
     /// The columns that it touches.
     pub touched: Vec<TouchedColumn>,
     /// The full content shown to approvers.
-    pub shown: Shown,
+    pub shown: ApproverView,
     /// The epoch under which the request is made.
     pub epoch: Epoch,
     /// The purpose of the request.
-    pub purpose: Purpose,
+    pub purpose: ApprovalPurpose,
 }
 
 /// An action that the I/O shell must perform for the session.
@@ -87,7 +87,7 @@ pub enum Effect {
     /// [`crate::session::Session::on_durable`].
     Sync(u64),
     /// Ask for an approval; answer with [`crate::session::Session::on_approval`].
-    RequestApproval(Box<ApprovalAsk>),
+    RequestApproval(Box<ApprovalSubmission>),
     /// Use the grant; answer with [`crate::session::Session::on_approval`].
     UseGrant {
         /// The statement's number.
@@ -120,7 +120,7 @@ pub enum Effect {
     CancelUpstream,
     /// Cancel or terminate another session of the same principal. If there is no such session, call
     /// [`crate::session::Session::on_nobody_stopped`].
-    Stop(Stop),
+    Stop(StopRequest),
     /// Reload and reclassify the database's catalog. Call
     /// [`crate::session::Session::on_database_fresh`] on success, or
     /// [`crate::session::Session::on_database_unread`] on failure.
@@ -183,7 +183,7 @@ impl EndReason {
 
 /// A change in the state of an approval request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ApprovalNews {
+pub enum ApprovalUpdate {
     /// The request was created and is waiting for votes.
     Pending {
         /// The id of the request.

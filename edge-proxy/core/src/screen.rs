@@ -10,7 +10,8 @@ use std::ops::Range;
 
 use writ_model::Tag;
 
-use crate::frame::{self, DescribedColumn, HEADER_BYTES};
+use crate::wire::frame;
+use crate::wire::frame::{DescribedColumn, HEADER_BYTES};
 
 /// The maximum size of a row in a screened result, in bytes. Each row is buffered whole.
 pub const SCREENED_ROW_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -35,10 +36,10 @@ const COPY_SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
 const COPY_HEADER_BYTES: usize = 19;
 
 /// Finds sensitive values in a byte string.
-pub trait Detect: Send + Sync {
+pub trait ValueDetector: Send + Sync {
     /// The tags that it can find.
     fn tags(&self) -> &[Tag];
-    /// Calls `each` for every match in `text`, in order, with the tag's index in [`Detect::tags`]
+    /// Calls `each` for every match in `text`, in order, with the tag's index in [`ValueDetector::tags`]
     /// and the byte range. Matches do not overlap.
     fn find(&self, text: &[u8], each: &mut dyn FnMut(usize, Range<usize>));
     /// Calls `each` with the range of every recognized personal name, in order.
@@ -47,15 +48,15 @@ pub trait Detect: Send + Sync {
 
 /// The columns and tags to screen in one statement's results.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Screen {
+pub struct ScreeningRules {
     /// The column numbers to screen in each known table. Columns from other tables and from
     /// expressions are always screened.
     pub tables: BTreeMap<u32, BTreeSet<i16>>,
-    /// The tags that the principal may not see, as indexes into [`Detect::tags`].
+    /// The tags that the principal may not see, as indexes into [`ValueDetector::tags`].
     pub hidden: BTreeSet<usize>,
 }
 
-impl Screen {
+impl ScreeningRules {
     /// Merges in the screening of another statement.
     pub fn and(&mut self, other: &Self) {
         for (table, columns) in &other.tables {
@@ -76,7 +77,7 @@ impl Screen {
 
 /// The way in which a result column is screened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Look {
+enum ColumnScreening {
     Not,
     Text,
     Json,
@@ -88,43 +89,43 @@ enum Look {
 
 /// The way in which each column of one result is screened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
-    columns: Box<[Look]>,
+pub struct ScreeningPlan {
+    columns: Box<[ColumnScreening]>,
 }
 
-impl Plan {
+impl ScreeningPlan {
     /// Builds a plan from a RowDescription. If the description is malformed, every column is
     /// screened.
-    pub fn of(screen: &Screen, description: &[u8]) -> Self {
+    pub fn of(screen: &ScreeningRules, description: &[u8]) -> Self {
         Self { columns: columns(screen, description).unwrap_or_default().into() }
     }
 
-    fn look(&self, column: usize) -> Look {
-        self.columns.get(column).copied().unwrap_or(Look::Text)
+    fn look(&self, column: usize) -> ColumnScreening {
+        self.columns.get(column).copied().unwrap_or(ColumnScreening::Text)
     }
 }
 
-fn columns(screen: &Screen, description: &[u8]) -> Option<Vec<Look>> {
+fn columns(screen: &ScreeningRules, description: &[u8]) -> Option<Vec<ColumnScreening>> {
     let columns = frame::row_description(description)?;
     let look = |column: DescribedColumn| {
         let DescribedColumn { table, column, kind, is_binary } = column;
         match kind {
-            _ if !screen.covers(table, column) => Look::Not,
-            kind if UNSCREENED_TYPES.contains(&kind) => Look::Not,
-            kind if JSON_TYPES.contains(&kind) => Look::Json,
-            kind if is_binary && ARRAY_TYPES.contains(&kind) => Look::Elements,
-            RECORD_TYPE if is_binary => Look::Fields,
+            _ if !screen.covers(table, column) => ColumnScreening::Not,
+            kind if UNSCREENED_TYPES.contains(&kind) => ColumnScreening::Not,
+            kind if JSON_TYPES.contains(&kind) => ColumnScreening::Json,
+            kind if is_binary && ARRAY_TYPES.contains(&kind) => ColumnScreening::Elements,
+            RECORD_TYPE if is_binary => ColumnScreening::Fields,
             // The binary format of a user-defined type is unknown. Assume a composite type, which
             // is encoded like a record.
-            kind if is_binary && kind >= FIRST_USER_OID => Look::Fields,
-            _ => Look::Text,
+            kind if is_binary && kind >= FIRST_USER_OID => ColumnScreening::Fields,
+            _ => ColumnScreening::Text,
         }
     };
     Some(columns.into_iter().map(look).collect())
 }
 
 /// Hides sensitive values in a complete DataRow. Returns the number of values changed.
-pub fn row(row: &mut [u8], plan: &Plan, screen: &Screen, detect: &dyn Detect) -> u64 {
+pub fn row(row: &mut [u8], plan: &ScreeningPlan, screen: &ScreeningRules, detect: &dyn ValueDetector) -> u64 {
     let mut changed = 0;
     let mut at = HEADER_BYTES + 2;
     let count = row
@@ -138,7 +139,7 @@ pub fn row(row: &mut [u8], plan: &Plan, screen: &Screen, detect: &dyn Detect) ->
         let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
         let look = plan.look(column);
         if let Some(value) = row.get_mut(at..at.saturating_add(length))
-            && look != Look::Not
+            && look != ColumnScreening::Not
         {
             changed += u64::from(hide(value, look, screen, detect));
         }
@@ -148,10 +149,10 @@ pub fn row(row: &mut [u8], plan: &Plan, screen: &Screen, detect: &dyn Detect) ->
 }
 
 /// Hides sensitive values in a complete CopyData message. Every column is screened.
-pub fn copied(message: &mut [u8], binary: bool, screen: &Screen, detect: &dyn Detect) -> u64 {
+pub fn copied(message: &mut [u8], binary: bool, screen: &ScreeningRules, detect: &dyn ValueDetector) -> u64 {
     let body = message.get_mut(HEADER_BYTES..).unwrap_or_default();
     if !binary {
-        return u64::from(hide(body, Look::Text, screen, detect));
+        return u64::from(hide(body, ColumnScreening::Text, screen, detect));
     }
     let header = if body.starts_with(COPY_SIGNATURE) { COPY_HEADER_BYTES } else { 0 };
     // The number of fields comes first.
@@ -164,8 +165,8 @@ fn parts(
     value: &mut [u8],
     from: usize,
     before: usize,
-    screen: &Screen,
-    detect: &dyn Detect,
+    screen: &ScreeningRules,
+    detect: &dyn ValueDetector,
 ) -> u64 {
     let mut changed = 0;
     let mut at = from;
@@ -179,7 +180,7 @@ fn parts(
         // -1: NULL.
         let Ok(length) = usize::try_from(i32::from_be_bytes(length)) else { continue };
         if let Some(part) = value.get_mut(at..at.saturating_add(length)) {
-            changed += u64::from(hide(part, Look::Text, screen, detect));
+            changed += u64::from(hide(part, ColumnScreening::Text, screen, detect));
         }
         at = at.saturating_add(length);
     }
@@ -192,16 +193,16 @@ fn elements_at(value: &[u8]) -> usize {
     usize::try_from(dimensions).unwrap_or(usize::MAX).saturating_mul(8).saturating_add(12)
 }
 
-fn hide(value: &mut [u8], look: Look, screen: &Screen, detect: &dyn Detect) -> bool {
+fn hide(value: &mut [u8], look: ColumnScreening, screen: &ScreeningRules, detect: &dyn ValueDetector) -> bool {
     match look {
-        Look::Not => return false,
-        Look::Elements => {
+        ColumnScreening::Not => return false,
+        ColumnScreening::Elements => {
             let from = elements_at(value);
             return parts(value, from, 0, screen, detect) > 0;
         }
         // A record starts with its field count, and each field starts with its type.
-        Look::Fields => return parts(value, 4, 4, screen, detect) > 0,
-        Look::Text | Look::Json => {}
+        ColumnScreening::Fields => return parts(value, 4, 4, screen, detect) > 0,
+        ColumnScreening::Text | ColumnScreening::Json => {}
     }
     if value.len() < VALUE_BYTES_MIN {
         return false;
@@ -215,7 +216,7 @@ fn hide(value: &mut [u8], look: Look, screen: &Screen, detect: &dyn Detect) -> b
     for find in &finds {
         let found = value.get_mut(find.clone()).unwrap_or_default();
         match look {
-            Look::Json => hide_json(found),
+            ColumnScreening::Json => hide_json(found),
             _ => found.iter_mut().for_each(|byte| *byte = hidden(*byte, b'*')),
         }
     }
@@ -259,7 +260,7 @@ mod tests {
     /// Finds `SECRET…` words: as the first tag those in capitals, as the second those of digits after a 9.
     struct Words(Vec<Tag>);
 
-    impl Detect for Words {
+    impl ValueDetector for Words {
         fn tags(&self) -> &[Tag] {
             &self.0
         }
@@ -305,8 +306,8 @@ mod tests {
         [b"D".as_slice(), &length, &body].concat()
     }
 
-    fn screen(hidden: &[usize]) -> Screen {
-        Screen {
+    fn screen(hidden: &[usize]) -> ScreeningRules {
+        ScreeningRules {
             tables: [(20_070, [2, 3].into()), (20_071, [].into())].into(),
             hidden: hidden.iter().copied().collect(),
         }
@@ -327,7 +328,7 @@ mod tests {
             (0, 0, 25),
         ]);
         let screen = screen(&[0, 1]);
-        let plan = Plan::of(&screen, &description);
+        let plan = ScreeningPlan::of(&screen, &description);
         let value = Some("a SECRETS 9991 b");
         let mut message =
             data(&[value, value, value, value, value, value, value, value, value, None]);
@@ -343,7 +344,7 @@ mod tests {
     #[test]
     fn what_may_be_seen_stays() {
         let screen = screen(&[1]);
-        let plan = Plan::of(&screen, &described(&[(0, 0, 25)]));
+        let plan = ScreeningPlan::of(&screen, &described(&[(0, 0, 25)]));
         let mut message = data(&[Some("SECRETS 999")]);
         assert_eq!(row(&mut message, &plan, &screen, &words()), 1);
         assert_eq!(message, data(&[Some("SECRETS ***")]));
@@ -372,10 +373,10 @@ mod tests {
         };
         let screen = screen(&[0]);
         let mut value = array(&long);
-        assert!(hide(&mut value, Look::Elements, &screen, &words()));
+        assert!(hide(&mut value, ColumnScreening::Elements, &screen, &words()));
         assert_eq!(value, array(&hidden));
         let mut value = record(&long);
-        assert!(hide(&mut value, Look::Fields, &screen, &words()));
+        assert!(hide(&mut value, ColumnScreening::Fields, &screen, &words()));
         assert_eq!(value, record(&hidden));
         for (head, field) in
             [(&b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0\0\x01"[..], &long), (b"\0\x01", &long)]
@@ -399,7 +400,7 @@ mod tests {
         let screen = screen(&[0]);
         for cut in 0..40 {
             let description = described(&[(20_070, 1, 25), (20_070, 2, 25)]);
-            let plan = Plan::of(&screen, description.get(..cut).unwrap_or(&description));
+            let plan = ScreeningPlan::of(&screen, description.get(..cut).unwrap_or(&description));
             let mut message = data(&[Some("a SECRETS b"), Some("SECRETS")]);
             let end = message.len();
             row(

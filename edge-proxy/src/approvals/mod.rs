@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status, Streaming};
-use writ_edge_core::{ApprovalAsk, ApprovalNews, Purpose};
+use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, ApprovalPurpose};
 use writ_model::{ApprovalId, BindingDigest, DurationMs, Epoch, Timestamp};
 use writ_proto::idempotent_retry::RetryingChannel;
 use writ_proto::node::{Clock, NodeIdentity};
@@ -64,7 +64,7 @@ pub struct News {
 }
 
 impl News {
-    fn tell(&self, news: ApprovalNews) {
+    fn tell(&self, news: ApprovalUpdate) {
         // Sending fails only if the session has ended.
         let _ = self.events.send(SessionEvent::Approval(self.number, news));
     }
@@ -157,7 +157,7 @@ impl Approvals {
     /// Submits an approval request, and reports its status to the session until the request ends.
     pub fn ask(
         &self,
-        ask: ApprovalAsk,
+        ask: ApprovalSubmission,
         requester: Requester,
         rows_estimate: impl Future<Output = Option<f64>> + Send + 'static,
         news: News,
@@ -171,7 +171,7 @@ impl Approvals {
             let request = request(&ask, &requester, estimate);
             let ended = approvals.run(request, wishes, &news).await;
             if let Err(reason) = ended {
-                news.tell(ApprovalNews::Ended(reason));
+                news.tell(ApprovalUpdate::Ended(reason));
             }
         });
         asking
@@ -193,7 +193,7 @@ impl Approvals {
         let ticket = call(client.request_approval(request)).await?;
         let id = approval_id(&ticket.id)?;
         let expires = self.time_until(ticket.expires_at_micros);
-        news.tell(ApprovalNews::Pending { id: id.clone(), expires });
+        news.tell(ApprovalUpdate::Pending { id: id.clone(), expires });
         let deadline = tokio::time::sleep(Duration::from_millis(expires.0) + DEADLINE_GRACE);
         let at_once = tokio::time::sleep(KEEPS_OTHERS_WAITING_MAX);
         tokio::pin!(deadline, at_once);
@@ -226,7 +226,7 @@ impl Approvals {
                 }
                 () = &mut at_once, if !patient && !followed.granted => {
                     patient = true;
-                    news.tell(ApprovalNews::NotAtOnce);
+                    news.tell(ApprovalUpdate::NotAtOnce);
                 }
                 // C4: the deadline does not apply once granted. A revocation must end the statement
                 // however long it runs.
@@ -255,21 +255,21 @@ impl Approvals {
             // request.
             followed.id = id.clone();
             let expires = self.time_until(state.expires_at_micros);
-            news.tell(ApprovalNews::Pending { id, expires });
+            news.tell(ApprovalUpdate::Pending { id, expires });
         }
         match said(state) {
             Said::Nothing => Ok(false),
             Said::Granted if followed.granted => Ok(false),
             Said::Granted => {
                 followed.granted = true;
-                news.tell(ApprovalNews::Granted);
+                news.tell(ApprovalUpdate::Granted);
                 Ok(false)
             }
             // This session used it: no other session has its key.
             Said::Used if followed.granted => Ok(false),
             Said::Used => Err("its grant was used already".into()),
             Said::Ended(reason) => {
-                news.tell(ApprovalNews::Ended(reason));
+                news.tell(ApprovalUpdate::Ended(reason));
                 Ok(true)
             }
         }
@@ -359,10 +359,10 @@ impl Approvals {
                 Err(reason) => Err(reason),
             };
             news.tell(match used {
-                Ok(()) => ApprovalNews::Used,
+                Ok(()) => ApprovalUpdate::Used,
                 // The outcome is unknown. The statement does not run, and the grant cannot be used
                 // again.
-                Err(reason) => ApprovalNews::Ended(reason),
+                Err(reason) => ApprovalUpdate::Ended(reason),
             });
         });
     }
@@ -466,17 +466,17 @@ fn said(approval: &v1::Approval) -> Said {
 }
 
 fn request(
-    ask: &ApprovalAsk,
+    ask: &ApprovalSubmission,
     requester: &Requester,
     rows_estimate: Option<f64>,
 ) -> v1::ApprovalRequest {
     let profile = &requester.profile;
     let (ahead, approved) = match &ask.purpose {
-        Purpose::Waits => (None, None),
-        Purpose::Approved { change, place, places_after } => {
+        ApprovalPurpose::Waits => (None, None),
+        ApprovalPurpose::Approved { change, place, places_after } => {
             (None, Some((change.to_string(), *place, *places_after)))
         }
-        Purpose::Ahead(ahead) => (Some(ahead), None),
+        ApprovalPurpose::Ahead(ahead) => (Some(ahead), None),
     };
     // A request for approval in advance has no waiting session, so other sessions cannot join it.
     let joint = ahead.is_none().then(|| ask.binding.joint_digest().0.to_vec());

@@ -195,14 +195,14 @@ impl World {
                 v1::ApprovalRequest { idempotency_key: "st-1".into(), ..Default::default() };
             let news = News { number: 1, events };
             if let Err(reason) = approvals.run(request, wishes, &news).await {
-                news.tell(ApprovalNews::Ended(reason));
+                news.tell(ApprovalUpdate::Ended(reason));
             }
         });
         (wish, session)
     }
 }
 
-async fn hears(session: &mut EventReceiver) -> ApprovalNews {
+async fn hears(session: &mut EventReceiver) -> ApprovalUpdate {
     let event = tokio::time::timeout(PATIENCE, session.recv()).await.expect("in time");
     match event {
         Some(SessionEvent::Approval(1, news)) => news,
@@ -223,14 +223,14 @@ async fn the_control_plane_hears_when_a_statement_is_over_even_if_it_was_away() 
     let states = [v1::ApprovalStatus::Granted, v1::ApprovalStatus::Used];
     let mut world = World::new(&states, 2).await;
     let (wish, mut session) = world.follow();
-    assert!(matches!(hears(&mut session).await, ApprovalNews::Pending { .. }));
+    assert!(matches!(hears(&mut session).await, ApprovalUpdate::Pending { .. }));
     assert_eq!(next(&mut world.finished).await, finished("", ""), "what ran before is over");
-    assert_eq!(hears(&mut session).await, ApprovalNews::Granted);
+    assert_eq!(hears(&mut session).await, ApprovalUpdate::Granted);
     wish.send_replace(Wish::Forget);
     assert_eq!(next(&mut world.finished).await, finished("apr-1", "st-1"));
     // A second request does not report the process start again.
     let (_wish, mut session) = world.follow();
-    assert!(matches!(hears(&mut session).await, ApprovalNews::Pending { .. }));
+    assert!(matches!(hears(&mut session).await, ApprovalUpdate::Pending { .. }));
     assert!(world.finished.try_recv().is_err());
 }
 
@@ -242,7 +242,7 @@ async fn a_revoked_statement_is_over_once_its_session_says_so() {
     for _ in 0..2 {
         hears(&mut session).await;
     }
-    assert!(matches!(hears(&mut session).await, ApprovalNews::Ended(_)));
+    assert!(matches!(hears(&mut session).await, ApprovalUpdate::Ended(_)));
     assert_eq!(next(&mut world.finished).await, finished("", ""));
     assert!(world.finished.try_recv().is_err(), "it may still run");
     drop(wish);
@@ -255,7 +255,7 @@ async fn what_the_control_plane_does_not_know_is_not_followed() {
     let mut world = World::new(&[v1::ApprovalStatus::Pending], 0).await;
     let (_wish, mut session) = world.follow();
     hears(&mut session).await;
-    let ApprovalNews::Ended(reason) = hears(&mut session).await else { panic!("goes on") };
+    let ApprovalUpdate::Ended(reason) = hears(&mut session).await else { panic!("goes on") };
     assert!(reason.contains("run the statement again"), "{reason}");
     for _ in 0..2 {
         next(&mut world.watched).await;

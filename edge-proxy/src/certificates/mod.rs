@@ -15,7 +15,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use writ_edge_core::certificate::{Named, URI_PREFIX};
+use writ_edge_core::auth::certificate::{CertificateSubjectNames, URI_PREFIX};
 use writ_model::config::EdgeConfig;
 use writ_model::login::{CertificateNames, CertificateLogin};
 use writ_model::sqlstate;
@@ -198,7 +198,7 @@ fn why(error: Error) -> Refused {
     }
 }
 
-fn names(certificate: &CertificateDer<'_>) -> Option<Named> {
+fn names(certificate: &CertificateDer<'_>) -> Option<CertificateSubjectNames> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let common_names = parsed.subject().iter_common_name();
     let common_names = common_names.map(|name| name.as_str().map(str::to_owned).ok());
@@ -208,5 +208,5 @@ fn names(certificate: &CertificateDer<'_>) -> Option<Named> {
         GeneralName::URI(uri) => Some((*uri).to_owned()),
         _ => None,
     });
-    Some(Named { uris: uris.collect(), common_names: common_names.collect::<Option<_>>()? })
+    Some(CertificateSubjectNames { uris: uris.collect(), common_names: common_names.collect::<Option<_>>()? })
 }

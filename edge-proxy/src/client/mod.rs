@@ -13,10 +13,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use writ_audit::SessionProfile;
 use writ_audit::record::{ConnectionRefused, SessionClosed, SessionOpened};
-use writ_edge_core::policy_gate::{Client, Current, PolicyGate};
-use writ_edge_core::scram;
-use writ_edge_core::startup::{CancelRequest, Startup};
-use writ_edge_core::write::{Message, framed};
+use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
+use writ_edge_core::auth::scram;
+use writ_edge_core::wire::startup::{CancelRequest, StartupMessage};
+use writ_edge_core::wire::write::{DiagnosticMessage, framed};
 use writ_edge_core::{Session, SessionNames};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{DatabaseName, PrincipalId, Secret, SessionId, Timestamp};
@@ -163,7 +163,7 @@ impl Door {
     }
 
     /// Returns the TLS acceptor for the next client, and the matching SCRAM channel binding data.
-    fn handshake(&self) -> (TlsAcceptor, scram::Link) {
+    fn handshake(&self) -> (TlsAcceptor, scram::ChannelBindingData) {
         let tls = self.tls.current();
         let asks = asks_for_certificates(self.databases.config().as_deref());
         (tls.acceptor(asks).clone(), tls.link.clone())
@@ -191,8 +191,8 @@ impl Door {
     async fn session(
         self: Arc<Self>,
         stream: ClientStream,
-        startup: Startup,
-        from: (SocketAddr, scram::Link),
+        startup: StartupMessage,
+        from: (SocketAddr, scram::ChannelBindingData),
         login: Login,
     ) {
         // Boxed, so that the login's memory is freed before the session starts. Sessions are idle
@@ -220,8 +220,8 @@ impl Door {
     async fn log_in(
         &self,
         mut stream: ClientStream,
-        startup: Startup,
-        (address, bound_to): (SocketAddr, scram::Link),
+        startup: StartupMessage,
+        (address, bound_to): (SocketAddr, scram::ChannelBindingData),
         mut login: Login,
     ) -> Option<Opened> {
         let from = (address, &bound_to);
@@ -297,12 +297,12 @@ impl Door {
     async fn turn_away(
         &self,
         stream: &mut ClientStream,
-        startup: &Startup,
+        startup: &StartupMessage,
         address: SocketAddr,
         refused: Refused,
     ) {
         let Refused { code, reason, hint } = refused;
-        let message = Message::fatal(code, reason.clone(), hint);
+        let message = DiagnosticMessage::fatal(code, reason.clone(), hint);
         let _ = tokio::time::timeout(STARTUP_TIMEOUT, turn_away(stream, &message)).await;
         self.shared.journal.refused(
             (self.shared.clock)(),
@@ -340,8 +340,8 @@ impl Door {
     async fn admit(
         &self,
         stream: &mut ClientStream,
-        startup: &Startup,
-        (address, bound_to): (SocketAddr, &scram::Link),
+        startup: &StartupMessage,
+        (address, bound_to): (SocketAddr, &scram::ChannelBindingData),
         login: &mut Login,
     ) -> Result<Admitted, Refused> {
         if !stream.is_tls() && !self.plaintext {
@@ -358,13 +358,13 @@ impl Door {
         let (seat, served) = self.seat(&principal, startup).await?;
         let asked = Asked::read(startup)?;
         let application = asked.application_name();
-        let client = Client {
+        let client = ConnectingClient {
             principal: principal.clone(),
             address: Some(address.ip()),
             application_name: application.clone(),
         };
         let now = (self.shared.clock)();
-        let current: Arc<dyn Current> = Arc::clone(&served) as Arc<dyn Current>;
+        let current: Arc<dyn DatabaseStateSource> = Arc::clone(&served) as Arc<dyn DatabaseStateSource>;
         let mut gate = PolicyGate::connect(current, client, SessionNames::default(), now)
             .map_err(|denial| Refused::new(sqlstate::REFUSED, denial.reason, denial.next_step))?;
         let session = (self.session_id)();
@@ -403,7 +403,7 @@ impl Door {
     async fn seat(
         &self,
         principal: &PrincipalId,
-        startup: &Startup,
+        startup: &StartupMessage,
     ) -> Result<(Seat, Arc<Served>), Refused> {
         let limited = |(limit, refused)| {
             self.shared.metrics.limited(limit);
@@ -422,7 +422,7 @@ impl Door {
         Ok((seat, served))
     }
 
-    fn find(&self, startup: &Startup) -> Result<Arc<Served>, Refused> {
+    fn find(&self, startup: &StartupMessage) -> Result<Arc<Served>, Refused> {
         let wanted = startup.get("database").or(startup.get("user")).unwrap_or_default();
         let served = wanted.parse::<DatabaseName>().ok().and_then(|name| self.databases.get(&name));
         served.ok_or_else(|| {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
-use writ_edge_core::write::Message;
-use writ_edge_core::{Cx, Effect, EndReason};
+use writ_edge_core::wire::write::DiagnosticMessage;
+use writ_edge_core::{StepContext, Effect, EndReason};
 use writ_model::{Timestamp, sqlstate};
 
 use super::{Connection, Link, Sharing};
@@ -32,7 +32,7 @@ impl Connection {
             self.cancel_running();
         }
         let now = (self.shared.clock)();
-        let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         match event {
             SessionEvent::Cancel(done) => {
                 if self.session.on_cancel(&mut cx) {
@@ -51,7 +51,7 @@ impl Connection {
                 self.session.end_with(sqlstate::ADMIN_SHUTDOWN, text, EndReason::Revoked, &mut cx);
             }
             SessionEvent::Killed(killed) => {
-                let mut message = Message::fatal(
+                let mut message = DiagnosticMessage::fatal(
                     sqlstate::ADMIN_SHUTDOWN,
                     format!("this session was ended by {}: {}", killed.by, killed.reason),
                     killed.next_step,
@@ -125,7 +125,7 @@ impl Connection {
                 let now = (self.shared.clock)();
                 let principal = &self.session.profile().principal;
                 if !self.shared.sessions.stop(principal, stop, now) {
-                    let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+                    let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                     self.session.on_nobody_stopped(stop.process_id, &mut cx);
                 }
             }
@@ -144,7 +144,7 @@ impl Connection {
             Effect::End(reason) => {
                 self.end = Some(reason);
                 let now = (self.shared.clock)();
-                let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.note_unrun(&self.client.inbox, &mut cx);
             }
         }

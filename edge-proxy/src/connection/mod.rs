@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
 use writ_edge_core::policy_gate::PolicyGate;
-use writ_edge_core::{Cx, EndReason, Outbox, Session};
+use writ_edge_core::{StepContext, EndReason, Outbox, Session};
 use writ_model::sqlstate;
 use writ_proto::node::Clock;
 
@@ -205,7 +205,7 @@ impl Connection {
             Ready::Io(Ok(())) => {}
             Ready::Io(Err(Broken::Client)) => {
                 let now = (self.shared.clock)();
-                let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+                let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
                 self.session.on_client_closed(&mut cx);
             }
             Ready::Io(Err(Broken::Upstream)) => {
@@ -257,7 +257,7 @@ impl Connection {
         lend(&mut self.outbox.to_client);
         lend(self.outbox.to_upstream());
         loop {
-            let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
             let mut from_upstream = 0;
             if let Some(side) = self.link.side() {
                 from_upstream = self.session.on_upstream(&side.inbox, &mut cx);
@@ -266,7 +266,7 @@ impl Connection {
             if from_upstream > 0 {
                 self.give_way();
             }
-            let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+            let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
             let from_client = self.session.on_client(&self.client.inbox, &mut cx);
             self.client.inbox.advance(from_client);
             let effects = std::mem::take(&mut self.outbox.effects);
@@ -278,7 +278,7 @@ impl Connection {
                 break;
             }
         }
-        let mut cx = Cx { now, journal: &mut self.journal, out: &mut self.outbox };
+        let mut cx = StepContext { now, journal: &mut self.journal, out: &mut self.outbox };
         let is_over = !self.session.keeps_answer() && self.session.ended().is_none();
         if self.link.side().is_some_and(|side| side.eof) && is_over {
             self.session.on_upstream_closed(&mut cx);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use writ_edge_core::catalog::{
-    CatalogReading, Definitions, LOCKED_QUERY, catalog_query_without, parse_catalog_after,
+    ParsedCatalog, DefinitionOids, LOCKED_QUERY, catalog_query_without, parse_catalog_after,
     parse_definitions,
 };
 use writ_model::Catalog;
@@ -22,9 +22,9 @@ const TIMED_OUT: &str = "57014";
 pub(super) async fn read_catalog(
     upstream: &mut Upstream,
     before: Option<Arc<Catalog>>,
-    unread: &Definitions,
-) -> Result<CatalogReading, ReadFailure> {
-    let mut left_out = Definitions::default();
+    unread: &DefinitionOids,
+) -> Result<ParsedCatalog, ReadFailure> {
+    let mut left_out = DefinitionOids::default();
     if !unread.is_empty() {
         left_out = locked(upstream).await?;
     }
@@ -49,7 +49,7 @@ pub(super) async fn read_catalog(
 }
 
 /// Returns the definitions that reference objects locked by other sessions.
-pub(super) async fn locked(upstream: &mut Upstream) -> Result<Definitions, ReadFailure> {
+pub(super) async fn locked(upstream: &mut Upstream) -> Result<DefinitionOids, ReadFailure> {
     Ok(parse_definitions(&only_text(ask(upstream, LOCKED_QUERY).await?)?)?)
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use writ_classify::follow_keys;
-use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, Definitions};
+use writ_edge_core::catalog::{CATALOG_FINGERPRINT_QUERY, DefinitionOids};
 use writ_edge_core::policy_gate::restricted::ColumnGrants;
 use writ_model::config::Database;
 use writ_model::{Catalog, DurationMs, Timestamp};
@@ -99,7 +99,7 @@ impl DatabaseWatch {
             clock,
             connection: None,
             fingerprint: String::new(),
-            unread: Definitions::default(),
+            unread: DefinitionOids::default(),
             looks: 0,
             publish,
             grants: Arc::default(),
@@ -172,7 +172,7 @@ struct Reader {
     /// The catalog fingerprint of the published view. Empty before the first view.
     fingerprint: String,
     /// The definitions that could not be read for the published view.
-    unread: Definitions,
+    unread: DefinitionOids,
     examination: Examination,
     census: Option<Census>,
     /// The findings' change counter at the time of the published view.

@@ -1,4 +1,4 @@
-//! Client authentication. Sends the challenge that `writ_edge_core::login` selects, and verifies
+//! Client authentication. Sends the challenge that `writ_edge_core::auth::login` selects, and verifies
 //! the response.
 
 use std::io;
@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use writ_edge_core::attempts::{Attempts, Failure, Verdict};
-use writ_edge_core::login::{self, Ask, Method, SaslInitial};
-use writ_edge_core::oauthbearer;
-use writ_edge_core::scram::{AwaitsFirst, Link, NONCE_BYTES, Verifier};
-use writ_edge_core::startup::Startup;
-use writ_edge_core::write::Message;
+use writ_edge_core::auth::login_throttle::{LoginThrottle, LoginFailureKind, LoginVerdict};
+use writ_edge_core::auth::login;
+use writ_edge_core::auth::login::{AuthenticationRequest, LoginMethod, SaslInitial};
+use writ_edge_core::auth::oauthbearer;
+use writ_edge_core::auth::scram::{ExpectClientFirst, ChannelBindingData, NONCE_BYTES, ScramVerifier};
+use writ_edge_core::wire::startup::StartupMessage;
+use writ_edge_core::wire::write::DiagnosticMessage;
 use writ_model::config::{ActorError, EdgeConfig};
 use writ_model::login::{LoginOptions, OauthIssuer};
 use writ_model::password::KEY_BYTES;
@@ -40,9 +41,9 @@ const PASSWORD_BYTES_MAX: usize = 8 * 1024;
 /// Size of a message's length field, in bytes. The length includes the field itself.
 const LENGTH_BYTES: usize = 4;
 
-impl From<Message> for Refused {
-    fn from(message: Message) -> Self {
-        let Message { code, message, detail, hint, .. } = message;
+impl From<DiagnosticMessage> for Refused {
+    fn from(message: DiagnosticMessage) -> Self {
+        let DiagnosticMessage { code, message, detail, hint, .. } = message;
         let reason = if detail.is_empty() { message } else { format!("{message}: {detail}") };
         Self::new(code, reason, hint)
     }
@@ -53,7 +54,7 @@ pub struct Authenticator {
     clock: Clock,
     random: Random,
     metrics: Arc<Metrics>,
-    attempts: Mutex<Attempts>,
+    attempts: Mutex<LoginThrottle>,
     /// Fallback key for the mock SCRAM salts of unknown users. It is used only while no principal
     /// has a password, when comparing edges reveals nothing.
     mock_salts: Secret<[u8; KEY_BYTES]>,
@@ -75,7 +76,7 @@ struct Login<'a> {
     user: &'a str,
     newest: Newest<'a>,
     /// The connection's channel binding data.
-    link: &'a Link,
+    link: &'a ChannelBindingData,
     /// The client's IP address.
     address: IpAddr,
 }
@@ -100,7 +101,7 @@ impl Authenticator {
             random(&mut bytes);
             u64::from_ne_bytes(bytes)
         };
-        let attempts = Mutex::new(Attempts::new([number(), number(), number(), number()]));
+        let attempts = Mutex::new(LoginThrottle::new([number(), number(), number(), number()]));
         let mock_salts = Secret::new(mock_salts);
         Self { clock, random, metrics, attempts, mock_salts }
     }
@@ -110,12 +111,12 @@ impl Authenticator {
     pub(crate) async fn authenticate(
         &self,
         stream: &mut ClientStream,
-        startup: &Startup,
+        startup: &StartupMessage,
         newest: Newest<'_>,
-        (address, link): (IpAddr, &Link),
+        (address, link): (IpAddr, &ChannelBindingData),
     ) -> Result<Proven, Refused> {
         let user = startup.get("user").unwrap_or_default();
-        let link = if stream.is_tls() { link } else { &Link::Unbound };
+        let link = if stream.is_tls() { link } else { &ChannelBindingData::Unbound };
         let mut login = Login { by: self, stream, user, newest, link, address };
         tokio::time::timeout(STARTUP_TIMEOUT, login.run()).await.unwrap_or_else(|_| {
             Err(Refused::new(
@@ -130,13 +131,13 @@ impl Authenticator {
 impl Login<'_> {
     async fn run(&mut self) -> Result<Proven, Refused> {
         if let Some(shown) = self.certificate()? {
-            return Ok(Proven::new(shown, Method::Certificate));
+            return Ok(Proven::new(shown, LoginMethod::Certificate));
         }
-        let ask = Ask::of(self.user, self.link, self.issuer()?.is_some());
+        let ask = AuthenticationRequest::of(self.user, self.link, self.issuer()?.is_some());
         self.send(&ask.message()).await?;
         let proven = match &ask {
-            Ask::Token => self.token().await?,
-            Ask::Sasl(offered) => self.sasl(offered).await?,
+            AuthenticationRequest::Token => self.token().await?,
+            AuthenticationRequest::Sasl(offered) => self.sasl(offered).await?,
         };
         // Reset the failure count only here. Another principal's valid token must not reset it for
         // this user name.
@@ -181,7 +182,7 @@ impl Login<'_> {
         let verified = TokenVerifier::from(&*config).verify(token.expose(), &asked, now);
         // A correctly signed token is not a guess, so its other errors do not count as failures.
         if let Err(TokenError::Malformed | TokenError::Signature) = verified {
-            self.failed(Failure::Token);
+            self.failed(LoginFailureKind::Token);
         }
         verified
     }
@@ -193,12 +194,12 @@ impl Login<'_> {
         let now = (self.by.clock)();
         let verdict = self.by.attempts.lock().verdict(self.user, self.address, now);
         match verdict {
-            Verdict::Go => Ok(()),
-            Verdict::Wait(wait) => {
+            LoginVerdict::Go => Ok(()),
+            LoginVerdict::Wait(wait) => {
                 tokio::time::sleep(Duration::from_millis(wait.0)).await;
                 Ok(())
             }
-            Verdict::Refuse(left) => {
+            LoginVerdict::Refuse(left) => {
                 self.by.metrics.logins_limited.add(1);
                 Err(Refused::new(
                     sqlstate::AUTHENTICATION,
@@ -209,7 +210,7 @@ impl Login<'_> {
         }
     }
 
-    fn failed(&self, what: Failure) {
+    fn failed(&self, what: LoginFailureKind) {
         let now = (self.by.clock)();
         self.by.metrics.logins_failed.add(1);
         self.by.attempts.lock().failed(what, self.user, self.address, now);
@@ -244,7 +245,7 @@ impl Login<'_> {
                 format!("connect with user={}", principal.name()),
             ));
         }
-        Ok(Proven::new(Evidence::Token(token), Method::Token))
+        Ok(Proven::new(Evidence::Token(token), LoginMethod::Token))
     }
 
     async fn sasl(&mut self, offered: &[&'static str]) -> Result<Proven, Refused> {
@@ -258,7 +259,7 @@ impl Login<'_> {
             )
         })?;
         let shown = match method {
-            Method::OauthBearer => Evidence::Token(self.bearer(first).await?),
+            LoginMethod::OauthBearer => Evidence::Token(self.bearer(first).await?),
             _ => Evidence::Password(self.scram(mechanism, first).await?),
         };
         Ok(Proven::new(shown, method))
@@ -266,21 +267,21 @@ impl Login<'_> {
 
     /// Returns the SCRAM verifier for the user name, or a mock verifier if the user has no
     /// password.
-    fn verifier(&self) -> Result<Verifier, Refused> {
+    fn verifier(&self) -> Result<ScramVerifier, Refused> {
         let config = self.config()?;
         let known = self.user.parse::<PrincipalId>().ok();
         let passwords = known.and_then(|id| config.passwords.get(&id));
         let mock_salts = config.mock_salts.as_ref().unwrap_or(&self.by.mock_salts);
         Ok(match passwords.filter(|passwords| !passwords.keys.is_empty()) {
-            Some(passwords) => Verifier::of(passwords),
-            None => Verifier::mock(mock_salts, self.user),
+            Some(passwords) => ScramVerifier::of(passwords),
+            None => ScramVerifier::mock(mock_salts, self.user),
         })
     }
 
     async fn scram(&mut self, mechanism: &str, first: &[u8]) -> Result<Actor, Refused> {
         let mut nonce = [0; NONCE_BYTES];
         (self.by.random)(&mut nonce);
-        let exchange = AwaitsFirst::new(&self.verifier()?, self.link.clone(), &nonce);
+        let exchange = ExpectClientFirst::new(&self.verifier()?, self.link.clone(), &nonce);
         let (exchange, challenge) = exchange.first(mechanism, first)?;
         self.send(&login::sasl_continue(&challenge)).await?;
         let last = self.response().await?;
@@ -288,7 +289,7 @@ impl Login<'_> {
         let proven = exchange.last(&self.verifier()?, self.user, last.expose());
         let proven = proven.map_err(|refused| {
             if refused.code == sqlstate::BAD_PASSWORD {
-                self.failed(Failure::Password);
+                self.failed(LoginFailureKind::Password);
             }
             with_next_step(refused)
         })?;
@@ -336,7 +337,7 @@ impl Login<'_> {
 
 /// Adds a hint to a password failure. It is the same for every user, so it does not reveal who has
 /// a password.
-fn with_next_step(mut message: Message) -> Message {
+fn with_next_step(mut message: DiagnosticMessage) -> DiagnosticMessage {
     if message.code == sqlstate::BAD_PASSWORD {
         message.hint = "check the service's name and password; an administrator can list passwords with `writ \
                         identities password list`; with a token, connect with user=NAME, without `service:`"

@@ -2,7 +2,7 @@
 //! credential can be revoked at any time (C6).
 
 use rustls::pki_types::CertificateDer;
-use writ_edge_core::login::Method;
+use writ_edge_core::auth::login::LoginMethod;
 use writ_model::config::EdgeConfig;
 use writ_model::{Actor, PrincipalId, Timestamp};
 use writ_proto::token::VerifiedToken;
@@ -12,7 +12,7 @@ use crate::certificates::ClientCas;
 
 /// The verified identity of a client. Only [`super::Authenticator::authenticate`] creates one.
 pub struct Proven {
-    method: Method,
+    method: LoginMethod,
     by: Evidence,
 }
 
@@ -28,13 +28,13 @@ pub(super) enum Evidence {
 }
 
 impl Proven {
-    pub(super) fn new(by: Evidence, method: Method) -> Self {
+    pub(super) fn new(by: Evidence, method: LoginMethod) -> Self {
         Self { method, by }
     }
 
     #[cfg(test)]
     pub(crate) fn of_test(actor: Actor) -> Self {
-        Self::new(Evidence::Password(actor), Method::Scram)
+        Self::new(Evidence::Password(actor), LoginMethod::Scram)
     }
 
     fn actor(&self) -> &Actor {
@@ -50,7 +50,7 @@ impl Proven {
     }
 
     /// Returns the authentication method.
-    pub(crate) fn method(&self) -> Method {
+    pub(crate) fn method(&self) -> LoginMethod {
         self.method
     }
 
@@ -133,7 +133,7 @@ mod tests {
 
     fn opened(sessions: &Arc<Sessions>, by: Evidence) -> (Place, EventReceiver) {
         let (mut reach, incoming) = reach("service:robot", "s", &[0; 4]);
-        reach.proven = Arc::new(Proven::new(by, Method::Token));
+        reach.proven = Arc::new(Proven::new(by, LoginMethod::Token));
         (take_in(sessions, reach), incoming)
     }
 

@@ -1,6 +1,6 @@
 //! Tests of how a real PostgreSQL server logs a labelled connection.
 
-use writ_edge_core::startup::{Startup, Version};
+use writ_edge_core::wire::startup::{StartupMessage, ProtocolVersion};
 use writ_model::SessionId;
 use writ_model::label::LabelMode;
 
@@ -18,9 +18,9 @@ async fn log_names(server: &Postgres) {
 }
 
 async fn begin(server: &Postgres, label: LabelMode, client: &str) -> Upstream {
-    let startup = Startup {
+    let startup = StartupMessage {
         parameters: vec![("options".into(), format!("-c Application_Name={client}"))],
-        asked: Version::OLDEST,
+        asked: ProtocolVersion::OLDEST,
         unknown_options: vec![],
     };
     let who = "user:alice@corp".parse().expect("an id");

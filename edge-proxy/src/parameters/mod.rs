@@ -2,7 +2,7 @@
 //! database.
 
 use writ_edge_core::is_meaningful;
-use writ_edge_core::startup::Startup;
+use writ_edge_core::wire::startup::StartupMessage;
 use writ_model::label::{APPLICATION_NAME, LabelText, client_name};
 use writ_model::sqlstate;
 use writ_model::{PrincipalId, SessionId};
@@ -38,7 +38,7 @@ pub(crate) struct Asked(Vec<(String, String)>);
 
 impl Asked {
     /// Parses the client's startup parameters. Fails on any parameter that may not be forwarded.
-    pub(crate) fn read(startup: &Startup) -> Result<Self, Refused> {
+    pub(crate) fn read(startup: &StartupMessage) -> Result<Self, Refused> {
         let mut asked = Self(Vec::new());
         for (name, value) in &startup.parameters {
             if name.eq_ignore_ascii_case("options") {
@@ -189,16 +189,16 @@ mod roles;
 
 #[cfg(test)]
 mod tests {
-    use writ_edge_core::startup::Version;
+    use writ_edge_core::wire::startup::ProtocolVersion;
     use writ_model::label::LabelMode;
 
     use super::*;
 
     fn asked(parameters: &[(&str, &str)]) -> Result<Asked, Refused> {
         let parameters = parameters.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
-        Asked::read(&Startup {
+        Asked::read(&StartupMessage {
             parameters: parameters.collect(),
-            asked: Version::OLDEST,
+            asked: ProtocolVersion::OLDEST,
             unknown_options: vec![],
         })
     }

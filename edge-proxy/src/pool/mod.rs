@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
-use writ_edge_core::{Backend, SessionNames};
+use writ_edge_core::{BackendStatements, SessionNames};
 use writ_model::PrincipalId;
 use writ_model::config::Database;
 
@@ -124,7 +124,7 @@ pub struct Pooled {
     /// The connection's startup values.
     pub greeting: Greeting,
     /// The server-side state that earlier sessions left on the connection.
-    pub backend: Backend,
+    pub backend: BackendStatements,
     /// Read-locked by each cancel request in flight. The connection is not reused until all have
     /// finished.
     cancelling: Arc<RwLock<Cancels>>,
@@ -396,7 +396,7 @@ impl Pool {
             side: Side::new(stream, leftover),
             cancel_key,
             greeting,
-            backend: Backend::default(),
+            backend: BackendStatements::default(),
             cancelling: Arc::default(),
             since: Instant::now(),
             slot,

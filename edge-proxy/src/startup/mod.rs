@@ -1,4 +1,4 @@
-//! The I/O of the startup handshake, including TLS negotiation. `writ_edge_core::startup` makes the
+//! The I/O of the startup handshake, including TLS negotiation. `writ_edge_core::wire::startup` makes the
 //! decisions.
 
 use std::io;
@@ -9,11 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use writ_edge_core::startup::{
-    CancelRequest, ENCRYPTION_DECLINED, Next, Preamble, Startup, TLS_ACCEPTED, is_alpn_ours,
-    is_direct_tls,
-};
-use writ_edge_core::write::Message;
+use writ_edge_core::wire::startup::{CancelRequest, ENCRYPTION_DECLINED, StartupAction, StartupNegotiation, StartupMessage, TLS_ACCEPTED, is_alpn_ours, is_direct_tls};
+use writ_edge_core::wire::write::DiagnosticMessage;
 
 use crate::stream::MaybeTls;
 
@@ -31,7 +28,7 @@ pub type ClientStream = MaybeTls<TlsStream<TcpStream>>;
 /// The result of the startup handshake.
 pub enum Opening {
     /// The client requests a session, and the protocol version is negotiated.
-    Session(ClientStream, Startup),
+    Session(ClientStream, StartupMessage),
     /// The client sent a cancel request. Close the connection with [`part`] once the request is
     /// delivered.
     Cancel(ClientStream, CancelRequest),
@@ -56,38 +53,38 @@ pub async fn open(tcp: TcpStream, tls: &TlsAcceptor) -> io::Result<Opening> {
             return Ok(Opening::Nothing("direct TLS connection without the PostgreSQL ALPN protocol".into()));
         }
     }
-    let mut preamble = Preamble::new(direct_tls);
+    let mut preamble = StartupNegotiation::new(direct_tls);
     loop {
         match receive(&mut stream, &mut preamble).await? {
             // `receive` has read all that it was to read.
-            Next::Read(_) => {}
-            Next::StartTls => {
+            StartupAction::Read(_) => {}
+            StartupAction::StartTls => {
                 send(&mut stream, TLS_ACCEPTED).await?;
                 stream = shake_hands(stream, tls).await?;
             }
-            Next::Decline => send(&mut stream, ENCRYPTION_DECLINED).await?,
-            Next::Session(startup) => {
+            StartupAction::Decline => send(&mut stream, ENCRYPTION_DECLINED).await?,
+            StartupAction::Session(startup) => {
                 if let Some(negotiation) = startup.negotiation() {
                     send(&mut stream, &negotiation).await?;
                 }
                 return Ok(Opening::Session(stream, startup));
             }
-            Next::Cancel(request) => return Ok(Opening::Cancel(stream, request)),
-            Next::Refuse(message) => {
+            StartupAction::Cancel(request) => return Ok(Opening::Cancel(stream, request)),
+            StartupAction::Refuse(message) => {
                 turn_away(&mut stream, &message).await?;
                 return Ok(Opening::Nothing(message.message));
             }
-            Next::Close(reason) => return Ok(Opening::Nothing(reason)),
+            StartupAction::Close(reason) => return Ok(Opening::Nothing(reason)),
         }
     }
 }
 
 /// Reads one packet, and not one byte beyond it.
-async fn receive(stream: &mut ClientStream, preamble: &mut Preamble) -> io::Result<Next> {
+async fn receive(stream: &mut ClientStream, preamble: &mut StartupNegotiation) -> io::Result<StartupAction> {
     let mut received = Vec::new();
     loop {
         let count = match preamble.next(&received) {
-            Next::Read(count) => count,
+            StartupAction::Read(count) => count,
             next => return Ok(next),
         };
         let whole = received.len() + count;
@@ -113,7 +110,7 @@ async fn shake_hands(stream: ClientStream, tls: &TlsAcceptor) -> io::Result<Clie
 
 /// Sends an error and closes the connection. Remaining input is read for a short time, because
 /// closing with unread data resets the connection and the client would lose the error.
-pub async fn turn_away(stream: &mut ClientStream, message: &Message) -> io::Result<()> {
+pub async fn turn_away(stream: &mut ClientStream, message: &DiagnosticMessage) -> io::Result<()> {
     let mut out = BytesMut::new();
     message.put(b'E', &mut out);
     send(stream, &out).await?;

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream;
-use writ_edge_core::frame::{body, error_field};
+use writ_edge_core::wire::frame::{body, error_field};
 
 use super::*;
 use crate::tls::testing::{SSL_REQUEST, listener, shake_hands};
@@ -60,7 +60,7 @@ impl Edge {
         self.opened.await.expect("no panic")
     }
 
-    async fn session(self) -> (ClientStream, Startup) {
+    async fn session(self) -> (ClientStream, StartupMessage) {
         match self.opened().await.expect("opened") {
             Opening::Session(stream, startup) => (stream, startup),
             Opening::Cancel(..) => panic!("a cancel request"),

@@ -8,8 +8,8 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use writ_edge_core::scram::Link;
-use writ_edge_core::startup::ALPN;
+use writ_edge_core::auth::scram::ChannelBindingData;
+use writ_edge_core::wire::startup::ALPN;
 use writ_proto::node::NodeIdentity;
 
 use crate::certificates::AskOnly;
@@ -20,7 +20,7 @@ pub struct ServerTls {
     plain: TlsAcceptor,
     asking: TlsAcceptor,
     /// The SCRAM channel binding data of the certificate.
-    pub link: Link,
+    pub link: ChannelBindingData,
     identity: Arc<NodeIdentity>,
 }
 
@@ -36,7 +36,7 @@ impl ServerTls {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| e.to_string())?;
         let leaf = chain.first().ok_or("the edge has no certificate")?;
-        let link = end_point(leaf).map_or(Link::Unbound, Link::EndPoint);
+        let link = end_point(leaf).map_or(ChannelBindingData::Unbound, ChannelBindingData::EndPoint);
         let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())
             .map_err(|e| e.to_string())?;
         let plain = acceptor(chain.clone(), key.clone_key(), false)?;

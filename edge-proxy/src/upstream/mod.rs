@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use writ_edge_core::startup::CANCEL_KEY_BYTES;
+use writ_edge_core::wire::startup::CANCEL_KEY_BYTES;
 use writ_model::config::Database;
 use writ_model::server::{ServerAddress, SessionAttrs};
 

@@ -5,7 +5,7 @@ pub use std::sync::Arc;
 
 pub use writ_edge_core::policy_gate::sensitivity::KnownColumns;
 pub use writ_edge_core::policy_gate::state::DatabaseState;
-pub use writ_edge_core::policy_gate::{Client, Current, PolicyGate};
+pub use writ_edge_core::policy_gate::{ConnectingClient, DatabaseStateSource, PolicyGate};
 pub use writ_edge_core::{Gate, SessionNames};
 pub use writ_model::implicit_code::{ImplicitCode, RelationConstraint, RelationConstraintKind};
 pub use writ_model::catalog::{Function, Volatility};
@@ -23,7 +23,7 @@ pub const NOW: Timestamp = Timestamp(1_800_000_000_000_000);
 
 pub struct Fixed(pub Arc<DatabaseState>, pub Timestamp);
 
-impl Current for Fixed {
+impl DatabaseStateSource for Fixed {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
@@ -190,7 +190,7 @@ pub fn gate_on(
     who: &str,
     heard: Timestamp,
 ) -> Result<PolicyGate, writ_model::Denial> {
-    let client = Client {
+    let client = ConnectingClient {
         principal: who.parse().expect("id"),
         address: None,
         application_name: "psql".into(),

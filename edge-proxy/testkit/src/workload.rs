@@ -6,7 +6,7 @@ use writ_audit::{
 };
 use writ_edge_core::policy_gate::PolicyGate;
 use writ_edge_core::{
-    Backend, Cx, Effect, Gate, Journal, JournalFull, Outbox, Session, SessionNames,
+    BackendStatements, StepContext, Effect, Gate, Journal, JournalFull, Outbox, Session, SessionNames,
 };
 use writ_model::Timestamp;
 
@@ -66,7 +66,7 @@ pub struct Hot<J = Encoding> {
     journal: J,
     out: Outbox,
     /// The connection, where it is given back after each transaction.
-    backend: Option<Backend>,
+    backend: Option<BackendStatements>,
     names: SessionNames,
     mode: Mode,
     client: Vec<u8>,
@@ -124,7 +124,7 @@ impl<J: Journal> Hot<J> {
             session,
             journal,
             out: Outbox::default(),
-            backend: pooled.then(Backend::default),
+            backend: pooled.then(BackendStatements::default),
             names,
             mode,
             client: Vec::new(),
@@ -176,7 +176,7 @@ impl<J: Journal> Hot<J> {
     }
 
     fn exchange(&mut self, client: &[u8], server: &[u8]) {
-        let mut cx = Cx { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         let mut used = 0;
         if let Some(backend) = self.backend.take() {
             used = self.session.on_client(client, &mut cx);

@@ -10,13 +10,10 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use writ_model::catalog::{Catalog, Column, Function, Relation, RelationKind, Volatility};
 
-mod behind;
-mod unread;
+mod implicit_code;
+mod locked_definitions;
 
-pub use unread::{
-    Definitions, LEFT_OUT, LOCKED_QUERY, OWN_CATALOG_QUERY, catalog_query_without,
-    parse_definitions,
-};
+pub use locked_definitions::{DefinitionOids, LEFT_OUT, LOCKED_QUERY, OWN_CATALOG_QUERY, catalog_query_without, parse_definitions};
 
 /// Returns one row with one text column: the JSON input of [`parse_catalog`].
 ///
@@ -191,7 +188,7 @@ SELECT pg_catalog.md5(pg_catalog.concat_ws(' ',
 "#;
 
 /// Returns one row of text columns that describes name resolution in the current session. See
-/// [`NamesRow`].
+/// [`NameResolutionRow`].
 pub const NAMES_QUERY: &str = include_str!("names.sql");
 
 /// PostgreSQL's default `search_path`.
@@ -202,7 +199,7 @@ const NAMES_COLUMNS: usize = 8;
 
 /// The state that determines name resolution in one session, as returned by [`NAMES_QUERY`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamesRow {
+pub struct NameResolutionRow {
     /// `current_user`: the role whose privileges apply.
     pub role: String,
     /// `current_schemas(true)`: the existing schemas in lookup order, including the implicit
@@ -269,7 +266,7 @@ struct CatalogJson {
     #[serde(default)]
     fixed: bool,
     functions: Vec<FunctionRow>,
-    behind: Option<behind::BehindJson>,
+    behind: Option<implicit_code::ImplicitCodeJson>,
 }
 
 #[derive(Deserialize)]
@@ -295,11 +292,11 @@ struct FunctionRow(u32, String, String, String, String, bool);
 
 /// A parsed catalog, with the list of definitions that could not be read.
 #[derive(Debug, Clone)]
-pub struct CatalogReading {
+pub struct ParsedCatalog {
     /// The catalog.
     pub catalog: Catalog,
     /// The definitions that were omitted from the result.
-    pub unread: Definitions,
+    pub unread: DefinitionOids,
     /// The OIDs of relations created by the transaction that ran the query.
     pub own: BTreeSet<u32>,
     /// True if that transaction has a fixed snapshot, and so misses later DDL by other sessions.
@@ -316,19 +313,19 @@ pub fn parse_catalog(json: &str) -> Result<Catalog, CatalogError> {
 pub fn parse_catalog_after(
     json: &str,
     before: Option<&Catalog>,
-) -> Result<CatalogReading, CatalogError> {
+) -> Result<ParsedCatalog, CatalogError> {
     let CatalogJson { server_version_num, relations, own, fixed, functions, behind } =
         serde_json::from_str(json).map_err(json_error)?;
     let mut relations = relations.into_iter().map(relation).collect::<Result<Vec<_>, _>>()?;
     let functions = functions.into_iter().map(function).collect::<Result<Vec<_>, _>>()?;
-    let mut behind = behind.map(behind::BehindJson::read).transpose()?;
-    let unread = unread::fill_in(&mut relations, behind.as_mut(), before);
+    let mut behind = behind.map(implicit_code::ImplicitCodeJson::read).transpose()?;
+    let unread = locked_definitions::fill_in(&mut relations, behind.as_mut(), before);
     let catalog = Catalog::new(server_version_num, relations, functions);
     let catalog = match behind {
         Some(behind) => catalog.with_behind(behind),
         None => catalog,
     };
-    Ok(CatalogReading { catalog, unread, own, is_fixed: fixed })
+    Ok(ParsedCatalog { catalog, unread, own, is_fixed: fixed })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "map_err passes it so")]
@@ -381,7 +378,7 @@ fn function(row: FunctionRow) -> Result<Function, CatalogError> {
 }
 
 /// Parses the text-format row returned by [`NAMES_QUERY`].
-pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NamesRow, CatalogError> {
+pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NameResolutionRow, CatalogError> {
     let [role, search_path, strings, temp_relations, setting, temp_active, login, encoding] =
         columns
     else {
@@ -400,7 +397,7 @@ pub fn parse_names(columns: &[Option<&[u8]>]) -> Result<NamesRow, CatalogError> 
     for schema in login_path.iter_mut().filter(|schema| *schema == "$user") {
         schema.clone_from(&role);
     }
-    Ok(NamesRow {
+    Ok(NameResolutionRow {
         role,
         search_path,
         standard_conforming_strings: text(3, *strings)? == "on",
@@ -480,7 +477,7 @@ mod tests {
             .map(|text| Some(text.into_bytes()))
     }
 
-    fn read(columns: &[Option<Vec<u8>>]) -> Result<NamesRow, CatalogError> {
+    fn read(columns: &[Option<Vec<u8>>]) -> Result<NameResolutionRow, CatalogError> {
         parse_names(&columns.iter().map(Option::as_deref).collect::<Vec<_>>())
     }
 

@@ -24,12 +24,12 @@ const CHECK: &str = include_str!("check.sql");
 
 /// A call that asks for the script or the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Request<'t> {
+pub(crate) struct HardeningCall<'t> {
     function: &'t str,
     role: &'t str,
 }
 
-impl<'t> Request<'t> {
+impl<'t> HardeningCall<'t> {
     /// Reads a statement that is such a call and nothing else.
     pub(crate) fn read(text: &'t str) -> Option<Self> {
         let call = text.strip_prefix("SELECT * FROM writ.")?.strip_suffix("')")?;
@@ -58,7 +58,7 @@ impl<'t> Request<'t> {
             let mask = ColumnMask { kind: MaskKind::Redact, tag };
             masks.insert(&column.schema, &column.relation, &column.column, mask);
         }
-        let plan = Plan { catalog: &state.catalog, masks: &masks, role: self.role };
+        let plan = HardeningPlan { catalog: &state.catalog, masks: &masks, role: self.role };
         if self.function == "hardening_check" {
             return plan.check();
         }
@@ -82,7 +82,7 @@ fn is_role_name(name: &str) -> bool {
 
 /// The privileges of a role that cannot read any column in `masks`.
 #[derive(Debug, Clone, Copy)]
-pub struct Plan<'a> {
+pub struct HardeningPlan<'a> {
     /// The database.
     pub catalog: &'a Catalog,
     /// Its masked columns.
@@ -91,7 +91,7 @@ pub struct Plan<'a> {
     pub role: &'a str,
 }
 
-impl Plan<'_> {
+impl HardeningPlan<'_> {
     /// Returns the script that creates the role and sets its privileges. It runs in one transaction and can be applied again.
     #[must_use]
     pub fn script(&self, database: &str, search_path: &[String]) -> String {
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn only_the_call_alone_is_a_request() {
-        assert!(Request::read("SELECT * FROM writ.hardening_check('shop_restricted')").is_some());
+        assert!(HardeningCall::read("SELECT * FROM writ.hardening_check('shop_restricted')").is_some());
         for text in [
             "SELECT * FROM writ.hardening_check('a'), customers WHERE ('a')",
             "SELECT * FROM writ.hardening_check('a''; DROP TABLE orders; --')",
@@ -197,7 +197,7 @@ mod tests {
             "SELECT * FROM writ.hardening_script('')",
             "SELECT * FROM writ.other('a')",
         ] {
-            assert_eq!(Request::read(text), None, "{text}");
+            assert_eq!(HardeningCall::read(text), None, "{text}");
         }
     }
 }

@@ -15,14 +15,15 @@ use writ_policy::ColumnSensitivity;
 use writ_sql::{NameContext, CatalogDependencies, named_relations, reached};
 
 use super::{PolicyGate, estimable};
-use crate::ahead::{self, ApprovedChange, Footing, Sort};
-use crate::gate::{Ruling, Seen};
+use crate::pre_approval;
+use crate::pre_approval::{ApprovedChange, DependencyDigests, DependencyAspect};
+use crate::gate::{StatementDecision, CatalogView};
 
 /// The maximum number of relations that one locking statement names. A longer list is split.
 const LOCKED_AT_ONCE_MAX: usize = 100;
 
 /// The inputs that a decision on a statement depends on.
-pub(super) struct Basis<'a> {
+pub(super) struct BasisInputs<'a> {
     pub(super) policies: &'a [PolicyFile],
     pub(super) actor: &'a Actor,
     pub(super) catalog: &'a Catalog,
@@ -32,8 +33,8 @@ pub(super) struct Basis<'a> {
 
 impl PolicyGate {
     /// Returns the session's current decision inputs.
-    pub(super) fn basis_now(&self) -> Basis<'_> {
-        Basis {
+    pub(super) fn basis_now(&self) -> BasisInputs<'_> {
+        BasisInputs {
             policies: &self.state.config.policies,
             actor: &self.actor,
             catalog: self.catalog(),
@@ -43,7 +44,7 @@ impl PolicyGate {
     }
 
     /// See [`crate::Gate::footing`].
-    pub(super) fn footing_of(&self, rulings: &[&Ruling], seen: Seen) -> Footing {
+    pub(super) fn footing_of(&self, rulings: &[&StatementDecision], seen: CatalogView) -> DependencyDigests {
         let mut facts = StatementFacts::default();
         for of_one in rulings.iter().map(|ruling| &ruling.facts) {
             facts.reads.extend(of_one.reads.iter().cloned());
@@ -60,11 +61,11 @@ impl PolicyGate {
             here.is_some_and(|here| here.oid != relation.oid)
         };
         let (catalog, without): (_, &dyn Fn(&Relation) -> bool) = match seen {
-            Seen::Here => (own, &|_| false),
-            Seen::Everywhere => (shared, &|_| false),
-            Seen::Elsewhere => (shared, &replaced),
+            CatalogView::Here => (own, &|_| false),
+            CatalogView::Everywhere => (shared, &|_| false),
+            CatalogView::Elsewhere => (shared, &replaced),
         };
-        Basis { catalog, ..basis }.footing(&texts, &facts, without)
+        BasisInputs { catalog, ..basis }.footing(&texts, &facts, without)
     }
 
     /// See [`crate::Gate::approved_ahead`].
@@ -95,7 +96,7 @@ impl PolicyGate {
     }
 
     /// See [`crate::Gate::once_defined`].
-    pub(super) fn decision_of_known(&self, ruling: &Ruling) -> Decision {
+    pub(super) fn decision_of_known(&self, ruling: &StatementDecision) -> Decision {
         use writ_model::OpaqueReason as R;
         let mut facts = StatementFacts::clone(&ruling.facts);
         let is_new = |function: &String| {
@@ -119,21 +120,21 @@ impl PolicyGate {
 
 /// Returns a digest of the attributes of the delegation chain that policy can read.
 pub(super) fn of_chain(actor: &Actor) -> BasisDigest {
-    let mut parts = Parts::default();
+    let mut parts = BasisDigestBuilder::default();
     parts.add_chain(actor);
     parts.digest()
 }
 
 /// A callback for each part of a dependency's definition. Its arguments are the aspect, the object,
 /// the object's name and the part.
-type Tell<'t> = &'t mut dyn FnMut(Sort, &dyn Debug, &str, &dyn Debug);
+type DependencyVisitor<'t> = &'t mut dyn FnMut(DependencyAspect, &dyn Debug, &str, &dyn Debug);
 
 /// The parts of a basis. They are sorted before hashing, because the server may return them in any
 /// order.
 #[derive(Default)]
-struct Parts(Vec<String>);
+struct BasisDigestBuilder(Vec<String>);
 
-impl Parts {
+impl BasisDigestBuilder {
     /// Adds a part. `Debug` escapes strings, so different parts never have the same representation.
     fn add(&mut self, part: &dyn Debug) {
         self.0.push(format!("{part:?}"));
@@ -166,7 +167,7 @@ impl Parts {
     }
 }
 
-impl Basis<'_> {
+impl BasisInputs<'_> {
     /// Returns the basis digest for `text` and for the prepared statements that it `executes`.
     pub(super) fn digest(
         &self,
@@ -177,7 +178,7 @@ impl Basis<'_> {
         let texts: Vec<_> =
             std::iter::once(&text).chain(executes).map(|t| String::from_utf8_lossy(t)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
-        let mut parts = Parts::default();
+        let mut parts = BasisDigestBuilder::default();
         parts.add(&("texts", &texts));
         for file in self.policies {
             parts.add(&("policy", &file.name, &file.text));
@@ -199,26 +200,26 @@ impl Basis<'_> {
         texts: &[&[u8]],
         facts: &StatementFacts,
         without: &dyn Fn(&Relation) -> bool,
-    ) -> Footing {
+    ) -> DependencyDigests {
         let texts: Vec<_> = texts.iter().map(|text| String::from_utf8_lossy(text)).collect();
         let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
-        let mut parts = ahead::Parts::default();
+        let mut parts = pre_approval::DependencyDigestBuilder::default();
         let mut reached = reached(&texts, facts, self.catalog, self.names);
         reached.relations.retain(|_, relation| !without(relation));
         self.describe(&reached, &mut |sort, thing, name, part| parts.add(sort, thing, name, part));
         let NameContext { search_path, role, temp_relations, missing, .. } = self.names;
         let path = search_path.iter().filter(|schema| !schema.starts_with("pg_"));
-        parts.add(Sort::Lookup, &"path", "", &(role, path.collect::<Vec<_>>(), missing));
+        parts.add(DependencyAspect::Lookup, &"path", "", &(role, path.collect::<Vec<_>>(), missing));
         // A temporary relation shadows all others with its name.
         let is_named = |name: &&String| texts.iter().any(|text| text.contains(name.as_str()));
         for name in temp_relations.iter().filter(is_named) {
-            parts.add(Sort::Lookup, &("temporary", name), "", &"");
+            parts.add(DependencyAspect::Lookup, &("temporary", name), "", &"");
         }
         parts.footing()
     }
 
     /// Calls `tell` with each part of each dependency.
-    fn describe(&self, reached: &CatalogDependencies<'_>, tell: Tell<'_>) {
+    fn describe(&self, reached: &CatalogDependencies<'_>, tell: DependencyVisitor<'_>) {
         let CatalogDependencies { relations, functions, operators, casts, domains } = reached;
         let behind = self.catalog.behind();
         for (oid, relation) in relations {
@@ -227,29 +228,29 @@ impl Basis<'_> {
             let version = behind.versions.relations.get(oid).map_or("", String::as_str);
             let (code, defaults) = version.split_once('|').unwrap_or((version, ""));
             if !code.is_empty() {
-                tell(Sort::Code, &thing, name, &("code", oid, code));
+                tell(DependencyAspect::Code, &thing, name, &("code", oid, code));
             }
             if !defaults.is_empty() {
-                tell(Sort::Shape, &thing, name, &("defaults", oid, defaults));
+                tell(DependencyAspect::Shape, &thing, name, &("defaults", oid, defaults));
             }
-            self.catalog.hooks(*oid).for_each(|hook| tell(Sort::Code, &thing, name, hook));
+            self.catalog.hooks(*oid).for_each(|hook| tell(DependencyAspect::Code, &thing, name, hook));
             let own = self.catalog.keys(*oid).filter(|key| key.relation == *oid || key.acts);
             for key in own {
                 // Exclude the row count, which comes from statistics.
                 let key = writ_model::implicit_code::RelationConstraint { along: 0, ..key.clone() };
-                tell(Sort::Shape, &thing, name, &key);
+                tell(DependencyAspect::Shape, &thing, name, &key);
             }
         }
         for (oid, function) in functions {
             let version = behind.versions.functions.get(oid);
-            tell(Sort::Code, &oid, &function.name, &(function, self.catalog.body(*oid), version));
+            tell(DependencyAspect::Code, &oid, &function.name, &(function, self.catalog.body(*oid), version));
         }
-        operators.iter().for_each(|one| tell(Sort::Code, one, &one.name, one));
-        casts.iter().for_each(|cast| tell(Sort::Code, cast, "", cast));
-        domains.iter().for_each(|domain| tell(Sort::Code, domain, &domain.name, domain));
+        operators.iter().for_each(|one| tell(DependencyAspect::Code, one, &one.name, one));
+        casts.iter().for_each(|cast| tell(DependencyAspect::Code, cast, "", cast));
+        domains.iter().for_each(|domain| tell(DependencyAspect::Code, domain, &domain.name, domain));
     }
 
-    fn add_sensitive(&self, reached: &CatalogDependencies<'_>, parts: &mut Parts) {
+    fn add_sensitive(&self, reached: &CatalogDependencies<'_>, parts: &mut BasisDigestBuilder) {
         let names: HashSet<(&str, &str)> =
             reached.relations.values().map(|r| (r.schema.as_str(), r.name.as_str())).collect();
         for ColumnSensitivity { column, tag } in self.sensitive {
@@ -261,7 +262,7 @@ impl Basis<'_> {
 
     /// Returns statements that, when prepared, make the server lock the objects that a statement
     /// references. They execute nothing.
-    pub(super) fn locks(&self, ruling: &Ruling) -> Vec<String> {
+    pub(super) fn locks(&self, ruling: &StatementDecision) -> Vec<String> {
         if estimable(&ruling.facts) {
             // Parsing a query or DML statement locks everything that it uses, including views and
             // their base relations.
@@ -274,7 +275,7 @@ impl Basis<'_> {
 }
 
 /// Reports a relation's definition, excluding the planner's row estimate.
-fn describe_relation(relation: &Relation, thing: &dyn Debug, tell: Tell<'_>) {
+fn describe_relation(relation: &Relation, thing: &dyn Debug, tell: DependencyVisitor<'_>) {
     let Relation {
         oid,
         schema,
@@ -288,10 +289,10 @@ fn describe_relation(relation: &Relation, thing: &dyn Debug, tell: Tell<'_>) {
         row_security,
         row_estimate: _,
     } = relation;
-    tell(Sort::Identity, thing, name, &(oid, schema, name, kind, owner));
-    tell(Sort::Shape, thing, name, &(oid, columns, parents, has_triggers, row_security));
+    tell(DependencyAspect::Identity, thing, name, &(oid, schema, name, kind, owner));
+    tell(DependencyAspect::Shape, thing, name, &(oid, columns, parents, has_triggers, row_security));
     if definition.is_some() {
-        tell(Sort::Code, thing, name, &(oid, definition));
+        tell(DependencyAspect::Code, thing, name, &(oid, definition));
     }
 }
 

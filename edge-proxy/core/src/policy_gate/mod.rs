@@ -1,24 +1,24 @@
 //! The gate that decides by policy. It caches the decisions of `writ-decision` together with their
 //! audit records.
 
-mod acting;
+mod connection;
 mod basis;
 mod budgets;
-mod current;
-mod deciding;
-mod executed;
-mod inputs;
-mod messages;
-mod own;
-mod profile;
+mod state_source;
+mod evaluation;
+mod execute_prepared;
+mod recorded_inputs;
+mod redaction_rules;
+mod local_catalog;
+mod statement_profile;
 mod refresh;
-mod room;
+mod cache_budget;
 mod screening;
-mod stale;
+mod staleness;
 pub mod state;
-mod taken;
-mod undone;
-mod watching;
+mod retained_access;
+mod rolled_back;
+mod ddl_watch;
 
 use std::sync::Arc;
 
@@ -32,20 +32,20 @@ use writ_model::{
 };
 use writ_sql::{DefaultSearchPath, NameContext, StatementShape};
 
-use crate::ahead::{ApprovedChange, Footing};
+use crate::pre_approval::{ApprovedChange, DependencyDigests};
 use crate::gate::{
-    BitsLeft, Gate, Left, OwnReading, Ruling, Seen, SessionNames, Stamp, TakenColumn,
+    LeakBudgetBalance, Gate, RemainingBudgets, LocalCatalogResult, StatementDecision, CatalogView, SessionNames, DecisionVersion, RetainedColumn,
 };
-use crate::ledger::{Account, Ledger};
-use crate::messages::Hidden;
-use crate::screen::Detect;
-use acting::{database_gone, may_connect};
-use own::OwnCatalog;
-use stale::Stale;
-use state::{DatabaseState, Scope, ScopeKey};
-use undone::Undone;
+use crate::usage_ledger::{UsageAccount, UsageLedger};
+use crate::message_redaction::RedactionRules;
+use crate::screen::ValueDetector;
+use connection::{database_gone, may_connect};
+use local_catalog::SessionLocalCatalog;
+use staleness::StaleInputs;
+use state::{DatabaseState, DecisionScope, ScopeKey};
+use rolled_back::RolledBackStatements;
 
-pub use current::{Client, Current, OwnSessions};
+pub use state_source::{ConnectingClient, DatabaseStateSource, OwnSessionPredicate};
 pub use writ_decision::{override_bindings, restricted, sensitivity};
 
 /// The maximum age of a cached decision if rules depend on time or recent usage, in microseconds.
@@ -62,14 +62,14 @@ fn period(state: &DatabaseState, now: Timestamp) -> i64 {
 
 /// Details of the session's connection, supplied by the edge.
 #[derive(Default)]
-struct Connection {
+struct ConnectionDetails {
     label: Option<LabelText>,
-    own_sessions: Option<OwnSessions>,
+    own_sessions: Option<OwnSessionPredicate>,
 }
 
 /// Decides one session's statements by policy.
 pub struct PolicyGate {
-    current: Arc<dyn Current>,
+    current: Arc<dyn DatabaseStateSource>,
     state: Arc<DatabaseState>,
     actor: Actor,
     names: Arc<SessionNames>,
@@ -77,20 +77,20 @@ pub struct PolicyGate {
     key: ScopeKey,
     /// The time of the last refresh.
     now: Timestamp,
-    scope: Arc<Scope>,
-    own: Option<OwnCatalog>,
-    stale: Stale,
+    scope: Arc<DecisionScope>,
+    own: Option<SessionLocalCatalog>,
+    stale: StaleInputs,
     stamp: u64,
     /// The limits set by the rules that allowed the connection.
     session_limits: Box<Limits>,
-    ledger: Arc<Ledger>,
+    ledger: Arc<UsageLedger>,
     /// The accounts of the principal and of everyone it acts for.
-    accounts: Vec<(PrincipalId, Arc<Account>)>,
-    undone: Undone,
-    detect: Option<Arc<dyn Detect>>,
+    accounts: Vec<(PrincipalId, Arc<UsageAccount>)>,
+    undone: RolledBackStatements,
+    detect: Option<Arc<dyn ValueDetector>>,
     /// The shape of the statement being decided.
     shape: StatementShape,
-    connection: Connection,
+    connection: ConnectionDetails,
     acting: Option<String>,
     /// The search path that the role's sessions begin with.
     default_path: Arc<DefaultSearchPath>,
@@ -99,8 +99,8 @@ pub struct PolicyGate {
 impl PolicyGate {
     /// Creates a gate if the client may connect, or returns the denial.
     pub fn connect(
-        current: Arc<dyn Current>,
-        client: Client,
+        current: Arc<dyn DatabaseStateSource>,
+        client: ConnectingClient,
         names: SessionNames,
         now: Timestamp,
     ) -> Result<Self, Denial> {
@@ -126,7 +126,7 @@ impl PolicyGate {
         let acting = writ_decision::role_of(&state.database, &actor)?;
         key.read_only = session_limits.read_only;
         key.chain = Arc::new(basis::of_chain(&actor));
-        let scope = Scope::unshared(Ok(Arc::default()));
+        let scope = DecisionScope::unshared(Ok(Arc::default()));
         let mut gate = Self {
             current,
             state,
@@ -137,15 +137,15 @@ impl PolicyGate {
             now,
             scope,
             own: None,
-            stale: Stale::default(),
+            stale: StaleInputs::default(),
             stamp: 0,
             session_limits: Box::new(session_limits),
             ledger,
             accounts: vec![],
-            undone: Undone::default(),
+            undone: RolledBackStatements::default(),
             detect,
             shape: StatementShape::default(),
-            connection: Connection::default(),
+            connection: ConnectionDetails::default(),
             acting,
             default_path: Arc::default(),
         };
@@ -195,12 +195,12 @@ impl PolicyGate {
             Some(own) => {
                 let (sensitive, at) = (own.sensitive.list(), (now, self.usage(now)));
                 let masks = self.state.masks(&self.key, &self.actor, at, sensitive, &own.catalog);
-                Scope::unshared(masks.map(Arc::new))
+                DecisionScope::unshared(masks.map(Arc::new))
             }
         };
         if self.stale.is_behind() {
             // E5: decisions made while stale must not share a cache with fresh ones.
-            self.scope = Scope::unshared(self.scope.masks.clone());
+            self.scope = DecisionScope::unshared(self.scope.masks.clone());
         }
     }
 
@@ -226,11 +226,11 @@ impl Gate for PolicyGate {
         self.take_newest(now)
     }
 
-    fn stamp(&self) -> Stamp {
-        Stamp(self.stamp)
+    fn stamp(&self) -> DecisionVersion {
+        DecisionVersion(self.stamp)
     }
 
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<Ruling> {
+    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
         if self.undone.rows_of(text).is_some() {
             return Arc::new(self.decide(text, None, now));
         }
@@ -257,7 +257,7 @@ impl Gate for PolicyGate {
         ruling
     }
 
-    fn basis(&self, ruling: &Ruling, executes: &[&[u8]]) -> BasisDigest {
+    fn basis(&self, ruling: &StatementDecision, executes: &[&[u8]]) -> BasisDigest {
         self.basis_now().digest(&ruling.text, executes, &ruling.facts)
     }
 
@@ -265,7 +265,7 @@ impl Gate for PolicyGate {
         self.approved_changes()
     }
 
-    fn footing(&self, rulings: &[&Ruling], seen: Seen) -> Footing {
+    fn footing(&self, rulings: &[&StatementDecision], seen: CatalogView) -> DependencyDigests {
         self.footing_of(rulings, seen)
     }
 
@@ -273,7 +273,7 @@ impl Gate for PolicyGate {
         self.has_masks_in(facts)
     }
 
-    fn asking(&mut self, ruling: &Arc<Ruling>, decision: Decision) -> Arc<Ruling> {
+    fn asking(&mut self, ruling: &Arc<StatementDecision>, decision: Decision) -> Arc<StatementDecision> {
         let facts = StatementFacts {
             kinds: [StatementKind::Call].into(),
             statements: 1,
@@ -282,24 +282,24 @@ impl Gate for PolicyGate {
         Arc::new(self.plain_ruling(&ruling.text, DecisionOutcome::new(facts, decision, ruling.sqlstate)))
     }
 
-    fn once_defined(&self, ruling: &Ruling) -> Decision {
+    fn once_defined(&self, ruling: &StatementDecision) -> Decision {
         self.decision_of_known(ruling)
     }
 
-    fn locks(&self, ruling: &Ruling) -> Option<Vec<String>> {
+    fn locks(&self, ruling: &StatementDecision) -> Option<Vec<String>> {
         Some(self.basis_now().locks(ruling))
     }
 
     fn rule_execute(
         &mut self,
-        outer: &Ruling,
-        prepared: &[Option<Arc<Ruling>>],
+        outer: &StatementDecision,
+        prepared: &[Option<Arc<StatementDecision>>],
         now: Timestamp,
-    ) -> Arc<Ruling> {
+    ) -> Arc<StatementDecision> {
         let mut facts = StatementFacts::clone(&outer.facts);
         for ruling in prepared {
             match ruling {
-                Some(ruling) => executed::merge(&mut facts, &ruling.facts),
+                Some(ruling) => execute_prepared::merge(&mut facts, &ruling.facts),
                 None => {
                     let why = "it was not prepared in this session under this configuration: PREPARE it again";
                     facts.opaque.insert(OpaqueReason::Session(why.into()));
@@ -310,8 +310,8 @@ impl Gate for PolicyGate {
         let expected = prepared.iter().flatten().filter_map(|ruling| ruling.expected).max();
         let mut ruling = self.rule_on_facts(outer, facts, expected.map(Some), now);
         ruling.qualified.clone_from(&outer.qualified);
-        executed::tell_as(&mut ruling, prepared);
-        executed::record_as(&mut ruling, prepared);
+        execute_prepared::tell_as(&mut ruling, prepared);
+        execute_prepared::record_as(&mut ruling, prepared);
         Arc::new(ruling)
     }
 
@@ -319,7 +319,7 @@ impl Gate for PolicyGate {
         writ_sql::function_call_text(self.catalog(), oid, arguments)
     }
 
-    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<Ruling> {
+    fn refuse(&mut self, sqlstate: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision> {
         let denial = Denial { reason: what.to_owned(), next_step: next_step.to_owned() };
         let decision = writ_decision::refusal("protocol", denial, self.state.config.epoch);
         let facts = unknown(OpaqueReason::Limit(what.to_owned()));
@@ -335,10 +335,10 @@ impl Gate for PolicyGate {
 
     fn rule_as(
         &mut self,
-        before: &Ruling,
+        before: &StatementDecision,
         names: &Arc<SessionNames>,
         now: Timestamp,
-    ) -> Arc<Ruling> {
+    ) -> Arc<StatementDecision> {
         let (here, stamp) = (Arc::clone(&self.names), self.stamp);
         self.set_names(SessionNames::clone(names));
         let ruling = match before.estimated {
@@ -378,14 +378,14 @@ impl Gate for PolicyGate {
         }
     }
 
-    fn wants_estimate(&self, ruling: &Ruling) -> bool {
+    fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
         !ruling.estimated
             && self.state.policies.wants_estimates()
             && !matches!(ruling.decision.verdict, Verdict::Deny(_))
             && estimable(&ruling.facts)
     }
 
-    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, now: Timestamp) -> Arc<Ruling> {
+    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, now: Timestamp) -> Arc<StatementDecision> {
         let ruling = Arc::new(self.decide(text, Some(rows), now));
         if !self.is_labelled(&ruling.facts) && self.undone.rows_of(text).is_none() {
             self.scope.remember_text(&ruling);
@@ -405,19 +405,19 @@ impl Gate for PolicyGate {
         waits
     }
 
-    fn detect(&self) -> Option<&dyn Detect> {
+    fn detect(&self) -> Option<&dyn ValueDetector> {
         self.detect.as_deref()
     }
 
-    fn hidden_in_messages(&self) -> Option<Arc<Hidden>> {
+    fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
         self.scope.hidden_in_messages.get_or_init(|| self.hides_in_messages()).clone()
     }
 
-    fn columns_taken(&self, facts: &StatementFacts) -> Vec<TakenColumn> {
+    fn columns_taken(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
         self.columns_of(facts)
     }
 
-    fn is_narrower(&self, taken: &TakenColumn) -> bool {
+    fn is_narrower(&self, taken: &RetainedColumn) -> bool {
         self.hides_more(taken)
     }
 
@@ -435,11 +435,11 @@ impl Gate for PolicyGate {
         }
     }
 
-    fn bits_left(&self, limits: &Limits, now: Timestamp) -> Option<BitsLeft> {
+    fn bits_left(&self, limits: &Limits, now: Timestamp) -> Option<LeakBudgetBalance> {
         budgets::bits_left(&self.accounts, limits, now)
     }
 
-    fn left(&self, budgets: &[Budget], now: Timestamp) -> Left {
+    fn left(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
         budgets::left(&self.accounts, budgets, now)
     }
 
@@ -457,8 +457,8 @@ impl Gate for PolicyGate {
         self.own.as_ref().is_some_and(|own| own.is_outdated(&self.state))
     }
 
-    fn set_own_catalog(&mut self, read: Option<OwnReading<'_>>) -> Result<(), String> {
-        self.own = read.map(|read| OwnCatalog::read(read, &self.state)).transpose()?;
+    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
+        self.own = read.map(|read| SessionLocalCatalog::read(read, &self.state)).transpose()?;
         self.rescope(self.now);
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use writ_decision::role_of;
 use writ_model::Timestamp;
 
-use super::acting::{database_gone, may_connect};
+use super::connection::{database_gone, may_connect};
 use super::state::DatabaseState;
 use super::{PolicyGate, basis, period};
 

@@ -8,11 +8,11 @@ use writ_policy::ColumnSensitivity;
 
 use super::PolicyGate;
 use super::sensitivity::is_screened;
-use crate::screen::{Detect, Screen};
+use crate::screen::{ValueDetector, ScreeningRules};
 
 impl PolicyGate {
     /// Returns the screening for the results of a statement with these facts, if any is needed.
-    pub(super) fn screen(&self, facts: &StatementFacts, now: Timestamp) -> Option<Screen> {
+    pub(super) fn screen(&self, facts: &StatementFacts, now: Timestamp) -> Option<ScreeningRules> {
         let detect = self.detect.as_deref()?;
         let mut tables: BTreeMap<u32, BTreeSet<i16>> = BTreeMap::new();
         let mut columns = Vec::new();
@@ -39,14 +39,14 @@ impl PolicyGate {
             return None;
         }
         let hidden = self.hidden(&columns, detect, now);
-        (!hidden.is_empty()).then_some(Screen { tables, hidden })
+        (!hidden.is_empty()).then_some(ScreeningRules { tables, hidden })
     }
 
     /// Returns the detector's tags that policy would mask in any of these columns.
     pub(super) fn hidden(
         &self,
         columns: &[ColumnRef],
-        detect: &dyn Detect,
+        detect: &dyn ValueDetector,
         now: Timestamp,
     ) -> BTreeSet<usize> {
         let ask = || {

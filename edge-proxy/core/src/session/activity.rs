@@ -3,15 +3,15 @@
 use writ_model::{ApprovalId, Timestamp};
 
 use super::Session;
-use super::admit::Admission;
-use super::lease::Lease;
-use super::pending::Pending;
-use super::replies::Transaction;
-use crate::gate::{Gate, Ruling};
+use super::admission::PendingAdmission;
+use super::pooling::lease::ConnectionLease;
+use super::protocol::pending::PendingReply;
+use super::protocol::replies::TransactionStatus;
+use crate::gate::{Gate, StatementDecision};
 
 /// The current state of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Doing {
+pub enum SessionState {
     /// Idle, outside a transaction.
     Idle,
     /// Idle in a transaction.
@@ -36,9 +36,9 @@ pub enum Doing {
 
 /// A snapshot of a session's activity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Activity {
+pub struct ActivitySnapshot {
     /// The session's state.
-    pub doing: Doing,
+    pub doing: SessionState,
     /// The number of statements decided in the session.
     pub statements: u64,
     /// The start of the running or waiting SQL, as recorded and without bind values. Empty if there
@@ -49,37 +49,37 @@ pub struct Activity {
 impl<G: Gate> Session<G> {
     /// Returns the current activity, with the SQL truncated to `text_bytes_max` bytes.
     #[must_use]
-    pub fn activity(&self, text_bytes_max: usize) -> Activity {
+    pub fn activity(&self, text_bytes_max: usize) -> ActivitySnapshot {
         let (doing, ruling) = self.doing();
         let shown = ruling.and_then(recorded_text);
         let text = shown.map_or_else(String::new, |text| cut(text, text_bytes_max));
-        Activity { doing, statements: self.recorder.statement_count, text }
+        ActivitySnapshot { doing, statements: self.recorder.statement_count, text }
     }
 
-    fn doing(&self) -> (Doing, Option<&Ruling>) {
+    fn doing(&self) -> (SessionState, Option<&StatementDecision>) {
         match &self.admission {
-            Some(Admission::Held(held)) => {
-                return (Doing::Held { request: held.id.clone() }, Some(held.ruling()));
+            Some(PendingAdmission::Held(held)) => {
+                return (SessionState::Held { request: held.id.clone() }, Some(held.ruling()));
             }
-            Some(Admission::Recorded { run, .. }) => {
-                return (Doing::Recording, Some(&run.ruling));
+            Some(PendingAdmission::Recorded { run, .. }) => {
+                return (SessionState::Recording, Some(&run.ruling));
             }
             None => {}
         }
         let running = self.replies.pending.iter().find_map(|pending| match pending {
-            Pending::Query(run) | Pending::Execute(run) | Pending::Wrap(run) => Some(run),
+            PendingReply::Query(run) | PendingReply::Execute(run) | PendingReply::Wrap(run) => Some(run),
             _ => None,
         });
         if let Some(run) = running {
-            return (Doing::Running { since: run.started }, Some(&run.ruling));
+            return (SessionState::Running { since: run.started }, Some(&run.ruling));
         }
-        if matches!(self.lease, Lease::None { asked: true, .. }) {
-            return (Doing::WaitingForConnection, None);
+        if matches!(self.lease, ConnectionLease::None { asked: true, .. }) {
+            return (SessionState::WaitingForConnection, None);
         }
         let doing = match self.replies.transaction {
-            Transaction::Idle => Doing::Idle,
-            Transaction::Open => Doing::InTransaction,
-            Transaction::Failed => Doing::FailedTransaction,
+            TransactionStatus::Idle => SessionState::Idle,
+            TransactionStatus::Open => SessionState::InTransaction,
+            TransactionStatus::Failed => SessionState::FailedTransaction,
         };
         (doing, None)
     }
@@ -87,7 +87,7 @@ impl<G: Gate> Session<G> {
 
 /// Returns the SQL as recorded. For SQL that is too long to record, returns the original if it
 /// needs no redaction.
-fn recorded_text(ruling: &Ruling) -> Option<&[u8]> {
+fn recorded_text(ruling: &StatementDecision) -> Option<&[u8]> {
     let whole = || (ruling.profile.keeps_text() && !ruling.redact_binds).then_some(&*ruling.text);
     ruling.profile.clear_text().map(str::as_bytes).or_else(whole)
 }

@@ -1,74 +1,47 @@
 //! A PostgreSQL session as a state machine: bytes in, bytes and effects out. Frames are forwarded
 //! unchanged, and are parsed only if they must be decided, accounted for or replaced.
 
+mod pooling;
+mod masking;
+mod protocol;
+mod approval;
+mod limits;
 mod activity;
-mod admit;
-mod changes;
-mod client;
-mod estimate;
-mod extended;
-mod frames;
+mod admission;
 mod freshness;
-mod function_call;
-mod guesses;
-mod held;
-mod late;
-mod lease;
-mod messages;
-mod metered;
-mod named;
-mod outdated;
-mod overtaken;
-mod pending;
-mod pins;
-mod planned;
-mod probe;
-mod progress;
-mod query;
-mod reading;
+mod bind_admission;
 mod recording;
-mod replies;
 mod running;
-mod screened;
-mod seal;
-mod settings;
-mod steps;
-mod taken;
-mod throttle;
-mod ticks;
-mod upstream;
-mod usage;
-mod waiting;
-mod wrap;
-mod written_back;
+mod pipeline;
+mod compact_timestamp;
 
 use writ_audit::SessionProfile;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{SessionId, Timestamp};
 
 use crate::gate::Gate;
-use crate::outbox::{ApprovalNews, Effect, EndReason, Journal, Outbox};
-use crate::write::Message;
-pub use activity::{Activity, Doing};
-pub use client::client_message_bytes_max;
-pub use lease::{BACKEND_STATEMENTS_MAX, Backend};
-pub use settings::is_meaningful;
+use crate::outbox::{ApprovalUpdate, Effect, EndReason, Journal, Outbox};
+use crate::wire::write::DiagnosticMessage;
+pub use activity::{ActivitySnapshot, SessionState};
+pub use protocol::client::client_message_bytes_max;
+pub use pooling::lease::{BACKEND_STATEMENTS_MAX, BackendStatements};
+pub use approval::settings::is_meaningful;
 
-use admit::Admission;
-use changes::Changes;
-use frames::PartialFrames;
-use freshness::{Freshness, Reading};
-use guesses::Guesses;
-use lease::Lease;
-use named::PreparedNames;
-use overtaken::{Described, Overtaken};
-use pending::Pending;
-use planned::Planned;
-use recording::Recorder;
-use replies::{CopyIn, Replies};
-use screened::Screening;
-use throttle::Throttle;
-use usage::Usage;
+use admission::PendingAdmission;
+use approval::pre_approval::ChangeTracker;
+use protocol::partial_frames::PartialFrames;
+use freshness::{FreshnessTracker, CatalogReloadState};
+use masking::rollback_oracle::UncommittedGuesses;
+use pooling::lease::ConnectionLease;
+use protocol::prepared_names::PreparedNames;
+use freshness::ddl_race::{CheckedDescriptions, DdlRaceDetector};
+use protocol::pending::PendingReply;
+use bind_admission::RecordedBinds;
+use recording::StatementRecorder;
+use protocol::replies::{CopyInState, ReplyTracker};
+use masking::screening::ScreeningState;
+use limits::throttle::StatementThrottle;
+use limits::usage::SessionUsage;
 
 /// The largest Query or Parse message, in bytes.
 pub const STATEMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -92,7 +65,7 @@ pub const PENDING_MAX: usize = 65_536;
 pub const RECORDED_BIND_BYTES_MAX: usize = 64 * 1024;
 
 /// The external resources available to one step of a session.
-pub struct Cx<'a> {
+pub struct StepContext<'a> {
     /// The current time.
     pub now: Timestamp,
     /// The sink for audit records.
@@ -104,28 +77,28 @@ pub struct Cx<'a> {
 /// A client session, whose statements are decided by the gate `G`.
 pub struct Session<G> {
     pub(crate) gate: G,
-    pub(crate) recorder: Recorder,
-    pub(crate) replies: Replies,
+    pub(crate) recorder: StatementRecorder,
+    pub(crate) replies: ReplyTracker,
     pub(crate) prepared: PreparedNames,
-    pub(crate) freshness: Freshness,
+    pub(crate) freshness: FreshnessTracker,
     pub(crate) frames: PartialFrames,
-    pub(crate) usage: Usage,
-    pub(crate) admission: Option<Admission>,
-    pub(crate) lease: Lease,
-    pub(crate) screening: Screening,
-    pub(crate) throttle: Throttle,
-    pub(crate) guesses: Guesses,
-    pub(crate) overtaken: Overtaken,
-    pub(crate) apart: Box<Apart>,
+    pub(crate) usage: SessionUsage,
+    pub(crate) admission: Option<PendingAdmission>,
+    pub(crate) lease: ConnectionLease,
+    pub(crate) screening: ScreeningState,
+    pub(crate) throttle: StatementThrottle,
+    pub(crate) guesses: UncommittedGuesses,
+    pub(crate) overtaken: DdlRaceDetector,
+    pub(crate) apart: Box<ColdSessionData>,
     pub(crate) ended: Option<EndReason>,
 }
 
 /// Rarely used session state. It is boxed to keep `Session` small.
 #[derive(Debug, Default)]
-pub(crate) struct Apart {
-    pub(crate) changes: Changes,
-    pub(crate) planned: Planned,
-    pub(crate) described: Option<Box<Described>>,
+pub(crate) struct ColdSessionData {
+    pub(crate) changes: ChangeTracker,
+    pub(crate) planned: RecordedBinds,
+    pub(crate) described: Option<Box<CheckedDescriptions>>,
     /// The masked columns that the client has had a notice about.
     pub(crate) noticed: std::collections::BTreeSet<writ_model::ColumnRef>,
 }
@@ -136,18 +109,18 @@ impl<G: Gate> Session<G> {
     pub fn new(gate: G, profile: SessionProfile, client_encoding: &str) -> Self {
         let mut session = Self {
             gate,
-            recorder: Recorder::new(profile),
-            replies: Replies::default(),
+            recorder: StatementRecorder::new(profile),
+            replies: ReplyTracker::default(),
             prepared: PreparedNames::default(),
-            freshness: Freshness::default(),
+            freshness: FreshnessTracker::default(),
             frames: PartialFrames::default(),
-            usage: Usage::default(),
+            usage: SessionUsage::default(),
             admission: None,
-            lease: Lease::Own,
-            screening: Screening::default(),
-            throttle: Throttle::default(),
-            guesses: Guesses::default(),
-            overtaken: Overtaken::default(),
+            lease: ConnectionLease::Own,
+            screening: ScreeningState::default(),
+            throttle: StatementThrottle::default(),
+            guesses: UncommittedGuesses::default(),
+            overtaken: DdlRaceDetector::default(),
             apart: Box::default(),
             ended: None,
         };
@@ -177,10 +150,10 @@ impl<G: Gate> Session<G> {
     ///
     /// As in PostgreSQL, statements that were already sent still run. Call this again after each
     /// reply. It ends the session once no more replies can arrive.
-    pub fn on_client_eof(&mut self, cx: &mut Cx<'_>) {
+    pub fn on_client_eof(&mut self, cx: &mut StepContext<'_>) {
         // COPY FROM STDIN would wait for data forever. `drained` sends Flush, without which replies
         // would not arrive.
-        if self.replies.copy_in == CopyIn::Running || self.replies.drained(cx) {
+        if self.replies.copy_in == CopyInState::Running || self.replies.drained(cx) {
             self.on_client_closed(cx);
         }
     }
@@ -199,7 +172,7 @@ impl<G: Gate> Session<G> {
     /// Returns true if a statement is held for approval.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        matches!(self.admission, Some(Admission::Held(_)))
+        matches!(self.admission, Some(PendingAdmission::Held(_)))
     }
 
     /// Returns true if the approved statement `number` is running, is about to run, or may continue
@@ -207,8 +180,8 @@ impl<G: Gate> Session<G> {
     #[must_use]
     pub fn runs_approved(&self, number: u64) -> bool {
         let about_to = match &self.admission {
-            Some(Admission::Recorded { run, .. }) => run.number == number,
-            Some(Admission::Held(_)) | None => false,
+            Some(PendingAdmission::Recorded { run, .. }) => run.number == number,
+            Some(PendingAdmission::Held(_)) | None => false,
         };
         about_to
             || self.replies.pending.iter().any(|pending| pending.run_number() == Some(number))
@@ -223,7 +196,7 @@ impl<G: Gate> Session<G> {
     #[must_use]
     pub fn awaits_durable(&self) -> Option<u64> {
         match self.admission {
-            Some(Admission::Recorded { seq, .. }) if seq > self.recorder.durable => Some(seq),
+            Some(PendingAdmission::Recorded { seq, .. }) if seq > self.recorder.durable => Some(seq),
             Some(_) | None => None,
         }
     }
@@ -256,14 +229,14 @@ impl<G: Gate> Session<G> {
     /// Reports that [`Effect::RefreshDatabase`] succeeded. Call [`Session::on_client`] afterwards.
     pub fn on_database_fresh(&mut self) {
         self.freshness.stale.awaiting_database = false;
-        self.freshness.reading = Reading::Done;
+        self.freshness.reading = CatalogReloadState::Done;
     }
 
     /// Delivers an update on the approval request of statement `number`. Call
     /// [`Session::on_client`] afterwards.
-    pub fn on_approval(&mut self, number: u64, news: ApprovalNews, cx: &mut Cx<'_>) {
+    pub fn on_approval(&mut self, number: u64, news: ApprovalUpdate, cx: &mut StepContext<'_>) {
         // C4: an update on an abandoned request does not apply to its replacement.
-        if let Some(Admission::Held(held)) = &mut self.admission
+        if let Some(PendingAdmission::Held(held)) = &mut self.admission
             && held.number == number
         {
             held.news(news, self.freshness.charset, cx.out);
@@ -273,11 +246,11 @@ impl<G: Gate> Session<G> {
     /// Handles a cancel request from the client. Returns true if it must also be sent to the
     /// server. Call [`Session::on_client`] afterwards, because a wait for a connection may have
     /// ended.
-    pub fn on_cancel(&mut self, cx: &mut Cx<'_>) -> bool {
+    pub fn on_cancel(&mut self, cx: &mut StepContext<'_>) -> bool {
         if self.cancel_waiting() {
             return false;
         }
-        let Some(Admission::Held(held)) = &mut self.admission else {
+        let Some(PendingAdmission::Held(held)) = &mut self.admission else {
             return self.runs_for_client();
         };
         held.end("cancelled by the client");
@@ -290,13 +263,13 @@ impl<G: Gate> Session<G> {
     /// nothing, or one of the edge's probes.
     fn runs_for_client(&self) -> bool {
         let front = self.replies.pending.front();
-        front.is_some_and(|front| !matches!(front, Pending::Own { .. } | Pending::OwnSync))
+        front.is_some_and(|front| !matches!(front, PendingReply::Own { .. } | PendingReply::OwnSync))
     }
 
     /// The server's connection ended.
-    pub fn on_upstream_closed(&mut self, cx: &mut Cx<'_>) {
+    pub fn on_upstream_closed(&mut self, cx: &mut StepContext<'_>) {
         if self.ended.is_none() {
-            let message = Message::fatal(
+            let message = DiagnosticMessage::fatal(
                 sqlstate::UPSTREAM_UNREACHABLE,
                 "the database closed the connection",
                 "connect again; if the problem persists, contact the database's owner",
@@ -307,19 +280,19 @@ impl<G: Gate> Session<G> {
     }
 
     /// The client's connection ended without a Terminate message.
-    pub fn on_client_closed(&mut self, cx: &mut Cx<'_>) {
+    pub fn on_client_closed(&mut self, cx: &mut StepContext<'_>) {
         // The client is gone, so this error is never sent.
         self.lease.call_off(sqlstate::CONNECTION_FAILURE);
         self.end(EndReason::ClientGone, cx);
     }
 
     /// Ends the session with an error that says why.
-    pub fn end_with(&mut self, code: SqlState, message: &str, reason: EndReason, cx: &mut Cx<'_>) {
-        self.end_saying(&Message::fatal(code, message, "connect again"), reason, cx);
+    pub fn end_with(&mut self, code: SqlState, message: &str, reason: EndReason, cx: &mut StepContext<'_>) {
+        self.end_saying(&DiagnosticMessage::fatal(code, message, "connect again"), reason, cx);
     }
 
     /// Ends the session with this error.
-    pub fn end_saying(&mut self, message: &Message, reason: EndReason, cx: &mut Cx<'_>) {
+    pub fn end_saying(&mut self, message: &DiagnosticMessage, reason: EndReason, cx: &mut StepContext<'_>) {
         if self.ended.is_none() {
             message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
             self.lease.call_off(message.code);
@@ -327,7 +300,7 @@ impl<G: Gate> Session<G> {
         self.end(reason, cx);
     }
 
-    pub(crate) fn end(&mut self, reason: EndReason, cx: &mut Cx<'_>) {
+    pub(crate) fn end(&mut self, reason: EndReason, cx: &mut StepContext<'_>) {
         if self.ended.is_some() {
             return;
         }
@@ -339,8 +312,8 @@ impl<G: Gate> Session<G> {
         cx.out.effects.push(Effect::End(reason));
     }
 
-    pub(crate) fn protocol_violation(&mut self, what: &str, cx: &mut Cx<'_>) {
-        let message = Message::fatal(
+    pub(crate) fn protocol_violation(&mut self, what: &str, cx: &mut StepContext<'_>) {
+        let message = DiagnosticMessage::fatal(
             sqlstate::PROTOCOL_VIOLATION,
             format!("protocol violation: {what}"),
             "this is a fault of the client's driver; connect again",

@@ -6,23 +6,24 @@ use writ_audit::{
 };
 use writ_model::{ApprovalId, SessionId};
 
-use super::{Cx, RECORDED_BIND_BYTES_MAX};
-use crate::binary;
-use crate::frame::{self, Bound};
-use crate::gate::Ruling;
+use super::{StepContext, RECORDED_BIND_BYTES_MAX};
+use crate::wire::binary;
+use crate::wire::frame;
+use crate::wire::frame::BindParameters;
+use crate::gate::StatementDecision;
 use crate::outbox::JournalFull;
 
-/// The fields of an intent that do not come from the `Ruling`.
+/// The fields of an intent that do not come from the `StatementDecision`.
 pub(crate) struct IntentParts<'a> {
     pub(crate) protocol: ProtocolKind,
     pub(crate) effect: RecordEffect,
     pub(crate) approval: Option<&'a ApprovalId>,
-    pub(crate) bind: Option<Bound<'a>>,
+    pub(crate) bind: Option<BindParameters<'a>>,
 }
 
 /// Writes a session's audit records to its journal.
 #[derive(Debug)]
-pub(crate) struct Recorder {
+pub(crate) struct StatementRecorder {
     /// Boxed, because it is rarely used.
     pub(crate) profile: Box<SessionProfile>,
     encoded: EncodedSession,
@@ -30,15 +31,15 @@ pub(crate) struct Recorder {
     pub(crate) statement_count: u64,
     /// The sequence number up to which the journal is durable.
     pub(crate) durable: u64,
-    pub(crate) scratch: Scratch,
+    pub(crate) scratch: RecordBuffers,
 }
 
-impl Recorder {
+impl StatementRecorder {
     /// Creates a recorder for the session of `profile`.
     pub(crate) fn new(profile: SessionProfile) -> Self {
         Self {
             encoded: EncodedSession::from(&profile),
-            scratch: Scratch::new(&profile.session),
+            scratch: RecordBuffers::new(&profile.session),
             profile: Box::new(profile),
             statement_count: 0,
             durable: 0,
@@ -61,9 +62,9 @@ impl Recorder {
     pub(crate) fn write_intent(
         &mut self,
         number: u64,
-        ruling: &Ruling,
+        ruling: &StatementDecision,
         parts: &IntentParts<'_>,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Result<u64, JournalFull> {
         let scratch = &mut self.scratch;
         scratch.name(number);
@@ -87,7 +88,7 @@ impl Recorder {
 
 /// Buffers that are reused for every record.
 #[derive(Debug)]
-pub(crate) struct Scratch {
+pub(crate) struct RecordBuffers {
     /// The statement id. It always starts with the session id and a dash.
     pub(crate) id: String,
     prefix_bytes: usize,
@@ -100,7 +101,7 @@ pub(crate) struct Scratch {
 #[derive(Debug, Default)]
 struct EncodedBinds(Vec<u8>);
 
-impl Scratch {
+impl RecordBuffers {
     /// Creates the buffers for one session.
     pub(crate) fn new(session: &SessionId) -> Self {
         let id = format!("{session}-");
@@ -118,7 +119,7 @@ impl Scratch {
 
 impl EncodedBinds {
     /// Encodes a Bind message's values for the record.
-    fn binds(&mut self, redact: bool, bind: Option<Bound<'_>>) -> BindValuesRef<'_> {
+    fn binds(&mut self, redact: bool, bind: Option<BindParameters<'_>>) -> BindValuesRef<'_> {
         let Some(bound) = bind else { return BindValuesRef::None };
         let tail = bound.tail;
         if redact || tail.len() > RECORDED_BIND_BYTES_MAX {

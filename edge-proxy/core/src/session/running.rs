@@ -7,30 +7,30 @@ use writ_audit::OutcomeRef;
 use writ_model::Timestamp;
 use writ_model::sqlstate;
 
-use super::{Cx, Session};
-use crate::frame;
-use crate::gate::{Gate, Ruling};
+use super::{StepContext, Session};
+use crate::wire::frame;
+use crate::gate::{Gate, StatementDecision};
 use crate::outbox::{Effect, EndReason};
-use crate::write::Message;
+use crate::wire::write::DiagnosticMessage;
 
 /// One statement whose intent is written and whose outcome is not.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct RunningStatement {
     pub(crate) number: u64,
     pub(crate) started: Timestamp,
-    pub(crate) ruling: Arc<Ruling>,
+    pub(crate) ruling: Arc<StatementDecision>,
     pub(crate) rows: u64,
     /// The row limit of its Execute, or 0 for no limit.
     pub(crate) row_limit: u32,
     pub(crate) sqlstate: Option<String>,
     pub(crate) tag: SmolStr,
     /// The error that the client sees in place of the server's.
-    pub(crate) refusal: Option<Box<Message>>,
+    pub(crate) refusal: Option<Box<DiagnosticMessage>>,
     /// True if its intent was written, so that it needs an outcome.
     pub(crate) recorded: bool,
 }
 
-impl Running {
+impl RunningStatement {
     pub(crate) fn note_error(&mut self, sqlstate: &[u8]) {
         if self.sqlstate.is_none() {
             self.sqlstate = Some(String::from_utf8_lossy(sqlstate).into_owned());
@@ -48,7 +48,7 @@ impl Running {
 
 impl<G: Gate> Session<G> {
     /// Writes the outcome of `run`.
-    pub(crate) fn finish(&mut self, run: &Running, cancelled: bool, cx: &mut Cx<'_>) {
+    pub(crate) fn finish(&mut self, run: &RunningStatement, cancelled: bool, cx: &mut StepContext<'_>) {
         let bytes = self.usage.take_bytes();
         let sqlstate = match &run.refusal {
             Some(refusal) => Some(refusal.code.0),
@@ -79,7 +79,7 @@ impl<G: Gate> Session<G> {
     }
 
     /// Records every statement still in flight as cancelled when the session ends.
-    pub(crate) fn finish_abandoned(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn finish_abandoned(&mut self, cx: &mut StepContext<'_>) {
         // The error that ended the session is also the running statement's error.
         let put_out =
             matches!(self.ended, Some(EndReason::Killed | EndReason::Revoked | EndReason::Drained));

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
 use writ_edge_core::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, CATALOG_FINGERPRINT_QUERY, CATALOG_QUERY, DROP_MARK, NAMES_QUERY,
-    NamesRow, OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog,
+    NameResolutionRow, OWN_CATALOG_QUERY, PRINT_AS_BEFORE, PRINT_PLAINLY, SET_MARK, parse_catalog,
     parse_catalog_after, parse_names,
 };
 use writ_model::config::{ClassificationSource, ColumnClassification, Database};
@@ -140,7 +140,7 @@ async fn the_later_commit_of_an_earlier_transaction_is_seen() {
     assert_ne!(before, one(&mut late, CATALOG_FINGERPRINT_QUERY).await);
 }
 
-async fn names(upstream: &mut Upstream) -> NamesRow {
+async fn names(upstream: &mut Upstream) -> NameResolutionRow {
     let rows = upstream.query(NAMES_QUERY).await.expect("names");
     let row = rows.first().expect("a row");
     parse_names(&row.iter().map(Option::as_deref).collect::<Vec<_>>()).expect("readable")

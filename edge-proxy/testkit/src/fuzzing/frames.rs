@@ -1,7 +1,8 @@
 //! The frame codec. What it reads is exactly what is there, and how bytes are cut into pieces changes nothing.
 
 use writ_edge_core::client_message_bytes_max;
-use writ_edge_core::frame::{self, FRAME_BYTES_MAX, HEADER_BYTES, Header, Scan};
+use writ_edge_core::wire::frame;
+use writ_edge_core::wire::frame::{FRAME_BYTES_MAX, HEADER_BYTES, FrameHeader, FrameScan};
 
 use super::choices::Choices;
 use crate::rig::{Rig, query};
@@ -26,9 +27,9 @@ fn headers(data: &[u8]) {
     let whole = frame::scan(data);
     for end in 0..data.len().min(HEADER_BYTES + 3) {
         let found = frame::scan(&data[..end]);
-        assert_eq!(found, if end < HEADER_BYTES { Scan::Incomplete } else { whole });
+        assert_eq!(found, if end < HEADER_BYTES { FrameScan::Incomplete } else { whole });
     }
-    if let Scan::Frame(Header { tag, total }) = whole {
+    if let FrameScan::Frame(FrameHeader { tag, total }) = whole {
         assert!((HEADER_BYTES..=FRAME_BYTES_MAX).contains(&total));
         let length = u32::try_from(total - 1).expect("32 bits").to_be_bytes();
         assert_eq!([&[tag][..], &length].concat(), data[..HEADER_BYTES]);
@@ -128,7 +129,7 @@ fn from_client(choices: &mut Choices<'_>) {
     same(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
         let waiting = rig.waiting();
-        if let (Scan::Frame(header), None) = (frame::scan(waiting), rig.session.ended())
+        if let (FrameScan::Frame(header), None) = (frame::scan(waiting), rig.session.ended())
             && waiting.len() < header.total
         {
             // Data that a statement may ask for stays where it is, however long it says it is.
@@ -163,7 +164,7 @@ fn from_server(choices: &mut Choices<'_>) {
     same(&mut whole, &mut parts);
     for rig in [&whole, &parts] {
         let waiting = rig.waiting_of_server();
-        if let (Scan::Frame(header), None) = (frame::scan(waiting), rig.session.ended()) {
+        if let (FrameScan::Frame(header), None) = (frame::scan(waiting), rig.session.ended()) {
             assert!(waiting.len() < header.total, "{header:?} was not looked at");
             assert!(header.total <= REPLY_BYTES_MAX, "{header:?} is waited for");
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use writ_edge_core::screen::{self, Plan, Screen};
+use writ_edge_core::screen::{self, ScreeningPlan, ScreeningRules};
 
 use super::choices::Choices;
 use super::wire;
@@ -24,9 +24,9 @@ pub fn results(data: &[u8]) {
 /// Bytes of any sort as descriptions, rows and copied data.
 fn anything(choices: &mut Choices<'_>) {
     let tables = [(20_000, [1].into())].into();
-    let screen = Screen { tables, hidden: BTreeSet::from([0]) };
+    let screen = ScreeningRules { tables, hidden: BTreeSet::from([0]) };
     let described = usize::from(choices.byte());
-    let plan = Plan::of(&screen, choices.bytes(described));
+    let plan = ScreeningPlan::of(&screen, choices.bytes(described));
     let binary = choices.flag();
     let bytes = choices.rest();
     for copied in [false, true] {

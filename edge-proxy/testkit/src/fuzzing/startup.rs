@@ -1,7 +1,7 @@
 //! What comes before a session: start-up packets, however they are cut, and proofs of a password.
 
-use writ_edge_core::scram::{AwaitsFirst, Link, NONCE_BYTES, SCRAM, SCRAM_PLUS, Verifier};
-use writ_edge_core::startup::{CANCEL_KEY_BYTES, Next, Preamble, STARTUP_BYTES_MAX, Version};
+use writ_edge_core::auth::scram::{ExpectClientFirst, ChannelBindingData, NONCE_BYTES, SCRAM, SCRAM_PLUS, ScramVerifier};
+use writ_edge_core::wire::startup::{CANCEL_KEY_BYTES, StartupAction, StartupNegotiation, STARTUP_BYTES_MAX, ProtocolVersion};
 use writ_model::Secret;
 
 use super::choices::Choices;
@@ -68,17 +68,17 @@ fn preamble(direct: bool, piece: usize, bytes: &[u8]) {
     let whole = answers(direct, bytes.len().max(1), bytes);
     assert_eq!(whole, answers(direct, piece, bytes), "in pieces of {piece}");
     assert!(whole.len() <= ANSWERS_MAX, "no end of it: {whole:?}");
-    let tls = whole.iter().filter(|next| **next == Next::StartTls).count();
+    let tls = whole.iter().filter(|next| **next == StartupAction::StartTls).count();
     assert!(tls <= usize::from(!direct), "TLS in TLS: {whole:?}");
 }
 
-fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<Next> {
-    let (mut preamble, mut answers) = (Preamble::new(direct), Vec::new());
+fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<StartupAction> {
+    let (mut preamble, mut answers) = (StartupNegotiation::new(direct), Vec::new());
     let (mut from, mut to) = (0, 0);
     loop {
         let packet = &bytes[from..to];
         match preamble.next(packet) {
-            Next::Read(count) => {
+            StartupAction::Read(count) => {
                 assert!(count > 0 && packet.len() + count <= STARTUP_BYTES_MAX + HEAD_BYTES);
                 let come = count.min(piece).min(bytes.len() - to);
                 if come == 0 {
@@ -86,7 +86,7 @@ fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<Next> {
                 }
                 to += come;
             }
-            next @ (Next::StartTls | Next::Decline) => {
+            next @ (StartupAction::StartTls | StartupAction::Decline) => {
                 answers.push(next);
                 assert!(answers.len() <= ANSWERS_MAX, "no end of it: {answers:?}");
                 from = to;
@@ -101,11 +101,11 @@ fn answers(direct: bool, piece: usize, bytes: &[u8]) -> Vec<Next> {
 }
 
 /// What the last packet is read as is all that is in it.
-fn ends(packet: &[u8], next: &Next) {
+fn ends(packet: &[u8], next: &StartupAction) {
     let body = packet.get(HEAD_BYTES..).unwrap_or_default();
     match next {
-        Next::Session(startup) => {
-            assert_eq!(startup.version().major, Version::NEWEST.major);
+        StartupAction::Session(startup) => {
+            assert_eq!(startup.version().major, ProtocolVersion::NEWEST.major);
             assert!(startup.get("user").is_some_and(|user| !user.is_empty()));
             if startup.unknown_options.is_empty() {
                 let parameters = startup.parameters.iter();
@@ -115,21 +115,21 @@ fn ends(packet: &[u8], next: &Next) {
                 assert!(startup.negotiation().is_some(), "what is not known is said");
             }
         }
-        Next::Cancel(cancel) => {
+        StartupAction::Cancel(cancel) => {
             assert!(CANCEL_KEY_BYTES.contains(&cancel.key.expose().len()));
             assert_eq!([&cancel.process_id.to_be_bytes(), &cancel.key.expose()[..]].concat(), body);
         }
-        Next::Refuse(_) | Next::Close(_) => {}
-        Next::Read(_) | Next::StartTls | Next::Decline => unreachable!("not an end"),
+        StartupAction::Refuse(_) | StartupAction::Close(_) => {}
+        StartupAction::Read(_) | StartupAction::StartTls | StartupAction::Decline => unreachable!("not an end"),
     }
 }
 
 /// Whatever is said, who does not know the password proves nothing.
 fn proofs(choices: &mut Choices<'_>) {
-    let link = if choices.flag() { Link::EndPoint(vec![7; 32]) } else { Link::Unbound };
+    let link = if choices.flag() { ChannelBindingData::EndPoint(vec![7; 32]) } else { ChannelBindingData::Unbound };
     let mechanism = choices.one_of(&[SCRAM, SCRAM_PLUS, "OAUTHBEARER"]);
-    let nobodys = Verifier::mock(&Secret::new([1; 32]), "dana");
-    let awaits = AwaitsFirst::new(&nobodys, link, &[2; NONCE_BYTES]);
+    let nobodys = ScramVerifier::mock(&Secret::new([1; 32]), "dana");
+    let awaits = ExpectClientFirst::new(&nobodys, link, &[2; NONCE_BYTES]);
     let header =
         choices.one_of(&["n,,", "y,,", "p=tls-server-end-point,,", "p=tls-unique,,", "n,a=x,", ""]);
     let start = choices.one_of(&["n=,r=", "n=dana,r=", "m=1,n=,r=", ""]);

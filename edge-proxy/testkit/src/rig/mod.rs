@@ -10,14 +10,14 @@ use bytes::BytesMut;
 pub use frames::*;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, IntentRef, OutcomeRef, SessionProfile, StatementProfile};
-use writ_edge_core::ahead::{ApprovedChange, Footing};
+use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests};
 use writ_edge_core::gate::{
-    AsciiText, BitsLeft, Definitions, Left, OwnReading, Rest, Ruling, Seen, SessionNames, Stamp,
-    TouchedColumn, Watch,
+    LazyAsciiSql, LeakBudgetBalance, CatalogFreshness, RemainingBudgets, LocalCatalogResult, BudgetBalance, StatementDecision, CatalogView, SessionNames, DecisionVersion,
+    TouchedColumn, DdlWatch,
 };
-use writ_edge_core::messages::Hidden;
-use writ_edge_core::screen::{Detect, Screen};
-use writ_edge_core::{Backend, Cx, Effect, Gate, Journal, JournalFull, Outbox, Session};
+use writ_edge_core::message_redaction::RedactionRules;
+use writ_edge_core::screen::{ValueDetector, ScreeningRules};
+use writ_edge_core::{BackendStatements, StepContext, Effect, Gate, Journal, JournalFull, Outbox, Session};
 use writ_model::facts::{ValueRetention, CursorUse, SessionEffect};
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{
@@ -31,7 +31,7 @@ pub struct WordGate {
     pub names: Arc<SessionNames>,
     pub stamp: u64,
     pub limits: Limits,
-    pub left: Left,
+    pub left: RemainingBudgets,
     pub charged: std::cell::RefCell<Vec<(u64, u64)>>,
     /// What undone guesses may tell, and what was counted of them, in bits.
     pub bits_max: Option<u64>,
@@ -43,23 +43,23 @@ pub struct WordGate {
     pub basis: Option<BasisDigest>,
     /// What has to be locked before an approved text runs.
     pub locks: Option<Vec<String>>,
-    pub hidden_in_messages: Option<Arc<Hidden>>,
+    pub hidden_in_messages: Option<Arc<RedactionRules>>,
     /// Changes that may run.
     pub approved: Vec<Arc<ApprovedChange>>,
     /// What all names stand for.
-    pub footing: Footing,
+    pub footing: DependencyDigests,
     pub watched: Watched,
 }
 
 /// What others change, and what is masked.
 pub struct Watched {
-    pub definitions: Definitions,
+    pub definitions: CatalogFreshness,
     pub hides: bool,
     pub look_takes: writ_model::DurationMs,
     /// Whether results are described by masked columns.
     pub described: bool,
     /// What names stand for from the next reading on.
-    pub footing: Option<Footing>,
+    pub footing: Option<DependencyDigests>,
     /// The columns that texts use.
     pub touched: Arc<[TouchedColumn]>,
     /// The rule that decides.
@@ -108,7 +108,7 @@ impl Default for WordGate {
             names: Arc::default(),
             stamp: 1,
             limits: Limits::default(),
-            left: Left::default(),
+            left: RemainingBudgets::default(),
             charged: std::cell::RefCell::default(),
             bits_max: None,
             bits: std::cell::Cell::default(),
@@ -118,9 +118,9 @@ impl Default for WordGate {
             locks: None,
             hidden_in_messages: None,
             approved: vec![],
-            footing: Footing::default(),
+            footing: DependencyDigests::default(),
             watched: Watched {
-                definitions: Definitions::Known,
+                definitions: CatalogFreshness::Known,
                 hides: false,
                 look_takes: writ_model::DurationMs(0),
                 described: false,
@@ -168,7 +168,7 @@ pub fn profile(text: &str, epoch: u64) -> EncodedStatement {
 #[derive(Default)]
 pub struct Secrets(Vec<Tag>);
 
-impl Detect for Secrets {
+impl ValueDetector for Secrets {
     fn tags(&self) -> &[Tag] {
         &self.0
     }
@@ -255,14 +255,14 @@ impl WordGate {
         facts
     }
 
-    fn ruling(&self, text: &[u8], mut verdict: Verdict, code: SqlState) -> Arc<Ruling> {
+    fn ruling(&self, text: &[u8], mut verdict: Verdict, code: SqlState) -> Arc<StatementDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let word = shown.split(' ').next().unwrap_or_default().to_owned();
         let facts = self.facts(&shown, &word);
         if !facts.opaque.is_empty() {
             verdict = self::verdict("deny");
         }
-        Arc::new(Ruling {
+        Arc::new(StatementDecision {
             text: text.into(),
             facts: Arc::new(facts),
             decision: Arc::new(Decision {
@@ -284,7 +284,7 @@ impl WordGate {
             redact_binds: false,
             screen: shown
                 .contains("screened")
-                .then(|| Arc::new(Screen { hidden: [0].into(), ..Screen::default() })),
+                .then(|| Arc::new(ScreeningRules { hidden: [0].into(), ..Screen::default() })),
             estimated: false,
             guesses: u32::from(matches!(word.as_str(), "guess" | "offer")),
             frees_keys: matches!(word.as_str(), "free" | "offer"),
@@ -293,17 +293,17 @@ impl WordGate {
             tries: shown.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or(1),
             written_back: Box::default(),
             stops: None,
-            ascii: AsciiText::default(),
+            ascii: LazyAsciiSql::default(),
         })
     }
 }
 
-impl Watch for WordGate {
-    fn definitions(&self, _own: bool) -> Definitions {
+impl DdlWatch for WordGate {
+    fn definitions(&self, _own: bool) -> CatalogFreshness {
         self.watched.definitions
     }
     fn is_outdated(&self) -> bool {
-        self.watched.definitions == Definitions::Changed
+        self.watched.definitions == CatalogFreshness::Changed
     }
     fn look_takes(&self) -> writ_model::DurationMs {
         self.watched.look_takes
@@ -322,34 +322,34 @@ impl Gate for WordGate {
         self.footing = self.watched.footing.take().unwrap_or_else(|| self.footing.clone());
         Ok(())
     }
-    fn stamp(&self) -> Stamp {
-        Stamp(self.stamp)
+    fn stamp(&self) -> DecisionVersion {
+        DecisionVersion(self.stamp)
     }
-    fn rule(&mut self, text: &[u8], _now: Timestamp) -> Arc<Ruling> {
+    fn rule(&mut self, text: &[u8], _now: Timestamp) -> Arc<StatementDecision> {
         let word = String::from_utf8_lossy(text).split(' ').next().unwrap_or_default().to_owned();
         let word = if self.refuses_all { "deny".to_owned() } else { word };
         self.ruling(text, verdict(&word), sqlstate::REFUSED)
     }
-    fn basis(&self, ruling: &Ruling, _executes: &[&[u8]]) -> BasisDigest {
+    fn basis(&self, ruling: &StatementDecision, _executes: &[&[u8]]) -> BasisDigest {
         let epoch = u8::try_from(ruling.decision.epoch.0).expect("few epochs");
         self.basis.unwrap_or(BasisDigest([epoch; 32]))
     }
     fn approved_ahead(&self) -> Vec<Arc<ApprovedChange>> {
         self.approved.clone()
     }
-    fn footing(&self, _rulings: &[&Ruling], _seen: Seen) -> Footing {
+    fn footing(&self, _rulings: &[&StatementDecision], _seen: CatalogView) -> DependencyDigests {
         self.footing.clone()
     }
-    fn locks(&self, _ruling: &Ruling) -> Option<Vec<String>> {
+    fn locks(&self, _ruling: &StatementDecision) -> Option<Vec<String>> {
         self.locks.clone()
     }
     fn rule_execute(
         &mut self,
-        outer: &Ruling,
-        prepared: &[Option<Arc<Ruling>>],
+        outer: &StatementDecision,
+        prepared: &[Option<Arc<StatementDecision>>],
         _now: Timestamp,
-    ) -> Arc<Ruling> {
-        let word = |ruling: &Option<Arc<Ruling>>| {
+    ) -> Arc<StatementDecision> {
+        let word = |ruling: &Option<Arc<StatementDecision>>| {
             let text = ruling.as_ref().map(|r| String::from_utf8_lossy(&r.text).into_owned());
             text.as_deref().and_then(|t| t.split(' ').next_back()).unwrap_or("deny").to_owned()
         };
@@ -361,7 +361,7 @@ impl Gate for WordGate {
         let word = ["unknown", "call", "deny", "hold", "mask", "screened"].get(oid as usize)?;
         (oid > 0).then(|| format!("{word} {arguments}"))
     }
-    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<Ruling> {
+    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision> {
         let denial = Denial { reason: what.into(), next_step: next_step.into() };
         self.ruling(b"", Verdict::Deny(denial), code)
     }
@@ -381,26 +381,26 @@ impl Gate for WordGate {
         false
     }
 
-    fn set_own_catalog(&mut self, read: Option<OwnReading<'_>>) -> Result<(), String> {
+    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
         match read {
             Some(read) if !read.json.starts_with(b"{") => Err("not the catalog".into()),
             _ => Ok(()),
         }
     }
-    fn wants_estimate(&self, ruling: &Ruling) -> bool {
+    fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
         ruling.text.starts_with(b"expect") && !ruling.estimated
     }
-    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, _now: Timestamp) -> Arc<Ruling> {
+    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, _now: Timestamp) -> Arc<StatementDecision> {
         let word = if rows.is_some_and(|rows| rows > 100) { "deny" } else { "" };
         let mut ruling = Arc::into_inner(self.ruling(text, verdict(word), sqlstate::REFUSED))
             .expect("just made");
         ruling.estimated = true;
         Arc::new(ruling)
     }
-    fn hidden_in_messages(&self) -> Option<Arc<Hidden>> {
+    fn hidden_in_messages(&self) -> Option<Arc<RedactionRules>> {
         self.hidden_in_messages.clone()
     }
-    fn detect(&self) -> Option<&dyn Detect> {
+    fn detect(&self) -> Option<&dyn ValueDetector> {
         Some(&self.detect)
     }
     fn counts_usage(&self) -> bool {
@@ -412,18 +412,18 @@ impl Gate for WordGate {
     fn charge_bits(&self, _now: Timestamp, bits: u64) {
         self.bits.set(self.bits.get() + bits);
     }
-    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<BitsLeft> {
+    fn bits_left(&self, _limits: &Limits, _now: Timestamp) -> Option<LeakBudgetBalance> {
         let principal = "user:dana".parse().expect("id");
-        self.bits_max.map(|max| BitsLeft {
+        self.bits_max.map(|max| LeakBudgetBalance {
             principal,
             max,
             left: max.saturating_sub(self.bits.get()),
         })
     }
-    fn left(&self, _budgets: &[Budget], _now: Timestamp) -> Left {
+    fn left(&self, _budgets: &[Budget], _now: Timestamp) -> RemainingBudgets {
         let rows: u64 = self.charged.borrow().iter().map(|(rows, _)| rows).sum();
-        let rest = |rest: Rest| Rest { left: rest.left.saturating_sub(rows), ..rest };
-        Left { rows: self.left.rows.map(rest), ..self.left }
+        let rest = |rest: BudgetBalance| BudgetBalance { left: rest.left.saturating_sub(rows), ..rest };
+        RemainingBudgets { rows: self.left.rows.map(rest), ..self.left }
     }
 }
 
@@ -491,14 +491,14 @@ impl Rig {
         Self { session: Session::pooled(WordGate::default(), profile, "UTF8"), ..rig }
     }
 
-    fn step(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut Cx<'_>)) {
-        let mut cx = Cx { now: self.now, journal: &mut self.journal, out: &mut self.out };
+    fn step(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut StepContext<'_>)) {
+        let mut cx = StepContext { now: self.now, journal: &mut self.journal, out: &mut self.out };
         f(&mut self.session, &mut cx);
         self.pump();
     }
 
     fn pump(&mut self) {
-        let mut cx = Cx { now: self.now, journal: &mut self.journal, out: &mut self.out };
+        let mut cx = StepContext { now: self.now, journal: &mut self.journal, out: &mut self.out };
         let used = self.session.on_client(&self.inbox, &mut cx);
         let _ = self.inbox.split_to(used);
     }
@@ -535,7 +535,7 @@ impl Rig {
         &self.from_server
     }
 
-    pub fn with(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut Cx<'_>)) -> &mut Self {
+    pub fn with(&mut self, f: impl FnOnce(&mut Session<WordGate>, &mut StepContext<'_>)) -> &mut Self {
         self.step(f);
         self
     }
@@ -564,7 +564,7 @@ impl Rig {
 }
 
 /// A session that shares connections, and has this one.
-pub fn attached(backend: Backend) -> Rig {
+pub fn attached(backend: BackendStatements) -> Rig {
     let mut rig = Rig::pooled();
     rig.session.attach(backend, &SessionNames::default(), "UTF8");
     rig

@@ -14,10 +14,10 @@ use writ_model::{
 use writ_policy::{ColumnSensitivity, Policies, RequestContext, PolicySubject};
 use writ_sql::{StatementShape, ShapeTemplate};
 
-use super::room::{OfAll, Room};
+use super::cache_budget::{SharedCacheUsage, CacheBudget};
 use super::sensitivity::{KnownColumns, sensitive_columns};
-use crate::gate::{Ruling, SessionNames};
-use crate::messages::Hidden;
+use crate::gate::{StatementDecision, SessionNames};
+use crate::message_redaction::RedactionRules;
 use crate::secrets;
 
 /// The size of one scope's decision cache, in bytes of SQL and record.
@@ -51,14 +51,14 @@ pub struct DatabaseState {
     /// Names that recently referred to a different object.
     former: RecentRenames,
     sensitive: SensitiveColumns,
-    decided: Arc<Decided>,
+    decided: Arc<ScopeCache>,
 }
 
 /// The decision cache, shared by all states with the same decision inputs.
 #[derive(Default)]
-struct Decided {
-    scopes: Mutex<HashMap<ScopeKey, Arc<Scope>>>,
-    remembered: OfAll,
+struct ScopeCache {
+    scopes: Mutex<HashMap<ScopeKey, Arc<DecisionScope>>>,
+    remembered: SharedCacheUsage,
 }
 
 impl DatabaseState {
@@ -206,7 +206,7 @@ impl DatabaseState {
         actor: &Actor,
         now: Timestamp,
         usage: Usage,
-    ) -> Arc<Scope> {
+    ) -> Arc<DecisionScope> {
         let mut scopes = lock(&self.decided.scopes);
         if let Some(scope) = scopes.get(&key) {
             return Arc::clone(scope);
@@ -223,7 +223,7 @@ impl DatabaseState {
         }
         let masks = self.masks(&key, actor, (now, usage), self.sensitive.list(), &self.catalog);
         let masks = masks.map(|masks| kept_once(scopes.values(), masks));
-        let scope = Arc::new(Scope::new(masks, &self.decided.remembered));
+        let scope = Arc::new(DecisionScope::new(masks, &self.decided.remembered));
         scopes.insert(key, Arc::clone(&scope));
         scope
     }
@@ -232,7 +232,7 @@ impl DatabaseState {
 /// Reuses another scope's masks if they are equal. A large database has many masked columns, and
 /// members of the same groups have the same masks.
 fn kept_once<'a>(
-    mut scopes: impl Iterator<Item = &'a Arc<Scope>>,
+    mut scopes: impl Iterator<Item = &'a Arc<DecisionScope>>,
     masks: ColumnMasks,
 ) -> Arc<ColumnMasks> {
     let known =
@@ -289,62 +289,62 @@ impl ScopeKey {
 ///
 /// Decisions are keyed by exact SQL or exact facts. A shape is used as a key only if the parse tree
 /// shows that all SQL of that shape has the same facts (docs/adr/0004).
-pub(super) struct Scope {
+pub(super) struct DecisionScope {
     pub(super) masks: Result<Arc<ColumnMasks>, Denial>,
     /// The tags to hide in screened results, if they are the same for all columns.
     pub(super) hidden: OnceLock<BTreeSet<usize>>,
     /// The values to redact from messages sent by code in the database.
-    pub(super) hidden_in_messages: OnceLock<Option<Arc<Hidden>>>,
-    rulings: Mutex<Rulings>,
+    pub(super) hidden_in_messages: OnceLock<Option<Arc<RedactionRules>>>,
+    rulings: Mutex<DecisionCache>,
 }
 
 /// The size of the filter of recently seen SQL. SQL is cached the second time that it is seen.
 const SEEN_TEXTS: usize = 4_096;
-/// The overhead of a `Ruling` apart from its SQL, record and facts, in bytes.
+/// The overhead of a `StatementDecision` apart from its SQL, record and facts, in bytes.
 const RULING_BYTES: usize = 1_024;
 
-struct Rulings {
+struct DecisionCache {
     /// SQL seen once, with the decision for its facts. It moves to `by_text` when seen again, if
     /// there is room.
-    noted: Noted,
-    by_text: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
+    noted: KnownFactsIndex,
+    by_text: HashMap<Box<[u8]>, Arc<StatementDecision>, ahash::RandomState>,
     /// A decision depends on the SQL only through its facts, so statements that differ in literals
     /// share one.
-    by_facts: HashMap<Arc<StatementFacts>, Arc<Ruling>, ahash::RandomState>,
+    by_facts: HashMap<Arc<StatementFacts>, Arc<StatementDecision>, ahash::RandomState>,
     /// A direct-mapped table of the hashes of SQL that was seen once.
     seen: Vec<u64>,
-    room: Room,
+    room: CacheBudget,
 }
 
 /// An index from SQL to a cached decision on other SQL with identical facts.
-struct Noted {
+struct KnownFactsIndex {
     /// Entries keyed by exact SQL.
-    texts: HashMap<Box<[u8]>, Arc<Ruling>, ahash::RandomState>,
+    texts: HashMap<Box<[u8]>, Arc<StatementDecision>, ahash::RandomState>,
     /// Entries keyed by shape. `None` means that literals may affect the decision.
-    shapes: HashMap<Box<[u8]>, Option<Arc<Shaped>>, ahash::RandomState>,
-    room: Room,
+    shapes: HashMap<Box<[u8]>, Option<Arc<ShapeDecision>>, ahash::RandomState>,
+    room: CacheBudget,
 }
 
 /// The ruling on one statement, and how to apply it to the others of its shape.
-struct Shaped {
-    ruling: Arc<Ruling>,
+struct ShapeDecision {
+    ruling: Arc<StatementDecision>,
     template: ShapeTemplate,
 }
 
-impl Noted {
-    fn new(of_all: &OfAll) -> Self {
-        let room = Room::new(NOTED_BYTES_MAX, Arc::clone(of_all));
+impl KnownFactsIndex {
+    fn new(of_all: &SharedCacheUsage) -> Self {
+        let room = CacheBudget::new(NOTED_BYTES_MAX, Arc::clone(of_all));
         Self { texts: HashMap::default(), shapes: HashMap::default(), room }
     }
 
-    fn insert(&mut self, text: &[u8], base: &Arc<Ruling>) {
+    fn insert(&mut self, text: &[u8], base: &Arc<StatementDecision>) {
         self.make_room(text.len());
         if self.texts.insert(text.into(), Arc::clone(base)).is_none() {
             self.count(text.len());
         }
     }
 
-    fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<Shaped>>) {
+    fn insert_shape(&mut self, shape: &[u8], base: Option<Arc<ShapeDecision>>) {
         // The template is about as large as the ruling that it keeps alive.
         let bytes = shape.len() + base.as_ref().map_or(0, |base| 2 * size_of(&base.ruling));
         self.make_room(bytes);
@@ -370,14 +370,14 @@ impl Noted {
     }
 }
 
-impl Rulings {
-    fn new(of_all: &OfAll) -> Self {
+impl DecisionCache {
+    fn new(of_all: &SharedCacheUsage) -> Self {
         Self {
-            noted: Noted::new(of_all),
+            noted: KnownFactsIndex::new(of_all),
             by_text: HashMap::default(),
             by_facts: HashMap::default(),
             seen: Vec::new(),
-            room: Room::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
+            room: CacheBudget::new(CACHE_BYTES_MAX, Arc::clone(of_all)),
         }
     }
 
@@ -392,7 +392,7 @@ impl Rulings {
         self.seen.get_mut(place).is_some_and(|seen| std::mem::replace(seen, hash) == hash)
     }
 
-    fn make_room(&mut self, ruling: &Ruling) {
+    fn make_room(&mut self, ruling: &StatementDecision) {
         let size = size_of(ruling);
         if !self.room.has(size) {
             // The index would keep the evicted decisions alive.
@@ -404,31 +404,31 @@ impl Rulings {
         self.room.take(size);
     }
 
-    fn keep(&mut self, ruling: &Arc<Ruling>) {
+    fn keep(&mut self, ruling: &Arc<StatementDecision>) {
         self.make_room(ruling);
         self.by_text.insert(ruling.text.clone(), Arc::clone(ruling));
     }
 }
 
-/// Estimates the memory that a `Ruling` uses, in bytes.
-fn size_of(ruling: &Ruling) -> usize {
+/// Estimates the memory that a `StatementDecision` uses, in bytes.
+fn size_of(ruling: &StatementDecision) -> usize {
     let inputs = ruling.inputs.as_ref().map_or(0, |inputs| inputs.len_bytes());
     let sent = if ruling.is_sent_as_it_came() { 0 } else { ruling.sent().len() };
     3 * ruling.text.len() + sent + ruling.profile.len_bytes() + inputs + RULING_BYTES
 }
 
-impl Scope {
-    fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &OfAll) -> Self {
-        let rulings = Mutex::new(Rulings::new(of_all));
+impl DecisionScope {
+    fn new(masks: Result<Arc<ColumnMasks>, Denial>, of_all: &SharedCacheUsage) -> Self {
+        let rulings = Mutex::new(DecisionCache::new(of_all));
         Self { masks, hidden: OnceLock::new(), hidden_in_messages: OnceLock::new(), rulings }
     }
 
     pub(super) fn unshared(masks: Result<Arc<ColumnMasks>, Denial>) -> Arc<Self> {
-        Arc::new(Self::new(masks, &OfAll::default()))
+        Arc::new(Self::new(masks, &SharedCacheUsage::default()))
     }
 
     /// Returns the cached decision for this exact SQL, or derives it from one with identical facts.
-    pub(super) fn known(&self, text: &[u8]) -> Option<Arc<Ruling>> {
+    pub(super) fn known(&self, text: &[u8]) -> Option<Arc<StatementDecision>> {
         let rulings = lock(&self.rulings);
         if let Some(ruling) = rulings.by_text.get(text) {
             return Some(Arc::clone(ruling));
@@ -445,7 +445,7 @@ impl Scope {
     }
 
     /// Derives a decision from a cached statement of the same shape, if the shape has a template.
-    pub(super) fn of_shape(&self, shape: &StatementShape, text: &[u8]) -> Option<Arc<Ruling>> {
+    pub(super) fn of_shape(&self, shape: &StatementShape, text: &[u8]) -> Option<Arc<StatementDecision>> {
         let mut rulings = lock(&self.rulings);
         let base = rulings.noted.shapes.get(shape.as_bytes())?.clone()?;
         let again = rulings.seen(text);
@@ -467,7 +467,7 @@ impl Scope {
     pub(super) fn note_shape(
         &self,
         shape: &StatementShape,
-        ruling: &Arc<Ruling>,
+        ruling: &Arc<StatementDecision>,
         template: impl FnOnce() -> Option<ShapeTemplate>,
     ) {
         let key = shape.as_bytes();
@@ -476,24 +476,24 @@ impl Scope {
             return;
         }
         drop(rulings);
-        let shaped = template().map(|template| Shaped { ruling: Arc::clone(ruling), template });
+        let shaped = template().map(|template| ShapeDecision { ruling: Arc::clone(ruling), template });
         lock(&self.rulings).noted.insert_shape(key, shaped.map(Arc::new));
     }
 
     /// Records that `text` has the same facts as `base`.
-    pub(super) fn note(&self, text: &[u8], base: &Arc<Ruling>) {
+    pub(super) fn note(&self, text: &[u8], base: &Arc<StatementDecision>) {
         if text.len() <= CACHED_TEXT_BYTES_MAX {
             lock(&self.rulings).noted.insert(text, base);
         }
     }
 
     /// Returns the cached decision for exactly these facts.
-    pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<Ruling>> {
+    pub(super) fn of_facts(&self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
         lock(&self.rulings).by_facts.get(facts).cloned()
     }
 
     /// Caches a decision under its exact SQL only.
-    pub(super) fn remember_text(&self, ruling: &Arc<Ruling>) {
+    pub(super) fn remember_text(&self, ruling: &Arc<StatementDecision>) {
         if ruling.text.len() <= CACHED_TEXT_BYTES_MAX {
             lock(&self.rulings).keep(ruling);
         }
@@ -501,7 +501,7 @@ impl Scope {
 
     /// Caches a decision under its facts immediately, and under its SQL the second time that the
     /// SQL is seen.
-    pub(super) fn remember(&self, ruling: &Arc<Ruling>) {
+    pub(super) fn remember(&self, ruling: &Arc<StatementDecision>) {
         if ruling.text.len() > CACHED_TEXT_BYTES_MAX {
             return;
         }

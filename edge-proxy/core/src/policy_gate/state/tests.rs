@@ -9,13 +9,13 @@ use writ_model::sqlstate::REFUSED;
 use writ_model::{Decision, Epoch, Limits, Verdict};
 
 use super::*;
-use crate::policy_gate::room::{BYTES_ALWAYS, BYTES_OF_ALL_MAX};
+use crate::policy_gate::cache_budget::{BYTES_ALWAYS, BYTES_OF_ALL_MAX};
 
 /// Enough statements to fill each cache several times.
 const TEXTS: usize = 2_000;
 const TEXT_BYTES: usize = 32 * 1024;
 
-fn ruling(text: &str) -> Arc<Ruling> {
+fn ruling(text: &str) -> Arc<StatementDecision> {
     let profile = StatementProfile {
         text: TextValue::Clear(text.to_owned()),
         kinds: vec![],
@@ -31,7 +31,7 @@ fn ruling(text: &str) -> Arc<Ruling> {
         rewritten: false,
     };
     let facts = StatementFacts { functions: [text.to_owned()].into(), ..StatementFacts::default() };
-    Arc::new(Ruling {
+    Arc::new(StatementDecision {
         text: text.as_bytes().into(),
         facts: Arc::new(facts),
         decision: Arc::new(Decision {
@@ -57,14 +57,14 @@ fn ruling(text: &str) -> Arc<Ruling> {
         tries: 1,
         written_back: Box::default(),
         stops: None,
-        ascii: crate::gate::AsciiText::default(),
+        ascii: crate::gate::LazyAsciiSql::default(),
     })
 }
 
 #[test]
 fn what_is_remembered_of_ever_new_texts_is_bounded() {
-    let of_all = OfAll::default();
-    let scope = Scope::new(Ok(Arc::default()), &of_all);
+    let of_all = SharedCacheUsage::default();
+    let scope = DecisionScope::new(Ok(Arc::default()), &of_all);
     let (mut most, mut most_noted) = (0, 0);
     for number in 0..TEXTS {
         let text = format!("{number:0>TEXT_BYTES$}");
@@ -87,7 +87,7 @@ fn what_is_remembered_of_ever_new_texts_is_bounded() {
 
 #[test]
 fn what_is_too_long_is_not_remembered() {
-    let scope = Scope::unshared(Ok(Arc::default()));
+    let scope = DecisionScope::unshared(Ok(Arc::default()));
     let text = "x".repeat(CACHED_TEXT_BYTES_MAX + 1);
     let ruling = ruling(&text);
     scope.remember(&ruling);
@@ -98,8 +98,8 @@ fn what_is_too_long_is_not_remembered() {
 
 #[test]
 fn what_many_scopes_remember_together_is_bounded() {
-    let of_all = OfAll::default();
-    let scopes: Vec<Scope> = (0..64).map(|_| Scope::new(Ok(Arc::default()), &of_all)).collect();
+    let of_all = SharedCacheUsage::default();
+    let scopes: Vec<DecisionScope> = (0..64).map(|_| DecisionScope::new(Ok(Arc::default()), &of_all)).collect();
     let mut most = 0;
     // Fill every cache. Without the shared limit, they would use twice that limit.
     for scope in &scopes {
@@ -126,7 +126,7 @@ fn equal_masks_are_kept_once() {
         }
         masks
     };
-    let scopes = [Scope::unshared(Ok(Arc::new(masks(&["ssn"]))))];
+    let scopes = [DecisionScope::unshared(Ok(Arc::new(masks(&["ssn"]))))];
     let again = |columns| kept_once(scopes.iter(), masks(columns));
     let known = scopes[0].masks.as_ref().expect("masks");
     assert!(Arc::ptr_eq(&again(&["ssn"]), known));

@@ -2,8 +2,8 @@
 //! statement, and nothing else (C4, E5).
 
 use writ_edge_testkit::gates::*;
-use writ_edge_core::gate::{OwnReading, Seen};
-use writ_edge_core::{Ruling, SessionNames};
+use writ_edge_core::gate::{LocalCatalogResult, CatalogView};
+use writ_edge_core::{StatementDecision, SessionNames};
 use writ_model::implicit_code::{ImplicitCode, FunctionBody, DefinitionVersions};
 use writ_model::{BasisDigest, Function};
 
@@ -34,7 +34,7 @@ fn basis(
 fn ruled(
     who: &str,
     change: impl FnOnce(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig),
-) -> (PolicyGate, Arc<Ruling>) {
+) -> (PolicyGate, Arc<StatementDecision>) {
     let before = state();
     let (mut relations, mut config) = (relations(), EdgeConfig::clone(&before.config));
     let mut behind = ImplicitCode {
@@ -193,7 +193,7 @@ fn what_an_approved_statement_names_is_locked() {
 fn the_footing_of_a_change_is_what_its_names_stand_for() {
     let footing = |change: fn(&mut Vec<Relation>, &mut ImplicitCode, &mut EdgeConfig)| {
         let (gate, ruling) = ruled("user:dana", change);
-        gate.footing(&[&ruling], Seen::Everywhere)
+        gate.footing(&[&ruling], CatalogView::Everywhere)
     };
     let before = footing(|_, _, _| {});
     assert!(!before.things.is_empty());
@@ -206,7 +206,7 @@ fn the_footing_of_a_change_is_what_its_names_stand_for() {
         let (mut gate, ruling) = ruled("user:dana", |_, _, _| {});
         let search_path = vec!["mine".into(), "public".into()];
         gate.set_names(SessionNames { search_path, ..SessionNames::clone(gate.names()) });
-        gate.footing(&[&ruling], Seen::Everywhere)
+        gate.footing(&[&ruling], CatalogView::Everywhere)
     };
     let others = [
         elsewhere,
@@ -236,9 +236,9 @@ fn what_becomes_of_a_relation_that_the_session_has_replaced_concerns_it_no_more(
     };
     let mut sees = |oid: u32| {
         let json = own(oid);
-        let read = OwnReading { json: json.as_bytes(), begun: NOW };
+        let read = LocalCatalogResult { json: json.as_bytes(), begun: NOW };
         gate.set_own_catalog(Some(read)).expect("readable");
-        [Seen::Everywhere, Seen::Elsewhere].map(|seen| gate.footing(&[&ruling], seen))
+        [CatalogView::Everywhere, CatalogView::Elsewhere].map(|seen| gate.footing(&[&ruling], seen))
     };
     let [everywhere, elsewhere] = sees(20_001);
     assert_eq!(elsewhere, everywhere, "control: it is the one that everybody sees");

@@ -1,8 +1,8 @@
 //! What principals take is counted for each rule with a budget, and for everyone in a chain.
 
 use writ_edge_testkit::gates::*;
-use writ_edge_core::gate::Rest;
-use writ_edge_core::ledger::Ledger;
+use writ_edge_core::gate::BudgetBalance;
+use writ_edge_core::usage_ledger::UsageLedger;
 use writ_model::{Budget, BudgetWindow};
 
 const BUDGETS: &str = r#"
@@ -17,16 +17,16 @@ when { context.rows_last_hour >= 50 };
 const AN_HOUR_LATER: Timestamp = Timestamp(NOW.0 + 3_700 * 1_000_000);
 
 /// An edge that counts.
-struct Counting(Arc<DatabaseState>, Arc<Ledger>);
+struct Counting(Arc<DatabaseState>, Arc<UsageLedger>);
 
-impl Current for Counting {
+impl DatabaseStateSource for Counting {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
     fn last_heard(&self, _: Timestamp) -> Timestamp {
         AN_HOUR_LATER
     }
-    fn ledger(&self) -> Arc<Ledger> {
+    fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.1)
     }
 }
@@ -36,7 +36,7 @@ fn sessions() -> (PolicyGate, PolicyGate) {
     let file = PolicyFile { name: "site.cedar".into(), text: BUDGETS.into() };
     let current = Arc::new(Counting(state_with(&[file]), Arc::default()));
     let connect = |who: &str| {
-        let client = Client {
+        let client = ConnectingClient {
             principal: who.parse().expect("id"),
             address: None,
             application_name: String::new(),
@@ -46,7 +46,7 @@ fn sessions() -> (PolicyGate, PolicyGate) {
             standard_conforming_strings: true,
             ..SessionNames::default()
         };
-        let shared = Arc::clone(&current) as Arc<dyn Current>;
+        let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
         PolicyGate::connect(shared, client, names, NOW).expect("may connect")
     };
     (connect("user:dana"), connect("agent:copilot"))
@@ -57,7 +57,7 @@ fn budgets(gate: &mut PolicyGate, table: &str) -> Vec<Budget> {
     ruling.decision.limits.budgets.clone()
 }
 
-fn left(gate: &mut PolicyGate, table: &str) -> Option<Rest> {
+fn left(gate: &mut PolicyGate, table: &str) -> Option<BudgetBalance> {
     let budgets = budgets(gate, table);
     gate.left(&budgets, NOW).rows
 }
@@ -67,8 +67,8 @@ fn takes(gate: &mut PolicyGate, table: &str, rows: u64) {
     gate.charge(NOW, (rows, 0), &budgets);
 }
 
-fn in_an_hour(left: u64) -> Option<Rest> {
-    Some(Rest { left, span: BudgetWindow::Hour })
+fn in_an_hour(left: u64) -> Option<BudgetBalance> {
+    Some(BudgetBalance { left, span: BudgetWindow::Hour })
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn what_an_agent_takes_is_also_its_persons() {
 fn each_rule_counts_what_it_permitted() {
     let (mut dana, _) = sessions();
     takes(&mut dana, "orders", 40);
-    let in_a_day = |left| Some(Rest { left, span: BudgetWindow::Day });
+    let in_a_day = |left| Some(BudgetBalance { left, span: BudgetWindow::Day });
     assert_eq!(left(&mut dana, "customers"), in_a_day(10), "orders do not count");
     takes(&mut dana, "customers", 7);
     assert_eq!(left(&mut dana, "customers"), in_a_day(3));

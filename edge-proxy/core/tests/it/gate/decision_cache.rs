@@ -3,14 +3,14 @@
 use std::sync::Mutex;
 
 use writ_edge_testkit::gates::*;
-use writ_edge_core::Ruling;
+use writ_edge_core::StatementDecision;
 
 const TEXT: &[u8] = b"SELECT id, status FROM orders";
 
 /// A state that another one can take the place of.
 struct Switched(Mutex<Arc<DatabaseState>>);
 
-impl Current for Switched {
+impl DatabaseStateSource for Switched {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0.lock().expect("no panic")))
     }
@@ -38,7 +38,7 @@ impl Shop {
     }
 
     fn connect(&self, who: &str) -> PolicyGate {
-        let client = Client {
+        let client = ConnectingClient {
             principal: who.parse().expect("id"),
             address: None,
             application_name: "".into(),
@@ -70,7 +70,7 @@ impl Shop {
     }
 }
 
-fn ruled(gate: &mut PolicyGate) -> Arc<Ruling> {
+fn ruled(gate: &mut PolicyGate) -> Arc<StatementDecision> {
     gate.refresh(NOW).expect("still there");
     // A text is remembered when it comes again.
     let _seen = gate.rule(TEXT, NOW);

@@ -6,7 +6,7 @@ use writ_audit::{
     ProtocolKind, Record, SessionProfile, encode_facts, encode_intent,
 };
 use writ_decision::{PolicyContext, SessionRules, connect, masks, role_of};
-use writ_edge_core::Ruling;
+use writ_edge_core::StatementDecision;
 use writ_model::{ColumnMasks, RuleId, StatementFacts, Usage};
 use writ_policy::{ColumnSensitivity, RequestContext, PolicySubject};
 
@@ -24,7 +24,7 @@ fn session(who: &str) -> SessionProfile {
 }
 
 /// What the lake has of a decision; `None`: policy was not asked.
-fn recorded(who: &str, ruling: &Ruling) -> Option<(Intent, RecordedFacts)> {
+fn recorded(who: &str, ruling: &StatementDecision) -> Option<(Intent, RecordedFacts)> {
     let inputs = ruling.inputs.as_deref()?;
     let header = RecordHeader { source: "edge-1", seq: 1, at: NOW };
     let (mut facts, mut intent) = (Vec::new(), Vec::new());
@@ -165,7 +165,7 @@ fn what_rules_look_at_is_in_the_record_and_constants_are_not() {
     assert!(!shown.contains("confidential") && !shown.contains("4711"), "{shown}");
     assert!(shown.contains("orders"), "control");
     let same = gate.rule(b"DELETE FROM orders WHERE status = 'open' AND id = 4712", NOW);
-    let digest = |ruling: &Ruling| ruling.inputs.as_ref().map(|inputs| inputs.digest());
+    let digest = |ruling: &StatementDecision| ruling.inputs.as_ref().map(|inputs| inputs.digest());
     assert_eq!(digest(&same), digest(&ruling), "the same for all values");
     // A value in double quotes is a name for SQL, and for nobody else.
     let quoted = gate.rule(br#"SELECT * FROM orders WHERE status = "4711 secret""#, NOW);

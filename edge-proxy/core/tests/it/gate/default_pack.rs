@@ -304,7 +304,7 @@ fn nothing_disarms_a_read_only_session() {
 #[test]
 fn a_session_ends_when_its_principal_becomes_read_only() {
     struct Switched(std::sync::Mutex<Arc<DatabaseState>>);
-    impl Current for Switched {
+    impl DatabaseStateSource for Switched {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("no panic")))
         }
@@ -313,12 +313,12 @@ fn a_session_ends_when_its_principal_becomes_read_only() {
         }
     }
     let current = Arc::new(Switched(std::sync::Mutex::new(state())));
-    let client = Client {
+    let client = ConnectingClient {
         principal: "user:dana".parse().expect("id"),
         address: None,
         application_name: String::new(),
     };
-    let shared = Arc::clone(&current) as Arc<dyn Current>;
+    let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate = PolicyGate::connect(shared, client, SessionNames::default(), NOW).expect("may");
     gate.refresh(NOW).expect("still there");
     let file = PolicyFile { name: "site.cedar".into(), text: READ_ONLY.into() };
@@ -394,7 +394,7 @@ fn what_is_executed_counts_as_it_would_alone() {
     );
     let mut gate = gate_on(Arc::new(state), "user:dana", NOW).expect("may connect");
     let counts =
-        |ruling: &writ_edge_core::Ruling| (ruling.guesses, ruling.tries, ruling.facts.along);
+        |ruling: &writ_edge_core::StatementDecision| (ruling.guesses, ruling.tries, ruling.facts.along);
     for (text, expected) in [
         ("INSERT INTO customers VALUES (7, 'x'), (8, 'y')", (1, 2, 0)),
         ("DELETE FROM customers WHERE id = 1", (0, 1, 500)),
@@ -411,7 +411,7 @@ fn what_is_executed_counts_as_it_would_alone() {
 #[test]
 fn a_transaction_sees_what_others_change_beside_it() {
     struct Changing(std::sync::Mutex<Arc<DatabaseState>>);
-    impl Current for Changing {
+    impl DatabaseStateSource for Changing {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("not poisoned")))
         }
@@ -432,16 +432,16 @@ fn a_transaction_sees_what_others_change_beside_it() {
         ))
     };
     let current = Arc::new(Changing(std::sync::Mutex::new(with(&[]))));
-    let client = Client {
+    let client = ConnectingClient {
         principal: "user:dana".parse().expect("id"),
         address: None,
         application_name: String::new(),
     };
-    let shared = Arc::clone(&current) as Arc<dyn Current>;
+    let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate =
         PolicyGate::connect(shared, client, SessionNames::default(), NOW).expect("may connect");
     let own = br#"{"server_version_num":150018,"relations":[],"functions":[],"behind":null}"#;
-    let own = writ_edge_core::gate::OwnReading { json: own, begun: NOW };
+    let own = writ_edge_core::gate::LocalCatalogResult { json: own, begun: NOW };
     gate.set_own_catalog(Some(own)).expect("readable");
     gate.refresh(NOW).expect("still there");
     assert!(!gate.own_catalog_is_outdated(), "control: nothing has changed");

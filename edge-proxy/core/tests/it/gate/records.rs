@@ -1,7 +1,7 @@
 //! What the record keeps of a text: constants are kept where bind values are.
 
 use writ_edge_testkit::gates::*;
-use writ_edge_core::Stop;
+use writ_edge_core::StopRequest;
 
 fn recorded(gate: &mut PolicyGate, text: &str) -> Option<String> {
     gate.rule(text.as_bytes(), NOW).profile.clear_text().map(str::to_owned)
@@ -133,7 +133,7 @@ fn another_session_is_stopped_by_the_edge_and_not_by_the_server() {
     ] {
         let ruling = dana.rule(text.as_bytes(), NOW);
         assert_eq!(ruling.decision.verdict, Verdict::Allow, "{text}");
-        assert_eq!(ruling.stops, Some(Stop { process_id: 7_000_000, ends }));
+        assert_eq!(ruling.stops, Some(StopRequest { process_id: 7_000_000, ends }));
         assert!(ruling.sent().starts_with(b"SELECT true AS pg_"));
         assert_eq!(ruling.profile.clear_text(), Some(text), "the record has what was asked");
     }

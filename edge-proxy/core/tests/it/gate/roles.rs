@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use writ_edge_testkit::gates::{
-    Client, Current, DatabaseState, Gate, NOW, PolicyFile, PolicyGate, SessionNames, Timestamp,
+    ConnectingClient, DatabaseStateSource, DatabaseState, Gate, NOW, PolicyFile, PolicyGate, SessionNames, Timestamp,
     Verdict,
 };
 use writ_model::role::RoleRule;
@@ -80,8 +80,8 @@ fn names(role: &str) -> SessionNames {
     }
 }
 
-fn client(who: &str) -> Client {
-    Client { principal: who.parse().expect("id"), address: None, application_name: String::new() }
+fn client(who: &str) -> ConnectingClient {
+    ConnectingClient { principal: who.parse().expect("id"), address: None, application_name: String::new() }
 }
 
 fn connect(rules: &[&str], who: &str, role: &str) -> Result<PolicyGate, writ_model::Denial> {
@@ -148,7 +148,7 @@ fn who_has_no_role_does_not_connect() {
 #[test]
 fn a_session_ends_when_its_role_changes() {
     struct Switched(Mutex<Arc<DatabaseState>>);
-    impl Current for Switched {
+    impl DatabaseStateSource for Switched {
         fn state(&self) -> Option<Arc<DatabaseState>> {
             Some(Arc::clone(&self.0.lock().expect("no panic")))
         }
@@ -157,7 +157,7 @@ fn a_session_ends_when_its_role_changes() {
         }
     }
     let current = Arc::new(Switched(Mutex::new(state(&["*=analyst"]))));
-    let shared = Arc::clone(&current) as Arc<dyn Current>;
+    let shared = Arc::clone(&current) as Arc<dyn DatabaseStateSource>;
     let mut gate =
         PolicyGate::connect(shared, client("user:ada"), names("analyst"), NOW).expect("may");
     let mut become_of = |rules: &[&str]| {

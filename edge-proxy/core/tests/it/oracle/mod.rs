@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use generate::Generator;
 use writ_testkit::PostgresServer;
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_edge_core::hardening::Plan;
+use writ_edge_core::hardening::HardeningPlan;
 use writ_model::mask::ColumnMask;
 use writ_model::{Catalog, ColumnMasks, MaskKind};
 use writ_sql::{NameContext, Rewrite, analyze};
@@ -80,7 +80,7 @@ impl World {
     }
 
     fn script(&self) -> String {
-        Plan { catalog: &self.catalog(), masks: &self.masks, role: ROLE }.script("postgres", &[])
+        HardeningPlan { catalog: &self.catalog(), masks: &self.masks, role: ROLE }.script("postgres", &[])
     }
 
     /// Returns what the edge forwards under the default policy, or `None` if it refuses.
@@ -278,7 +278,7 @@ fn a_role_needs_no_privilege_on_a_masked_column_that_is_not_read() {
 fn the_check_reports_drift_in_both_directions() {
     let Some(world) = World::start() else { return };
     let check = |role: &str| {
-        let query = Plan { catalog: &world.catalog(), masks: &world.masks, role }.check();
+        let query = HardeningPlan { catalog: &world.catalog(), masks: &world.masks, role }.check();
         world.server.script(&format!("{query};")).lines().collect::<Vec<_>>().join(", ")
     };
     assert_eq!(check("nobody"), "no_role|nobody");

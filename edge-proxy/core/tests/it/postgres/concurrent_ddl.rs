@@ -5,7 +5,7 @@ use writ_edge_testkit::gates::*;
 use writ_testkit::PostgresServer;
 use writ_edge_testkit::rig::{MemoryJournal, bind, complete, execute, field, parse, query, ready, sync};
 use writ_edge_core::catalog::{CATALOG_QUERY, parse_catalog};
-use writ_edge_core::{Cx, Outbox, Session};
+use writ_edge_core::{StepContext, Outbox, Session};
 use writ_model::implicit_code::FunctionBody;
 use writ_model::mask::ColumnMask;
 use writ_model::{ColumnMasks, MaskKind};
@@ -237,7 +237,7 @@ impl Developer {
         let mut sent = Vec::new();
         let mut idle = 0;
         while !bytes.is_empty() && idle < 8 {
-            let mut cx = Cx { now: NOW, journal: &mut self.journal, out: &mut self.out };
+            let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
             let used = self.session.on_client(bytes, &mut cx);
             let to_server = cx.out.to_upstream().split();
             bytes = &bytes[used..];
@@ -266,7 +266,7 @@ impl Developer {
     }
 
     fn answers(&mut self, bytes: &[u8]) {
-        let mut cx = Cx { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         self.session.on_upstream(bytes, &mut cx);
     }
 

@@ -1,14 +1,14 @@
 //! What was approved is what runs, and an approval stands as long as what it was given on (C4, E5).
 
 use writ_edge_testkit::rig::*;
-use writ_edge_core::{ApprovalNews, Effect};
+use writ_edge_core::{ApprovalUpdate, Effect};
 use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
 use writ_model::{BasisDigest, DurationMs};
 
 const BEFORE: BasisDigest = BasisDigest([1; 32]);
 const CHANGED: BasisDigest = BasisDigest([2; 32]);
 
-fn is_news(rig: &mut Rig, news: ApprovalNews) {
+fn is_news(rig: &mut Rig, news: ApprovalUpdate) {
     rig.with(|session, cx| session.on_approval(1, news, cx));
 }
 
@@ -23,7 +23,7 @@ fn held(sent: &[u8]) -> Rig {
     rig.client(sent);
     assert!(matches!(rig.effects().as_slice(), [Effect::RequestApproval(_)]));
     let id = "apr-1".parse().expect("an id");
-    is_news(&mut rig, ApprovalNews::Pending { id, expires: DurationMs(9_000) });
+    is_news(&mut rig, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
     let _ = (rig.to_client(), rig.to_server());
     rig
 }
@@ -40,8 +40,8 @@ fn changes(rig: &mut Rig, basis: BasisDigest) {
 /// A held query whose grant is used, with what it names locked.
 fn locked() -> Rig {
     let mut rig = held(&query("hold delete"));
-    is_news(&mut rig, ApprovalNews::Granted);
-    is_news(&mut rig, ApprovalNews::Used);
+    is_news(&mut rig, ApprovalUpdate::Granted);
+    is_news(&mut rig, ApprovalUpdate::Used);
     assert_eq!(tags(&rig.to_server()), "PCH", "a Sync would let the locks go");
     let _ = rig.effects();
     rig.server(&[PARSED, CLOSED].concat());
@@ -57,7 +57,7 @@ fn what_others_change_voids_no_approval() {
         changes(&mut rig, BEFORE);
         assert!(rig.effects().is_empty(), "nobody is asked again");
     }
-    is_news(&mut rig, ApprovalNews::Granted);
+    is_news(&mut rig, ApprovalUpdate::Granted);
     let effects = rig.effects();
     assert!(matches!(effects.as_slice(), [Effect::UseGrant { epoch, .. }] if epoch.0 == 1));
 }
@@ -71,7 +71,7 @@ fn what_the_statement_stands_for_does() {
         matches!(effects.as_slice(), [Effect::CancelApproval { .. }, Effect::RequestApproval(_)]),
         "{effects:?}"
     );
-    is_news(&mut rig, ApprovalNews::Granted);
+    is_news(&mut rig, ApprovalUpdate::Granted);
     assert!(rig.effects().is_empty(), "the old request's news");
 }
 
@@ -114,8 +114,8 @@ fn what_changed_in_the_last_moment_does_not_run() {
 fn what_the_server_cannot_lock_does_not_run() {
     for cancels in [false, true] {
         let mut rig = held(&query("hold delete"));
-        is_news(&mut rig, ApprovalNews::Granted);
-        is_news(&mut rig, ApprovalNews::Used);
+        is_news(&mut rig, ApprovalUpdate::Granted);
+        is_news(&mut rig, ApprovalUpdate::Used);
         let _ = rig.to_server();
         if cancels {
             rig.with(|session, cx| assert!(session.on_cancel(cx), "the server waits for others"));
@@ -137,8 +137,8 @@ fn what_the_server_cannot_lock_does_not_run() {
 fn a_portal_has_its_locks_and_is_looked_at_all_the_same() {
     let sent = [parse("", "hold delete"), bind("", ""), execute(""), sync()].concat();
     let mut rig = held(&sent);
-    is_news(&mut rig, ApprovalNews::Granted);
-    is_news(&mut rig, ApprovalNews::Used);
+    is_news(&mut rig, ApprovalUpdate::Granted);
+    is_news(&mut rig, ApprovalUpdate::Used);
     let _ = (rig.effects(), rig.to_server());
     rig.server(&[PARSED, BOUND].concat());
     assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
@@ -183,8 +183,8 @@ fn approvers_see_what_an_execute_runs() {
 fn what_is_not_planned_is_locked_in_a_series_too() {
     for (text, locks) in [("DROP t", "PCH"), ("hold delete", "")] {
         let mut rig = held(&[parse("", text), bind("", ""), execute(""), sync()].concat());
-        is_news(&mut rig, ApprovalNews::Granted);
-        is_news(&mut rig, ApprovalNews::Used);
+        is_news(&mut rig, ApprovalUpdate::Granted);
+        is_news(&mut rig, ApprovalUpdate::Used);
         let _ = rig.to_server();
         rig.server(&[PARSED, BOUND].concat());
         assert_eq!(tags(&rig.to_server()), locks, "{text}");

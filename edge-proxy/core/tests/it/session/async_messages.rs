@@ -3,7 +3,7 @@
 use writ_edge_testkit::gates::Arc;
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Gate;
-use writ_edge_core::messages::Hidden;
+use writ_edge_core::message_redaction::RedactionRules;
 use writ_model::ColumnMasks;
 use writ_model::mask::{ColumnMask, MaskKind};
 
@@ -12,7 +12,7 @@ fn masked() -> Rig {
     let mut masks = ColumnMasks::default();
     let tag = "pii.national_id".parse().expect("a tag");
     masks.insert("public", "customers", "ssn", ColumnMask { kind: MaskKind::Redact, tag });
-    let hidden = Hidden::new(&masks, [0].into());
+    let hidden = RedactionRules::new(&masks, [0].into());
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().hidden_in_messages = Some(Arc::new(hidden)));
     rig
@@ -99,7 +99,7 @@ fn the_policys_masks_say_what_is_hidden() {
     assert!(hidden("user:ada").is_none());
     let hidden = hidden("user:dana").expect("something is masked");
     let detect = writ_edge_testkit::rig::Secrets::default();
-    let cleared = |text: &str| writ_edge_core::messages::cleared(text, &hidden, &detect);
+    let cleared = |text: &str| writ_edge_core::message_redaction::cleared(text, &hidden, &detect);
     assert_eq!(cleared(r#"{"ssn":1}"#).as_deref(), Some(r#"{"ssn":"***"}"#));
     assert_eq!(cleared(r#"{"status":"paid","query":"x"}"#), None);
 }

@@ -2,8 +2,8 @@
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
-use writ_edge_core::ahead::Footing;
-use writ_edge_core::gate::{Definitions, TouchedColumn};
+use writ_edge_core::pre_approval::DependencyDigests;
+use writ_edge_core::gate::{CatalogFreshness, TouchedColumn};
 use writ_model::DurationMs;
 
 /// A session that sees masks.
@@ -103,7 +103,7 @@ fn the_servers_last_words_are_waited_for() {
 #[test]
 fn who_sees_all_waits_for_nothing() {
     let mut rig = Rig::new();
-    rig.with(|session, _| session.gate_mut().watched.definitions = Definitions::Changed);
+    rig.with(|session, _| session.gate_mut().watched.definitions = CatalogFreshness::Changed);
     rig.client(&query("mask it"));
     after(&mut rig, LATE);
     rig.server(&answer_of(2));
@@ -115,7 +115,7 @@ fn who_sees_all_waits_for_nothing() {
 fn what_somebody_is_changing_is_looked_at_however_fast_the_answer_is() {
     let mut rig = masked();
     rig.client(&query("mask it"));
-    rig.with(|session, _| session.gate_mut().watched.definitions = Definitions::Changing);
+    rig.with(|session, _| session.gate_mut().watched.definitions = CatalogFreshness::Changing);
     rig.server_part(&answer_of(2));
     read(&mut rig, true);
     assert_eq!(tags(&rig.to_client()), "EZ");
@@ -131,11 +131,11 @@ fn what_somebody_is_changing_is_looked_at_however_fast_the_answer_is() {
 #[test]
 fn nothing_is_decided_on_definitions_that_are_known_to_be_old() {
     let mut rig = masked();
-    rig.with(|session, _| session.gate_mut().watched.definitions = Definitions::Changed);
+    rig.with(|session, _| session.gate_mut().watched.definitions = CatalogFreshness::Changed);
     rig.client(&query("select"));
     assert_eq!((rig.to_server().len(), rig.effects()), (0, vec![Effect::RefreshDatabase]));
     rig.with(|session, _| {
-        session.gate_mut().watched.definitions = Definitions::Known;
+        session.gate_mut().watched.definitions = CatalogFreshness::Known;
         session.on_database_fresh();
     });
     assert_eq!(tags(&rig.to_server()), "Q");
@@ -291,7 +291,7 @@ fn ones_own_definitions_keep_nobody_elses_away() {
         rig.with(|session, _| {
             if changed {
                 let things = [([1; 16], [2; 16])].into();
-                session.gate_mut().watched.footing = Some(Footing { things, ..Footing::default() });
+                session.gate_mut().watched.footing = Some(DependencyDigests { things, ..Footing::default() });
             }
             session.on_database_fresh();
         });
@@ -307,7 +307,7 @@ fn what_was_decided_on_less_than_is_known_is_compared() {
         rig.client(&query("mask it"));
         // Others' definitions were read meanwhile, and the answer comes a moment later.
         rig.with(|session, _| {
-            session.gate_mut().watched.definitions = Definitions::Replaced;
+            session.gate_mut().watched.definitions = CatalogFreshness::Replaced;
             session.gate_mut().epoch += u64::from(changed);
         });
         rig.server_part(&answer_of(2));
@@ -397,7 +397,7 @@ fn a_definition_that_is_done_is_not_overtaken_by_itself() {
         assert_eq!(rig.effects(), [Effect::RefreshDatabase]);
         rig.with(|session, _| {
             let things = [([1; 16], [2; 16])].into();
-            session.gate_mut().watched.footing = Some(Footing { things, ..Footing::default() });
+            session.gate_mut().watched.footing = Some(DependencyDigests { things, ..Footing::default() });
             session.on_database_fresh();
         });
         rig.server_part(b"");

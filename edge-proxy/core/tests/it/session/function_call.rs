@@ -1,7 +1,7 @@
 //! FunctionCall messages: decided as the SELECT that does the same, and sent as they came (E1).
 
 use writ_edge_testkit::rig::*;
-use writ_edge_core::{ApprovalNews, Effect};
+use writ_edge_core::{ApprovalUpdate, Effect};
 
 const CALL: u32 = 1;
 const DENY: u32 = 2;
@@ -78,14 +78,14 @@ fn an_approval_is_of_the_arguments_too() {
     let number = seven.number;
     let id = || "a-1".parse().expect("an id");
     let news = [
-        ApprovalNews::Pending { id: id(), expires: writ_model::DurationMs(1_000) },
-        ApprovalNews::Granted,
+        ApprovalUpdate::Pending { id: id(), expires: writ_model::DurationMs(1_000) },
+        ApprovalUpdate::Granted,
     ];
     for news in news {
         rig.with(|session, cx| session.on_approval(number, news, cx));
     }
     assert_eq!(rig.to_server(), b"", "granted is not used");
-    rig.with(|session, cx| session.on_approval(number, ApprovalNews::Used, cx));
+    rig.with(|session, cx| session.on_approval(number, ApprovalUpdate::Used, cx));
     rig.durable();
     assert_eq!(rig.to_server(), call(HOLD, b"7"));
 }

@@ -2,7 +2,7 @@
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
-use writ_edge_core::gate::{Left, Rest};
+use writ_edge_core::gate::{RemainingBudgets, BudgetBalance};
 use writ_model::{Budget, Limits, BudgetWindow};
 
 fn rows(max: u64) -> Limits {
@@ -257,8 +257,8 @@ fn with_budget() -> Rig {
         bytes_max: None,
     };
     let mut rig = limited(Limits { budgets: vec![budget], ..Limits::default() });
-    let rows = Some(Rest { left: 5, span: BudgetWindow::Hour });
-    rig.with(|s, _| s.gate_mut().left = Left { rows, bytes: None });
+    let rows = Some(BudgetBalance { left: 5, span: BudgetWindow::Hour });
+    rig.with(|s, _| s.gate_mut().left = RemainingBudgets { rows, bytes: None });
     rig
 }
 

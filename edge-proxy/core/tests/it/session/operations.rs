@@ -3,17 +3,17 @@
 use writ_edge_testkit::rig::*;
 use writ_audit::record::{DecisionKind, TextValue};
 use writ_audit::{EncodedStatement, StatementProfile};
-use writ_edge_core::{Activity, ApprovalNews, Doing, EndReason};
+use writ_edge_core::{ActivitySnapshot, ApprovalUpdate, SessionState, EndReason};
 use writ_model::sqlstate::ADMIN_SHUTDOWN;
 use writ_model::{DurationMs, Epoch, Timestamp};
 
-fn activity(rig: &mut Rig) -> Activity {
+fn activity(rig: &mut Rig) -> ActivitySnapshot {
     let mut seen = None;
     rig.with(|session, _| seen = Some(session.activity(10)));
     seen.expect("asked")
 }
 
-fn doing(rig: &mut Rig) -> Doing {
+fn doing(rig: &mut Rig) -> SessionState {
     activity(rig).doing
 }
 
@@ -22,37 +22,37 @@ fn what_a_session_does_is_told_from_moment_to_moment() {
     let mut rig = Rig::new();
     assert_eq!(
         activity(&mut rig),
-        Activity { doing: Doing::Idle, statements: 0, text: String::new() }
+        ActivitySnapshot { doing: SessionState::Idle, statements: 0, text: String::new() }
     );
     rig.client(&query("select 12345"));
-    let running = Doing::Running { since: Timestamp(1) };
-    let expected = Activity { doing: running, statements: 1, text: "select 123…".into() };
+    let running = SessionState::Running { since: Timestamp(1) };
+    let expected = ActivitySnapshot { doing: running, statements: 1, text: "select 123…".into() };
     assert_eq!(activity(&mut rig), expected);
     rig.server(&[complete("SELECT 1"), ready(b'T')].concat());
-    assert_eq!(doing(&mut rig), Doing::InTransaction);
+    assert_eq!(doing(&mut rig), SessionState::InTransaction);
     rig.client(&query("oops"));
     rig.server(&[error("42601"), ready(b'E')].concat());
     let failed = activity(&mut rig);
-    assert_eq!((failed.doing, failed.text.as_str()), (Doing::FailedTransaction, ""));
+    assert_eq!((failed.doing, failed.text.as_str()), (SessionState::FailedTransaction, ""));
 }
 
 #[test]
 fn what_holds_a_statement_up_is_told() {
     let mut rig = Rig::new();
     rig.client(&query("hold it"));
-    assert_eq!(doing(&mut rig), Doing::Held { request: None });
+    assert_eq!(doing(&mut rig), SessionState::Held { request: None });
     let id = || "apr-1".parse().expect("id");
-    let pending = ApprovalNews::Pending { id: id(), expires: DurationMs(9_000) };
+    let pending = ApprovalUpdate::Pending { id: id(), expires: DurationMs(9_000) };
     rig.with(|s, cx| s.on_approval(1, pending, cx));
     let held = activity(&mut rig);
-    assert_eq!(held.doing, Doing::Held { request: Some(id()) });
+    assert_eq!(held.doing, SessionState::Held { request: Some(id()) });
     assert_eq!(held.text, "hold it");
     let mut rig = Rig::new();
     rig.client(&query("strict write"));
-    assert_eq!(doing(&mut rig), Doing::Recording);
+    assert_eq!(doing(&mut rig), SessionState::Recording);
     let mut rig = Rig::pooled();
     rig.client(&query("select 1"));
-    assert_eq!(doing(&mut rig), Doing::WaitingForConnection);
+    assert_eq!(doing(&mut rig), SessionState::WaitingForConnection);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn the_values_of_a_bind_are_never_shown() {
     let values = frame(b'B', b"\0s\0\0\0\0\x01\0\0\0\x06secret\0\0");
     rig.client(&[parse("s", "select $1"), values, execute(""), sync()].concat());
     let seen = activity(&mut rig);
-    assert!(matches!(seen.doing, Doing::Running { .. }), "{seen:?}");
+    assert!(matches!(seen.doing, SessionState::Running { .. }), "{seen:?}");
     assert_eq!(seen.text, "select $1");
 }
 

@@ -2,7 +2,7 @@
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::gate::SessionNames;
-use writ_edge_core::{ApprovalNews, Backend, Effect, EndReason};
+use writ_edge_core::{ApprovalUpdate, BackendStatements, Effect, EndReason};
 use writ_model::{DurationMs, sqlstate};
 
 /// What the client's message waits for is not there.
@@ -29,7 +29,7 @@ fn a_cancel_ends_the_wait_for_a_connection() {
     // It goes on, at the end of the line.
     rig.client(&query("select 2"));
     assert_eq!(rig.effects(), [Effect::Acquire]);
-    rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     rig.with(|_, _| {});
     assert_eq!(rig.to_server(), query("select 2"), "nothing of what was cancelled");
     // Control: nothing waits any more, and what runs is the server's to cancel.
@@ -49,7 +49,7 @@ fn a_cancelled_series_that_waited_is_ignored_up_to_its_sync() {
     assert_eq!(rig.journal.lines, ["intent s-1 withheld", "outcome s-1 57014 0"]);
     // Nothing of it was prepared.
     rig.client(&[bind("", "s"), sync()].concat());
-    rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     rig.with(|_, _| {});
     assert_eq!(tags(&rig.to_server()), "PS", "refused");
 }
@@ -80,7 +80,7 @@ fn a_cancelled_wait_says_what_did_not_run() {
 
 #[test]
 fn what_waited_for_approvers_is_cancelled_without_a_connection() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&query("hold delete"));
     rig.session.detach().expect("given to others while it waits");
     rig.effects();
@@ -90,13 +90,13 @@ fn what_waited_for_approvers_is_cancelled_without_a_connection() {
     assert_eq!(rig.journal.lines, ["intent s-1 withheld", "outcome s-1 57014 0"]);
     // Approved, and waiting for a connection.
     rig.client(&query("hold delete"));
-    rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     rig.with(|_, _| {});
     rig.session.detach().expect("given to others while it waits");
     let id: writ_model::ApprovalId = "a-2".parse().expect("id");
-    let pending = ApprovalNews::Pending { id, expires: DurationMs(1_000) };
+    let pending = ApprovalUpdate::Pending { id, expires: DurationMs(1_000) };
     rig.with(|session, cx| session.on_approval(2, pending, cx));
-    rig.with(|session, cx| session.on_approval(2, ApprovalNews::Granted, cx));
+    rig.with(|session, cx| session.on_approval(2, ApprovalUpdate::Granted, cx));
     assert!(rig.effects().ends_with(&[Effect::Acquire]));
     rig.to_client();
     cancel(&mut rig);

@@ -4,7 +4,7 @@
 use writ_edge_testkit::rig::*;
 use writ_edge_core::gate::SessionNames;
 use writ_edge_core::session::BACKEND_STATEMENTS_MAX;
-use writ_edge_core::{ApprovalNews, Backend, Effect};
+use writ_edge_core::{ApprovalUpdate, BackendStatements, Effect};
 use writ_model::DurationMs;
 
 fn close(name: &str) -> Vec<u8> {
@@ -12,8 +12,8 @@ fn close(name: &str) -> Vec<u8> {
 }
 
 /// A connection in which a session prepared `text` under `name`, and which it gave back.
-fn backend_with(name: &str, text: &str) -> Backend {
-    let mut rig = attached(Backend::default());
+fn backend_with(name: &str, text: &str) -> BackendStatements {
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse(name, text), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("nothing is left in it")
@@ -28,7 +28,7 @@ fn a_connection_is_asked_for_once_and_nothing_goes_before_it_is_there() {
     rig.client(&query("select 2"));
     assert_eq!(rig.effects(), []);
     assert_eq!((rig.to_server(), rig.journal.lines.len()), (vec![], 0));
-    rig.with(|session, _| session.attach(Backend::default(), &SessionNames::default(), "UTF8"));
+    rig.with(|session, _| session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8"));
     assert_eq!(rig.to_server(), query("select 1"));
     assert!(!rig.session.is_at_rest());
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
@@ -51,7 +51,7 @@ fn half_a_message_takes_no_connection() {
 
 #[test]
 fn a_connection_is_kept_while_anything_in_it_is_the_sessions() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&query("begin"));
     rig.server(&[complete("BEGIN"), ready(b'T')].concat());
     assert!(rig.session.detach().is_none(), "a transaction");
@@ -70,13 +70,13 @@ fn a_connection_is_kept_while_anything_in_it_is_the_sessions() {
 #[test]
 fn what_a_statement_leaves_behind_pins_the_connection() {
     for (text, tag) in [("set search_path", "SET"), ("prepare p select", "PREPARE")] {
-        let mut rig = attached(Backend::default());
+        let mut rig = attached(BackendStatements::default());
         rig.client(&query(text));
         rig.server(&[complete(tag), ready(b'I')].concat());
         assert!(rig.session.pinned().is_some(), "{text}");
         assert!(rig.session.detach().is_none(), "{text}");
     }
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&query("select 1"));
     let status = frame(b'S', b"search_path\0other\0");
     rig.server(&[status, complete("SELECT 1"), ready(b'I')].concat());
@@ -85,33 +85,33 @@ fn what_a_statement_leaves_behind_pins_the_connection() {
 
 #[test]
 fn what_waits_for_approvers_has_no_connection() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&query("hold delete"));
     assert!(matches!(rig.effects()[..], [Effect::RequestApproval(_)]));
     assert!(rig.session.detach().is_some(), "given to others while it waits");
     let id: writ_model::ApprovalId = "a-1".parse().expect("id");
-    let pending = ApprovalNews::Pending { id, expires: DurationMs(1_000) };
+    let pending = ApprovalUpdate::Pending { id, expires: DurationMs(1_000) };
     rig.with(|session, cx| session.on_approval(1, pending, cx));
     assert_eq!(rig.effects(), []);
-    rig.with(|session, cx| session.on_approval(1, ApprovalNews::Granted, cx));
+    rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Granted, cx));
     assert_eq!(rig.effects(), [Effect::Acquire], "before the grant is used");
-    rig.with(|session, _| session.attach(Backend::default(), &SessionNames::default(), "UTF8"));
+    rig.with(|session, _| session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8"));
     assert!(matches!(rig.effects()[..], [Effect::UseGrant { .. }]));
     assert!(!rig.session.is_at_rest());
-    rig.with(|session, cx| session.on_approval(1, ApprovalNews::Used, cx));
+    rig.with(|session, cx| session.on_approval(1, ApprovalUpdate::Used, cx));
     rig.durable();
     assert_eq!(rig.to_server(), query("hold delete"));
 }
 
 #[test]
 fn a_statement_is_prepared_again_in_a_connection_that_lacks_it() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
     rig.to_server();
     rig.to_client();
-    rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     let run = [bind("", "s"), execute(""), sync()].concat();
     rig.client(&run);
     assert_eq!(rig.to_server(), [close("s"), parse("s", "select 1"), run.clone()].concat());
@@ -162,7 +162,7 @@ fn what_another_session_prepared_is_met_by_nobody() {
 
 #[test]
 fn execute_in_sql_runs_nothing_that_the_connection_has_of_others() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
@@ -190,7 +190,7 @@ fn what_the_connection_has_already_is_not_parsed_again() {
 
 #[test]
 fn what_an_error_made_the_server_ignore_is_not_taken_for_done() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     for name in ["s", "t"] {
         rig.client(&[parse(name, "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
@@ -209,20 +209,20 @@ fn what_an_error_made_the_server_ignore_is_not_taken_for_done() {
 fn names_are_those_of_the_connection() {
     let mut rig = Rig::pooled();
     let other = SessionNames { search_path: vec!["other".into()], ..SessionNames::default() };
-    rig.session.attach(Backend::default(), &other, "UTF8");
+    rig.session.attach(BackendStatements::default(), &other, "UTF8");
     assert_eq!(*rig.session.gate_mut().names, other);
 }
 
 #[test]
 fn a_connection_of_a_session_that_broke_off_is_nobodys() {
     for sent in [query("select 1"), query("begin"), [parse("", "select 1"), sync()].concat()] {
-        let mut rig = attached(Backend::default());
+        let mut rig = attached(BackendStatements::default());
         rig.client(&sent);
         rig.with(|session, cx| session.on_client_closed(cx));
         assert!(rig.session.detach().is_none(), "its answers would be the next one's");
     }
     // Control: one that said goodbye when all was answered.
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&query("select 1"));
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
     rig.client(&frame(b'X', b""));
@@ -245,7 +245,7 @@ fn what_an_earlier_series_may_not_have_prepared_is_waited_for() {
 
 #[test]
 fn sql_prepare_of_a_name_that_is_taken_opens_nothing() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("p", "hold"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.client(&query("prepare p select"));
@@ -261,7 +261,7 @@ fn sql_prepare_of_a_name_that_is_taken_opens_nothing() {
 #[test]
 fn a_query_drops_the_unnamed_statement() {
     for text in ["select 2", "deny 2", "update 3"] {
-        let mut rig = attached(Backend::default());
+        let mut rig = attached(BackendStatements::default());
         rig.session.gate_mut().limits.rows_affected_max = Some(9);
         rig.client(&[parse("", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
@@ -285,7 +285,7 @@ fn a_query_drops_the_unnamed_statement() {
         let backend = rig.session.detach().expect("nothing is left in it");
         // Nor does the connection have it for anyone else.
         let mut other = Rig::pooled();
-        other.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+        other.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
         other.client(&[parse("", "select 1"), sync()].concat());
         other.server(&[PARSED, &ready(b'I')].concat());
         other.session.detach().expect("nothing is left in it");
@@ -298,7 +298,7 @@ fn a_query_drops_the_unnamed_statement() {
 
 #[test]
 fn a_series_that_begins_before_a_query_is_answered_is_the_sessions() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     let update = [parse("", "update 1"), bind("", ""), execute(""), frame(b'H', b"")].concat();
     rig.client(&[query("select 1"), update].concat());
     rig.server(&[complete("SELECT 1"), ready(b'I')].concat());
@@ -313,12 +313,12 @@ fn a_series_that_begins_before_a_query_is_answered_is_the_sessions() {
 fn a_second_statement_of_a_name_is_the_servers_to_refuse() {
     // Wherever the first one was prepared.
     for (elsewhere, sent) in [(false, "PS"), (true, "CPPS")] {
-        let mut rig = attached(Backend::default());
+        let mut rig = attached(BackendStatements::default());
         rig.client(&[parse("s", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
         if elsewhere {
             rig.session.detach().expect("at rest");
-            rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+            rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
         }
         (rig.to_server(), rig.to_client());
         rig.client(&[parse("s", "select 2"), sync()].concat());
@@ -357,12 +357,12 @@ fn in_a_failed_transaction_the_server_itself_refuses_what_the_connection_has() {
 fn nothing_that_may_fail_goes_before_a_parse_of_a_taken_name() {
     // What the session prepared is in another connection, or in doubt since a Close of it was ignored.
     for elsewhere in [true, false] {
-        let mut rig = attached(Backend::default());
+        let mut rig = attached(BackendStatements::default());
         rig.client(&[parse("s", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
         if elsewhere {
             rig.session.detach().expect("at rest");
-            rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+            rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
         }
         rig.client(&query("begin"));
         rig.server(&[complete("BEGIN"), ready(b'T')].concat());
@@ -384,7 +384,7 @@ fn nothing_that_may_fail_goes_before_a_parse_of_a_taken_name() {
 
 #[test]
 fn what_a_failed_parse_dropped_is_not_prepared_again() {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.client(&[parse("", "syntax"), sync()].concat());
@@ -399,14 +399,14 @@ fn what_a_failed_parse_dropped_is_not_prepared_again() {
 #[test]
 fn what_is_described_is_prepared_again_only_where_it_is_still_allowed() {
     for (refuses, sent) in [(false, "CPDS"), (true, "PS")] {
-        let mut rig = attached(Backend::default());
+        let mut rig = attached(BackendStatements::default());
         rig.client(&[parse("s", "select 1"), sync()].concat());
         rig.server(&[PARSED, &ready(b'I')].concat());
         rig.session.detach().expect("at rest");
         rig.to_server();
         let gate = rig.session.gate_mut();
         (gate.epoch, gate.refuses_all) = (2, refuses);
-        rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+        rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
         rig.client(&[describe("s"), sync()].concat());
         assert_eq!(tags(&rig.to_server()), sent, "E1, refused: {refuses}");
     }
@@ -414,12 +414,12 @@ fn what_is_described_is_prepared_again_only_where_it_is_still_allowed() {
 
 /// A session with a statement `p` in another connection sends SQL's PREPARE of that name.
 fn prepares_by_sql_what_it_has() -> Rig {
-    let mut rig = attached(Backend::default());
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("p", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
     (rig.to_server(), rig.to_client());
-    rig.session.attach(Backend::default(), &SessionNames::default(), "UTF8");
+    rig.session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8");
     rig.client(&query("prepare p select"));
     rig
 }
@@ -456,13 +456,13 @@ fn a_message_over_the_limit_waits_for_a_connection_as_others_do() {
     header.extend((100_u32 << 20).to_be_bytes());
     rig.client(&header);
     assert_eq!((rig.effects(), rig.to_server()), (vec![Effect::Acquire], vec![]));
-    rig.with(|session, _| session.attach(Backend::default(), &SessionNames::default(), "UTF8"));
+    rig.with(|session, _| session.attach(BackendStatements::default(), &SessionNames::default(), "UTF8"));
     assert_eq!(rig.to_server(), query("writ_refused"));
 }
 
 #[test]
 fn a_connection_with_too_many_names_is_worn() {
-    let mut backend = Backend::default();
+    let mut backend = BackendStatements::default();
     let mut names = 0;
     while !backend.is_worn() {
         let mut rig = attached(backend);
@@ -478,8 +478,8 @@ fn a_connection_with_too_many_names_is_worn() {
 }
 
 /// A session with a statement `s` that its connection lacks.
-fn prepared_elsewhere(backend: Backend) -> Rig {
-    let mut rig = attached(Backend::default());
+fn prepared_elsewhere(backend: BackendStatements) -> Rig {
+    let mut rig = attached(BackendStatements::default());
     rig.client(&[parse("s", "select 1"), sync()].concat());
     rig.server(&[PARSED, &ready(b'I')].concat());
     rig.session.detach().expect("at rest");
@@ -490,7 +490,7 @@ fn prepared_elsewhere(backend: Backend) -> Rig {
 
 #[test]
 fn deallocate_of_what_another_connection_has_finds_something() {
-    for backend in [Backend::default(), backend_with("s", "select 2")] {
+    for backend in [BackendStatements::default(), backend_with("s", "select 2")] {
         let mut rig = prepared_elsewhere(backend);
         rig.client(&query("deallocate s"));
         assert_eq!(rig.to_server(), [close("s"), parse("s", ""), query("deallocate s")].concat());
@@ -525,7 +525,7 @@ fn deallocate_all_drops_what_other_connections_have() {
 
 #[test]
 fn a_deallocate_that_failed_drops_nothing() {
-    let mut rig = prepared_elsewhere(Backend::default());
+    let mut rig = prepared_elsewhere(BackendStatements::default());
     rig.client(&query("deallocate s"));
     rig.server(&[CLOSED, PARSED, &error("57014"), &ready(b'I')].concat());
     (rig.to_server(), rig.to_client());
@@ -535,7 +535,7 @@ fn a_deallocate_that_failed_drops_nothing() {
 
 #[test]
 fn what_comes_behind_a_deallocate_waits_for_its_answer() {
-    for mut rig in [prepared_elsewhere(Backend::default()), {
+    for mut rig in [prepared_elsewhere(BackendStatements::default()), {
         let mut own = Rig::new();
         own.client(&[parse("s", "select 1"), sync()].concat());
         own.server(&[PARSED, &ready(b'I')].concat());
@@ -555,7 +555,7 @@ fn what_comes_behind_a_deallocate_waits_for_its_answer() {
 
 #[test]
 fn a_deallocate_waits_for_what_drops_the_name_before_it() {
-    let mut rig = prepared_elsewhere(Backend::default());
+    let mut rig = prepared_elsewhere(BackendStatements::default());
     let run = |text: &str| [parse("", text), bind("", ""), execute("")].concat();
     rig.client(&[run("deallocate all"), sync(), run("deallocate s"), sync()].concat());
     assert_eq!(tags(&rig.to_server()), "PBESPBH", "nothing is made for it to drop");

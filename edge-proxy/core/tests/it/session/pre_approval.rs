@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use writ_edge_testkit::rig::*;
-use writ_edge_core::ahead::{ApprovedChange, Footing, Sort, statement};
-use writ_edge_core::{ApprovalAsk, ApprovalNews, Effect, Purpose};
+use writ_edge_core::pre_approval::{ApprovedChange, DependencyDigests, DependencyAspect, statement};
+use writ_edge_core::{ApprovalSubmission, ApprovalUpdate, Effect, ApprovalPurpose};
 use writ_model::pre_approval::{PreApproval, REQUEST_END, REQUEST_START, USABLE};
 use writ_model::{DurationMs, Timestamp};
 
-fn asked(rig: &mut Rig) -> ApprovalAsk {
+fn asked(rig: &mut Rig) -> ApprovalSubmission {
     let effects = rig.effects();
     match effects.into_iter().next_back() {
         Some(Effect::RequestApproval(ask)) => *ask,
@@ -16,17 +16,17 @@ fn asked(rig: &mut Rig) -> ApprovalAsk {
     }
 }
 
-fn is_news(rig: &mut Rig, number: u64, news: ApprovalNews) {
+fn is_news(rig: &mut Rig, number: u64, news: ApprovalUpdate) {
     rig.with(|session, cx| session.on_approval(number, news, cx));
 }
 
 fn pending(rig: &mut Rig, number: u64) {
     let id = "apr-1".parse().expect("an id");
-    is_news(rig, number, ApprovalNews::Pending { id, expires: DurationMs(9_000) });
+    is_news(rig, number, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) });
 }
 
-fn ahead(ask: &ApprovalAsk) -> PreApproval {
-    let Purpose::Ahead(ahead) = &ask.purpose else { panic!("it waits: {:?}", ask.purpose) };
+fn ahead(ask: &ApprovalSubmission) -> PreApproval {
+    let ApprovalPurpose::Ahead(ahead) = &ask.purpose else { panic!("it waits: {:?}", ask.purpose) };
     PreApproval::clone(ahead)
 }
 
@@ -46,7 +46,7 @@ fn approved(ahead: &PreApproval) -> ApprovedChange {
         principal: "user:dana".parse().expect("an id"),
         database: "shop".parse().expect("a name"),
         statements: ahead.statements.0.clone(),
-        footing: Footing::from(&ahead.footing),
+        footing: DependencyDigests::from(&ahead.footing),
         used: [].into(),
         usable_until: Timestamp(0).plus(USABLE),
     }
@@ -60,7 +60,7 @@ fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
     assert_eq!(ahead(&ask).statements.0.len(), 1);
     pending(&mut rig, ask.number);
     assert_eq!(rig.to_server(), b"", "a yes that comes at once is taken");
-    is_news(&mut rig, ask.number, ApprovalNews::NotAtOnce);
+    is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
     assert_eq!(rig.to_server(), query("writ_refused"), "the transaction ends");
     rig.server(&[error("42601"), ready(b'E')].concat());
     let seen = rig.to_client();
@@ -73,17 +73,17 @@ fn nobody_waits_for_a_transaction_that_waits_for_approvers() {
     rig.client(&query("DROP TABLE a"));
     let ask = asked(&mut rig);
     pending(&mut rig, ask.number);
-    is_news(&mut rig, ask.number, ApprovalNews::Granted);
+    is_news(&mut rig, ask.number, ApprovalUpdate::Granted);
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
-    is_news(&mut rig, ask.number, ApprovalNews::NotAtOnce);
-    is_news(&mut rig, ask.number, ApprovalNews::Used);
+    is_news(&mut rig, ask.number, ApprovalUpdate::NotAtOnce);
+    is_news(&mut rig, ask.number, ApprovalUpdate::Used);
     rig.durable();
     assert_eq!(rig.to_server(), query("DROP TABLE a"));
     // Control: where nobody would wait for it, it waits itself.
     let mut rig = Rig::new();
     rig.client(&query("begin")).server(&[complete("BEGIN"), ready(b'T')].concat());
     rig.client(&query("DROP TABLE a"));
-    assert_eq!(asked(&mut rig).purpose, Purpose::Waits);
+    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn what_was_approved_runs_without_waiting() {
     let mut rig = with_locks();
     rig.client(&query("DROP TABLE a"));
     let change = approved(&ahead(&asked(&mut rig)));
-    let run = |change: ApprovedChange, footing: Footing, text: &str| {
+    let run = |change: ApprovedChange, footing: DependencyDigests, text: &str| {
         let mut rig = with_locks();
         rig.with(|session, _| {
             session.gate_mut().approved = vec![Arc::new(change.clone())];
@@ -100,18 +100,18 @@ fn what_was_approved_runs_without_waiting() {
         rig.client(&query(text));
         asked(&mut rig).purpose
     };
-    let here = Purpose::Approved { change: change.id.clone(), place: 0, places_after: 0 };
-    assert_eq!(run(change.clone(), Footing::default(), "DROP TABLE a"), here);
-    assert_eq!(run(change.clone(), Footing::default(), "DROP /* now */ TABLE a;"), here);
+    let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 0, places_after: 0 };
+    assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP TABLE a"), here);
+    assert_eq!(run(change.clone(), DependencyDigests::default(), "DROP /* now */ TABLE a;"), here);
     // Nothing else does, not twice, and not if a name means something else.
     let used = ApprovedChange { used: [0].into(), ..change.clone() };
-    let moved = Footing { things: [([1; 16], [2; 16])].into(), ..Footing::default() };
+    let moved = DependencyDigests { things: [([1; 16], [2; 16])].into(), ..Footing::default() };
     for purpose in [
-        run(change.clone(), Footing::default(), "DROP TABLE b"),
-        run(used, Footing::default(), "DROP TABLE a"),
+        run(change.clone(), DependencyDigests::default(), "DROP TABLE b"),
+        run(used, DependencyDigests::default(), "DROP TABLE a"),
         run(change, moved, "DROP TABLE a"),
     ] {
-        assert!(matches!(purpose, Purpose::Ahead(_)), "{purpose:?}");
+        assert!(matches!(purpose, ApprovalPurpose::Ahead(_)), "{purpose:?}");
     }
 }
 
@@ -123,7 +123,7 @@ fn a_change_runs_in_its_order() {
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
     rig.client(&query("DROP TABLE a"));
-    assert_eq!(asked(&mut rig).purpose, Purpose::Waits, "not without what comes before it");
+    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits, "not without what comes before it");
     let mut rig = Rig::new();
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::clone(&change)]);
     rig.client(&query("CREATE TABLE b (id int)")).durable();
@@ -131,7 +131,7 @@ fn a_change_runs_in_its_order() {
     rig.client(&query("DROP TABLE a"));
     assert_eq!(rig.effects().last(), Some(&Effect::RefreshDatabase));
     rig.with(|session, _| session.on_database_fresh());
-    let here = Purpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
+    let here = ApprovalPurpose::Approved { change: change.id.clone(), place: 1, places_after: 0 };
     assert_eq!(asked(&mut rig).purpose, here);
     // The edge hears of the approval while the change runs already, or long after what looks like its beginning.
     let heard_late = |usable_until: Timestamp| {
@@ -145,7 +145,7 @@ fn a_change_runs_in_its_order() {
         asked(&mut rig).purpose
     };
     assert_eq!(heard_late(change.usable_until), here);
-    assert_eq!(heard_late(change.usable_until.plus(DurationMs(60_000))), Purpose::Waits);
+    assert_eq!(heard_late(change.usable_until.plus(DurationMs(60_000))), ApprovalPurpose::Waits);
 }
 
 /// What was sent is not what has run.
@@ -175,7 +175,7 @@ fn what_was_undone_is_no_part_of_what_ran() {
         vec![begun(), updated(), ("read", failed(b'E')), ("commit", done("ROLLBACK", b'I'))],
     ] {
         let purpose = after(&steps);
-        assert!(!matches!(purpose, Purpose::Approved { .. }), "{steps:?}: {purpose:?}");
+        assert!(!matches!(purpose, ApprovalPurpose::Approved { .. }), "{steps:?}: {purpose:?}");
     }
     for steps in [
         vec![(update, done("UPDATE 1", b'I'))],
@@ -183,7 +183,7 @@ fn what_was_undone_is_no_part_of_what_ran() {
         vec![begun(), updated(), ("commit", done("COMMIT", b'I')), ("read", failed(b'I'))],
     ] {
         let purpose = after(&steps);
-        assert!(matches!(purpose, Purpose::Approved { place: 1, .. }), "control: {steps:?}");
+        assert!(matches!(purpose, ApprovalPurpose::Approved { place: 1, .. }), "control: {steps:?}");
     }
 }
 
@@ -228,8 +228,8 @@ fn a_rule_that_approvers_did_not_see_asks_them() {
         rig.client(&query("DROP TABLE a"));
         asked(&mut rig).purpose
     };
-    assert!(matches!(held_by("many"), Purpose::Ahead(_)));
-    assert!(matches!(held_by("word"), Purpose::Approved { .. }), "control");
+    assert!(matches!(held_by("many"), ApprovalPurpose::Ahead(_)));
+    assert!(matches!(held_by("word"), ApprovalPurpose::Approved { .. }), "control");
 }
 
 #[test]
@@ -249,17 +249,17 @@ fn only_what_a_statement_defines_is_taken_for_its_work() {
         rig.client(&query("CREATE TABLE b (id int)")).durable();
         rig.server(&[complete("CREATE TABLE"), ready(b'I')].concat());
         rig.with(|session, _| {
-            session.gate_mut().footing = Footing {
+            session.gate_mut().footing = DependencyDigests {
                 things: [([1; 16], [2; 16])].into(),
-                sorts: [([1; 16], (Sort::Identity, appeared.to_owned()))].into(),
+                sorts: [([1; 16], (DependencyAspect::Identity, appeared.to_owned()))].into(),
             };
         });
         rig.client(&query("DROP TABLE a"));
         rig.with(|session, _| session.on_database_fresh());
         asked(&mut rig).purpose
     };
-    assert_eq!(after("a"), Purpose::Waits, "somebody else's");
-    assert!(matches!(after("b"), Purpose::Approved { place: 1, .. }), "control: its own");
+    assert_eq!(after("a"), ApprovalPurpose::Waits, "somebody else's");
+    assert!(matches!(after("b"), ApprovalPurpose::Approved { place: 1, .. }), "control: its own");
 }
 
 #[test]
@@ -273,7 +273,7 @@ fn what_says_by_a_name_what_it_runs_is_no_part_of_a_change() {
     rig.client(&query("prepare p hold")).server(&[complete("PREPARE"), ready(b'I')].concat());
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::new(change)]);
     rig.client(&query("execute p"));
-    assert_eq!(asked(&mut rig).purpose, Purpose::Waits);
+    assert_eq!(asked(&mut rig).purpose, ApprovalPurpose::Waits);
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn what_ran_is_in_nobodys_way() {
         let mut rig = Rig::new();
         rig.with(|session, _| session.gate_mut().approved = approved.map(Arc::new).to_vec());
         rig.client(&query("DROP TABLE a"));
-        let here = Purpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
+        let here = ApprovalPurpose::Approved { change: again.id.clone(), place: 0, places_after: 0 };
         assert_eq!(asked(&mut rig).purpose, here);
     }
 }
@@ -301,16 +301,16 @@ fn a_place_that_is_not_to_be_had_is_asked_for_as_always() {
     rig.with(|session, _| session.gate_mut().approved = vec![Arc::new(change)]);
     rig.client(&query("DROP TABLE a"));
     let ask = asked(&mut rig);
-    assert!(matches!(ask.purpose, Purpose::Approved { .. }));
-    is_news(&mut rig, ask.number, ApprovalNews::Ended("it has run".into()));
+    assert!(matches!(ask.purpose, ApprovalPurpose::Approved { .. }));
+    is_news(&mut rig, ask.number, ApprovalUpdate::Ended("it has run".into()));
     let again = asked(&mut rig);
-    assert_eq!(again.purpose, Purpose::Waits);
+    assert_eq!(again.purpose, ApprovalPurpose::Waits);
     assert_ne!(again.number, ask.number);
     assert!(rig.to_client().is_empty(), "its client sees nothing of that");
 }
 
 /// What comes back for a change.
-fn request(change: &str) -> Result<ApprovalAsk, (String, String)> {
+fn request(change: &str) -> Result<ApprovalSubmission, (String, String)> {
     let mut rig = Rig::new();
     let text = format!("{REQUEST_START}{}{REQUEST_END}", change.replace('\'', "''"));
     rig.client(&query(&text));

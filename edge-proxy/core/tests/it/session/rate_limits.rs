@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use writ_edge_testkit::rig::*;
 use writ_edge_core::Effect;
-use writ_edge_core::rate::{DELAY_MAX_US, Rate};
+use writ_edge_core::rate_limit::{DELAY_MAX_US, TokenBucket};
 use writ_edge_core::session::CONTROL_BYTES_MAX;
 use writ_model::Timestamp;
 
 const SECOND_US: i64 = 1_000_000;
 
-fn limited(rate: &Arc<Rate>) -> Rig {
+fn limited(rate: &Arc<TokenBucket>) -> Rig {
     let mut rig = Rig::new();
     rig.now = Timestamp(1_800_000_000 * SECOND_US);
     rig.session.set_rate(Some(Arc::clone(rate)));
@@ -38,7 +38,7 @@ fn answered(rig: &mut Rig) {
 
 #[test]
 fn a_statement_waits_for_its_turn() {
-    let mut rig = limited(&Arc::new(Rate::new(2)));
+    let mut rig = limited(&Arc::new(TokenBucket::new(2)));
     for text in ["select 1", "select 2"] {
         rig.client(&query(text));
         assert_eq!(rig.to_server(), query(text), "saved up");
@@ -74,7 +74,7 @@ fn without_a_rate_nothing_waits() {
 
 #[test]
 fn what_has_no_turn_within_the_delay_is_refused_after_it() {
-    let rate = Arc::new(Rate::new(1));
+    let rate = Arc::new(TokenBucket::new(1));
     // One is saved up, and five hold the places of the next 5 s.
     let mut others: Vec<Rig> = (0..6).map(|_| limited(&rate)).collect();
     for (at, other) in others.iter_mut().enumerate() {
@@ -102,7 +102,7 @@ fn what_has_no_turn_within_the_delay_is_refused_after_it() {
 
 #[test]
 fn a_refused_execute_fails_its_pipeline_up_to_sync() {
-    let rate = Arc::new(Rate::new(1));
+    let rate = Arc::new(TokenBucket::new(1));
     let mut rig = limited(&rate);
     rig.client(&[parse("a", "select 1"), sync()].concat());
     rig.to_server();
@@ -112,7 +112,7 @@ fn a_refused_execute_fails_its_pipeline_up_to_sync() {
     assert_eq!(tags(&rig.to_server()), "BES");
     rig.server(&[frame(b'2', b""), complete("SELECT 1"), ready(b'I')].concat());
     rig.to_client();
-    while rate.take(rig.now) != writ_edge_core::rate::Turn::TooLate {}
+    while rate.take(rig.now) != writ_edge_core::rate_limit::RateLimitOutcome::TooLate {}
     rig.client(&[bind("", "a"), execute(""), execute(""), sync(), query("select 2")].concat());
     assert_eq!(tags(&rig.to_server()), "B");
     assert_eq!(wakes(&mut rig), [(DELAY_MAX_US, true)]);

@@ -3,16 +3,16 @@
 use std::sync::Mutex;
 
 use writ_edge_testkit::gates::{
-    Arc, Client, Current, DatabaseState, EdgeConfig, Epoch, KnownColumns, NOW, PolicyGate,
+    Arc, ConnectingClient, DatabaseStateSource, DatabaseState, EdgeConfig, Epoch, KnownColumns, NOW, PolicyGate,
     SessionNames, Timestamp,
 };
 use writ_edge_testkit::rig::{MemoryJournal, complete, field, query, ready};
-use writ_edge_core::{Cx, EndReason, Outbox, Session};
+use writ_edge_core::{StepContext, EndReason, Outbox, Session};
 
 /// A state that another one can take the place of.
 struct Switched(Mutex<Arc<DatabaseState>>);
 
-impl Current for Switched {
+impl DatabaseStateSource for Switched {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0.lock().expect("no panic")))
     }
@@ -39,7 +39,7 @@ struct Real {
 impl Real {
     fn new(temp_relations: &[&str]) -> Self {
         let current = Arc::new(Switched(Mutex::new(writ_edge_testkit::gates::state())));
-        let client = Client {
+        let client = ConnectingClient {
             principal: "user:ada".parse().expect("id"),
             address: None,
             application_name: String::new(),
@@ -75,7 +75,7 @@ impl Real {
     /// Sends a query, and has it answered where it goes on. Returns what the client sees of a refusal.
     fn run(&mut self, text: &str) -> Option<String> {
         let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|at| at == part);
-        let mut cx = Cx { now: NOW, journal: &mut self.journal, out: &mut self.out };
+        let mut cx = StepContext { now: NOW, journal: &mut self.journal, out: &mut self.out };
         // It waits for its record, and for what names mean.
         while self.session.on_client(&query(text), &mut cx) == 0 && self.session.ended().is_none() {
             if has(&cx.out.to_upstream().split(), b"writ_probe") {

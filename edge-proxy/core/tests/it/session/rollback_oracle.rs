@@ -1,11 +1,11 @@
 //! Guesses by change: what is undone of changes of masked columns is counted, and ends at the hour's budget (E3).
 
 use writ_edge_testkit::gates::{
-    Arc, Client, Current, DatabaseState, Gate, NOW, PolicyGate, SessionNames, Timestamp, Verdict,
+    Arc, ConnectingClient, DatabaseStateSource, DatabaseState, Gate, NOW, PolicyGate, SessionNames, Timestamp, Verdict,
 };
 use writ_edge_testkit::rig::*;
 use writ_edge_core::EndReason;
-use writ_edge_core::ledger::{BITS_PER_HOUR_MAX, Ledger};
+use writ_edge_core::usage_ledger::{BITS_PER_HOUR_MAX, UsageLedger};
 
 fn rig(bits_max: u64) -> Rig {
     let mut rig = Rig::new();
@@ -188,25 +188,25 @@ fn guesses_in_a_pipeline_do_not_run_ahead_of_their_count() {
     assert_eq!(counted(&mut rig), 2);
 }
 
-struct Shared(Arc<DatabaseState>, Arc<Ledger>);
+struct Shared(Arc<DatabaseState>, Arc<UsageLedger>);
 
-impl Current for Shared {
+impl DatabaseStateSource for Shared {
     fn state(&self) -> Option<Arc<DatabaseState>> {
         Some(Arc::clone(&self.0))
     }
     fn last_heard(&self, _: Timestamp) -> Timestamp {
         NOW
     }
-    fn ledger(&self) -> Arc<Ledger> {
+    fn ledger(&self) -> Arc<UsageLedger> {
         Arc::clone(&self.1)
     }
 }
 
 #[test]
 fn a_person_and_its_agents_have_one_budget() {
-    let (state, ledger) = (writ_edge_testkit::gates::state(), Arc::new(Ledger::default()));
+    let (state, ledger) = (writ_edge_testkit::gates::state(), Arc::new(UsageLedger::default()));
     let gate = |who: &str| {
-        let client = Client {
+        let client = ConnectingClient {
             principal: who.parse().expect("id"),
             address: None,
             application_name: String::new(),

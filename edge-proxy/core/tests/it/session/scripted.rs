@@ -1,7 +1,7 @@
 //! The session core against scripts of both sides: what is decided, forwarded, replaced, held and recorded.
 
 use writ_edge_testkit::rig::*;
-use writ_edge_core::{ApprovalNews, Effect};
+use writ_edge_core::{ApprovalUpdate, Effect};
 use writ_model::DurationMs;
 
 #[test]
@@ -135,7 +135,7 @@ fn hold(rig: &mut Rig) {
     assert!(matches!(effects.as_slice(), [Effect::RequestApproval(_)]), "{effects:?}");
     let id = "apr-1".parse().expect("id");
     rig.with(|s, cx| {
-        s.on_approval(1, ApprovalNews::Pending { id, expires: DurationMs(9_000) }, cx)
+        s.on_approval(1, ApprovalUpdate::Pending { id, expires: DurationMs(9_000) }, cx)
     });
 }
 
@@ -147,10 +147,10 @@ fn a_held_query_goes_on_after_its_grant_was_used() {
     assert_eq!(tags(&seen), "N");
     let message = field(&seen, b'M').expect("message");
     assert!(message.contains("apr-1") && message.contains("dba"), "{message}");
-    rig.with(|s, cx| s.on_approval(1, ApprovalNews::Granted, cx));
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
     assert!(matches!(rig.effects().as_slice(), [Effect::UseGrant { .. }]));
     assert_eq!(rig.to_server(), b"");
-    rig.with(|s, cx| s.on_approval(1, ApprovalNews::Used, cx)).durable();
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).durable();
     assert_eq!(rig.to_server(), query("hold delete"));
     rig.server(&[complete("DELETE 3"), ready(b'I')].concat());
     assert_eq!(rig.journal.lines, ["intent s-1 forwarded", "outcome s-1 ok 3"]);
@@ -160,10 +160,10 @@ fn a_held_query_goes_on_after_its_grant_was_used() {
 fn no_other_news_lets_a_held_statement_pass() {
     let mut rig = Rig::new();
     hold(&mut rig);
-    rig.with(|s, cx| s.on_approval(1, ApprovalNews::Used, cx)).durable();
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx)).durable();
     assert_eq!(rig.to_server(), b"", "a grant that was not asked for");
-    rig.with(|s, cx| s.on_approval(1, ApprovalNews::Ended("denied by user:ada".into()), cx));
-    rig.with(|s, cx| s.on_approval(1, ApprovalNews::Granted, cx));
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Ended("denied by user:ada".into()), cx));
+    rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
     assert_eq!(rig.to_server(), query("writ_refused"));
     let _ = rig.to_client();
     rig.server(&[error("42601"), ready(b'I')].concat());
@@ -180,7 +180,7 @@ fn what_is_refused_meanwhile_no_approval_lets_pass() {
         let mut rig = Rig::new();
         hold(&mut rig);
         if stage > 0 {
-            rig.with(|s, cx| s.on_approval(1, ApprovalNews::Granted, cx));
+            rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Granted, cx));
         }
         if stage == 3 {
             rig.journal.full = true;
@@ -188,7 +188,7 @@ fn what_is_refused_meanwhile_no_approval_lets_pass() {
         let _ = (rig.effects(), rig.to_client());
         rig.with(|s, _| s.gate_mut().refuses_all = true);
         if stage > 1 {
-            rig.with(|s, cx| s.on_approval(1, ApprovalNews::Used, cx));
+            rig.with(|s, cx| s.on_approval(1, ApprovalUpdate::Used, cx));
         }
         assert!(matches!(rig.effects().as_slice(), [Effect::CancelApproval { .. }]), "{stage}");
         assert_eq!(rig.to_server(), query("writ_refused"), "{stage}");
@@ -217,7 +217,7 @@ fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
         epoch += 1;
         rig.with(|s, _| s.gate_mut().epoch = epoch);
         // C4: what was granted for the old epoch is void.
-        rig.with(|s, cx| s.on_approval(epoch - 1, ApprovalNews::Granted, cx));
+        rig.with(|s, cx| s.on_approval(epoch - 1, ApprovalUpdate::Granted, cx));
     };
     let mut asked = 1;
     for _ in 0..16 {
@@ -235,14 +235,14 @@ fn a_new_epoch_asks_again_about_what_was_held_under_the_old_one() {
         // Each epoch made one more request.
         let (old, new) = (asked, asked + 1);
         asked += 1;
-        let pending = |id: &str| ApprovalNews::Pending {
+        let pending = |id: &str| ApprovalUpdate::Pending {
             id: id.parse().expect("id"),
             expires: DurationMs(9_000),
         };
         rig.with(|s, cx| s.on_approval(old, pending("apr-old"), cx));
         rig.with(|s, cx| s.on_approval(new, pending("apr-new"), cx));
         for late in
-            [ApprovalNews::Granted, ApprovalNews::Used, ApprovalNews::Ended("cancelled".into())]
+            [ApprovalUpdate::Granted, ApprovalUpdate::Used, ApprovalUpdate::Ended("cancelled".into())]
         {
             rig.with(|s, cx| s.on_approval(old, late, cx));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use writ_edge_core::ApprovalAsk;
+use writ_edge_core::ApprovalSubmission;
 use writ_edge_core::catalog::{
     ASK_PLAINLY, BACK_TO_MARK, DROP_MARK, NAMES_QUERY, OWN_CATALOG_QUERY, PRINT_AS_BEFORE,
     PRINT_PLAINLY, SET_MARK,
@@ -76,7 +76,7 @@ fn is_own(text: &[u8]) -> bool {
 }
 
 impl Checks {
-    pub fn asked(&mut self, ask: &ApprovalAsk) {
+    pub fn asked(&mut self, ask: &ApprovalSubmission) {
         let grant = Grant {
             digest: ask.digest,
             epoch: ask.epoch,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use writ_audit::EncodedStatement;
 use writ_edge_core::Gate;
-use writ_edge_core::gate::{Left, OwnReading, Ruling, SessionNames, Stamp, Watch};
-use writ_edge_core::screen::Detect;
+use writ_edge_core::gate::{RemainingBudgets, LocalCatalogResult, StatementDecision, SessionNames, DecisionVersion, DdlWatch};
+use writ_edge_core::screen::ValueDetector;
 use writ_model::facts::SessionEffect;
 use writ_model::sqlstate::{self, SqlState};
 use writ_model::{Budget, Timestamp, Verdict};
@@ -70,7 +70,7 @@ impl FuzzGate {
     }
 
     /// The ruling on a text of several statements: all that its parts do, and the worst that is said of one.
-    fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<Ruling> {
+    fn combined(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
         let shown = String::from_utf8_lossy(text).into_owned();
         let whole = Arc::into_inner(self.words.rule(text, now)).expect("just made");
         let (mut facts, mut decision) = ((*whole.facts).clone(), (*whole.decision).clone());
@@ -110,10 +110,10 @@ impl FuzzGate {
         decision.strict |= matches!(decision.verdict, Verdict::Hold(_));
         let rewritten = is_rewritten.then(|| rewritten.join(";").into_bytes().into());
         let (facts, decision) = (Arc::new(facts), Arc::new(decision));
-        self.note(Ruling { facts, decision, rewritten, ..whole })
+        self.note(StatementDecision { facts, decision, rewritten, ..whole })
     }
 
-    fn note(&mut self, mut ruling: Ruling) -> Arc<Ruling> {
+    fn note(&mut self, mut ruling: StatementDecision) -> Arc<StatementDecision> {
         let text = ruling.text.to_vec();
         let epoch = ruling.decision.epoch.0;
         ruling.profile = profile(&String::from_utf8_lossy(&text), epoch);
@@ -130,7 +130,7 @@ impl FuzzGate {
     }
 }
 
-impl Watch for FuzzGate {}
+impl DdlWatch for FuzzGate {}
 
 impl Gate for FuzzGate {
     fn refresh(&mut self, now: Timestamp) -> Result<(), String> {
@@ -143,21 +143,21 @@ impl Gate for FuzzGate {
         self.changes += u64::from(before != (self.words.stamp(), self.seen_mood));
         Ok(())
     }
-    fn stamp(&self) -> Stamp {
-        Stamp(1 + self.changes)
+    fn stamp(&self) -> DecisionVersion {
+        DecisionVersion(1 + self.changes)
     }
-    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<Ruling> {
+    fn rule(&mut self, text: &[u8], now: Timestamp) -> Arc<StatementDecision> {
         self.combined(text, now)
     }
-    fn locks(&self, _ruling: &Ruling) -> Option<Vec<String>> {
+    fn locks(&self, _ruling: &StatementDecision) -> Option<Vec<String>> {
         Some(vec![LOCKS.to_owned()])
     }
     fn rule_execute(
         &mut self,
-        outer: &Ruling,
-        prepared: &[Option<Arc<Ruling>>],
+        outer: &StatementDecision,
+        prepared: &[Option<Arc<StatementDecision>>],
         now: Timestamp,
-    ) -> Arc<Ruling> {
+    ) -> Arc<StatementDecision> {
         let ruling = self.words.rule_execute(outer, prepared, now);
         let mut ruling = Arc::into_inner(ruling).expect("just made");
         // A text that holds or refuses by itself is no better for what it executes.
@@ -170,7 +170,7 @@ impl Gate for FuzzGate {
     fn function_call_text(&self, oid: u32, arguments: u32) -> Option<String> {
         self.words.function_call_text(oid, arguments)
     }
-    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<Ruling> {
+    fn refuse(&mut self, code: SqlState, what: &str, next_step: &str) -> Arc<StatementDecision> {
         self.words.refuse(code, what, next_step)
     }
     fn hides_rows(&self, schema: &str, relation: &str) -> bool {
@@ -188,17 +188,17 @@ impl Gate for FuzzGate {
     fn own_catalog_is_outdated(&self) -> bool {
         self.words.own_catalog_is_outdated()
     }
-    fn set_own_catalog(&mut self, read: Option<OwnReading<'_>>) -> Result<(), String> {
+    fn set_own_catalog(&mut self, read: Option<LocalCatalogResult<'_>>) -> Result<(), String> {
         self.words.set_own_catalog(read)
     }
-    fn wants_estimate(&self, ruling: &Ruling) -> bool {
+    fn wants_estimate(&self, ruling: &StatementDecision) -> bool {
         self.words.wants_estimate(ruling)
     }
-    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, now: Timestamp) -> Arc<Ruling> {
+    fn rule_expecting(&mut self, text: &[u8], rows: Option<u64>, now: Timestamp) -> Arc<StatementDecision> {
         let ruling = self.words.rule_expecting(text, rows, now);
         self.note(Arc::into_inner(ruling).expect("just made"))
     }
-    fn detect(&self) -> Option<&dyn Detect> {
+    fn detect(&self) -> Option<&dyn ValueDetector> {
         self.words.detect()
     }
     fn counts_usage(&self) -> bool {
@@ -207,7 +207,7 @@ impl Gate for FuzzGate {
     fn charge(&self, now: Timestamp, taken: (u64, u64), budgets: &[Budget]) {
         self.words.charge(now, taken, budgets);
     }
-    fn left(&self, budgets: &[Budget], now: Timestamp) -> Left {
+    fn left(&self, budgets: &[Budget], now: Timestamp) -> RemainingBudgets {
         self.words.left(budgets, now)
     }
 }

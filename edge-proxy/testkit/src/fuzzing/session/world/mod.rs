@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::BytesMut;
 use writ_audit::{StatementEffect as RecordEffect, EncodedStatement, IntentRef, OutcomeRef, SessionProfile};
 use writ_edge_core::{
-    ApprovalAsk, ApprovalNews, Cx, Effect, Journal, JournalFull, Outbox, Session,
+    ApprovalSubmission, ApprovalUpdate, StepContext, Effect, Journal, JournalFull, Outbox, Session,
 };
 use writ_model::{DurationMs, Timestamp};
 
@@ -68,7 +68,7 @@ impl Journal for Log {
 #[derive(Default)]
 pub struct Todo {
     pub sync: Option<u64>,
-    pub asks: Vec<ApprovalAsk>,
+    pub asks: Vec<ApprovalSubmission>,
     pub uses: Vec<u64>,
     pub estimates: Vec<String>,
     pub refreshes: usize,
@@ -137,14 +137,14 @@ impl World {
     }
 
     /// Has the session do something, and carries out what it wants, as the shell does.
-    pub fn with(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut Cx<'_>)) {
+    pub fn with(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>)) {
         self.step(f);
         self.work();
     }
 
-    fn step<T>(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut Cx<'_>) -> T) -> T {
+    fn step<T>(&mut self, f: impl FnOnce(&mut Session<FuzzGate>, &mut StepContext<'_>) -> T) -> T {
         let ended = self.session.ended().is_some();
-        let mut cx = Cx { now: Timestamp(1), journal: &mut self.journal, out: &mut self.out };
+        let mut cx = StepContext { now: Timestamp(1), journal: &mut self.journal, out: &mut self.out };
         let result = f(&mut self.session, &mut cx);
         let to_client = self.out.to_client.split();
         let to_server = self.out.to_upstream().split();
@@ -291,22 +291,22 @@ impl World {
             0 if self.todo.sync.is_some() => self.durable(),
             1 if !self.todo.asks.is_empty() => {
                 let ask = self.todo.asks.remove(0);
-                let pending = ApprovalNews::Pending {
+                let pending = ApprovalUpdate::Pending {
                     id: format!("apr-{}", ask.number).parse().expect("an id"),
                     expires: DurationMs(9_000),
                 };
                 self.with(|s, cx| s.on_approval(ask.number, pending, cx));
                 let approved = is_approved(&String::from_utf8_lossy(&ask.binding.statement));
                 let news = match approved {
-                    true => ApprovalNews::Granted,
-                    false => ApprovalNews::Ended("denied".into()),
+                    true => ApprovalUpdate::Granted,
+                    false => ApprovalUpdate::Ended("denied".into()),
                 };
                 self.with(|s, cx| s.on_approval(ask.number, news, cx));
             }
             2 if !self.todo.uses.is_empty() => {
                 let number = self.todo.uses.remove(0);
                 self.checks.granted(number);
-                self.with(|s, cx| s.on_approval(number, ApprovalNews::Used, cx));
+                self.with(|s, cx| s.on_approval(number, ApprovalUpdate::Used, cx));
             }
             3 if !self.todo.estimates.is_empty() => {
                 let text = self.todo.estimates.remove(0);
@@ -330,14 +330,14 @@ impl World {
     pub fn stray_news(&mut self, choices: &mut Choices<'_>) {
         let number = u64::from(choices.byte() % 8);
         let news = match choices.below(4) {
-            0 => ApprovalNews::Granted,
-            1 => ApprovalNews::Ended("late".into()),
-            2 => ApprovalNews::Pending {
+            0 => ApprovalUpdate::Granted,
+            1 => ApprovalUpdate::Ended("late".into()),
+            2 => ApprovalUpdate::Pending {
                 id: "apr-other".parse().expect("an id"),
                 expires: DurationMs(1),
             },
             // A grant counts as used only where the session asked for that.
-            _ if !self.todo.uses.contains(&number) => ApprovalNews::Used,
+            _ if !self.todo.uses.contains(&number) => ApprovalUpdate::Used,
             _ => return,
         };
         self.with(|s, cx| s.on_approval(number, news, cx));

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use writ_edge_core::gate::SessionNames;
-use writ_edge_core::{Backend, Session};
+use writ_edge_core::{BackendStatements, Session};
 
 use super::{FuzzGate, Server, World};
 use crate::fuzzing::wire;
@@ -22,7 +22,7 @@ pub enum Fault {
 /// A connection that nobody uses.
 struct Idle {
     server: Server,
-    backend: Backend,
+    backend: BackendStatements,
 }
 
 /// All connections to the database.
@@ -59,7 +59,7 @@ impl Shelf {
             return None;
         }
         self.open += 1;
-        Some(Idle { server: Server::new(false).shared(), backend: Backend::default() })
+        Some(Idle { server: Server::new(false).shared(), backend: BackendStatements::default() })
     }
 }
 
@@ -113,7 +113,7 @@ impl World {
         let mut shelf = lease.shelf.borrow_mut();
         let Some(Idle { server, backend }) = shelf.take(which) else { return };
         assert_eq!(server.left(), None, "left by another session");
-        let backend = if shelf.fault == Fault::Forgets { Backend::default() } else { backend };
+        let backend = if shelf.fault == Fault::Forgets { BackendStatements::default() } else { backend };
         shelf.waiting -= 1;
         drop(shelf);
         (lease.waits, lease.connected, lease.seen) = (false, true, self.seen.len());
@@ -151,7 +151,7 @@ impl World {
                 shelf.idle.push(Idle { server, backend });
             }
             None if shelf.fault == Fault::Leaks => {
-                shelf.idle.push(Idle { server, backend: Backend::default() });
+                shelf.idle.push(Idle { server, backend: BackendStatements::default() });
             }
             None => shelf.open -= 1,
         }

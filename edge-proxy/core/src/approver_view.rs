@@ -1,0 +1,147 @@
+//! Builds the view of a held statement for approvers. They see everything that would run, or the
+//! statement is refused (C4).
+
+use std::fmt::Write;
+
+use writ_model::approval::SHOWN_TEXT_BYTES_MAX;
+use writ_model::sqlstate;
+
+use crate::wire::binary;
+use crate::wire::frame;
+use crate::wire::frame::BindParameters;
+use crate::wire::write::DiagnosticMessage;
+
+/// The separator between a statement and the prepared statements that it executes.
+pub(crate) const PREPARED_BEFORE: &str = "\n\n-- prepared before, and run by it:\n";
+
+/// The SQL and bind values that approvers see.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ApproverView {
+    /// The statement, and below it the prepared ones that it executes.
+    pub statement: String,
+    /// The bind values.
+    pub values: String,
+}
+
+impl ApproverView {
+    /// Builds the view. `executes` is the SQL of the prepared statements that `text` runs, and
+    /// `bind` has the values of its Bind message.
+    #[must_use]
+    pub fn new(text: &[u8], executes: &[&[u8]], bind: BindParameters<'_>, redacts: bool) -> Self {
+        let mut statement = String::from_utf8_lossy(text).into_owned();
+        for prepared in executes {
+            statement.push_str(PREPARED_BEFORE);
+            statement.push_str(&String::from_utf8_lossy(prepared));
+        }
+        Self { statement, values: values(bind, redacts) }
+    }
+
+    /// Returns a refusal if the view is too long to show. It is never truncated, because the
+    /// important part may be at the end.
+    #[must_use]
+    pub fn refusal(&self) -> Option<DiagnosticMessage> {
+        let (what, bytes) = match (self.statement.len(), self.values.len()) {
+            (text, _) if text > SHOWN_TEXT_BYTES_MAX => ("text", text),
+            (_, values) if values > SHOWN_TEXT_BYTES_MAX => ("list of bind values", values),
+            _ => return None,
+        };
+        Some(DiagnosticMessage::error(
+            sqlstate::TOO_LARGE,
+            format!(
+                "the statement needs an approval, but its {what} has {bytes} bytes: approvers must see all of it, and the limit is {SHOWN_TEXT_BYTES_MAX}"
+            ),
+            "split it into several statements, leave out comments, or load the data into a table of its own first and refer to that",
+        ))
+    }
+}
+
+/// Renders bind values in full for people to read.
+fn values(bind: BindParameters<'_>, redacts: bool) -> String {
+    if bind.tail.is_empty() {
+        return String::new();
+    }
+    let mut shown = Vec::new();
+    let mut index = 0;
+    let count = frame::walk_values(bind.tail, |binary, value| {
+        let oid = bind.type_at(index);
+        index += 1;
+        let value = match value {
+            None => "NULL".to_owned(),
+            Some(bytes) if binary => match binary::text(oid, bytes) {
+                Some(text) => format!("{text:?}"),
+                None => in_binary(bytes),
+            },
+            Some(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
+        };
+        shown.push(format!("${} = {value}", shown.len() + 1));
+    });
+    if redacts {
+        let count = count.unwrap_or(0);
+        return format!("{count} values, not shown because sensitive columns are involved");
+    }
+    shown.join(", ")
+}
+
+/// Renders a binary value of unknown type as hex, and also as an integer if it has the size of one.
+fn in_binary(bytes: &[u8]) -> String {
+    let mut hex = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        // Writing to a string cannot fail.
+        let _ = write!(hex, "{byte:02x}");
+    }
+    let integer = match *bytes {
+        [a, b] => Some(i64::from(i16::from_be_bytes([a, b]))),
+        [a, b, c, d] => Some(i64::from(i32::from_be_bytes([a, b, c, d]))),
+        [a, b, c, d, e, f, g, h] => Some(i64::from_be_bytes([a, b, c, d, e, f, g, h])),
+        _ => None,
+    };
+    match integer {
+        Some(number) => format!("\\x{hex} ({number} as an integer)"),
+        None => format!("\\x{hex}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Encodes a Bind tail with one format code for all values.
+    fn bind(binary: bool, values: &[&[u8]]) -> Vec<u8> {
+        let mut bytes = vec![0, 1, 0, u8::from(binary)];
+        bytes.extend(u16::try_from(values.len()).expect("few").to_be_bytes());
+        for value in values {
+            bytes.extend(u32::try_from(value.len()).expect("short").to_be_bytes());
+            bytes.extend(*value);
+        }
+        bytes.extend([0, 0]);
+        bytes
+    }
+
+    fn bound(tail: &[u8]) -> BindParameters<'_> {
+        BindParameters { tail, types: &[] }
+    }
+
+    #[test]
+    fn values_are_shown_to_their_end() {
+        let long = [vec![b'x'; 500], b"' OR true".to_vec()].concat();
+        let shown = ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&long, b"7"])), false);
+        assert!(shown.values.contains("xx' OR true\", $2 = \"7\""), "{}", shown.values);
+        let shown = ApproverView::new(b"DELETE", &[], bound(&bind(true, &[&[0, 0, 0, 42], b"a"])), false);
+        assert_eq!(shown.values, "$1 = \\x0000002a (42 as an integer), $2 = \\x61");
+        let shown = ApproverView::new(b"DELETE", &[], bound(&bind(false, &[b"secret"])), true);
+        assert!(!shown.values.contains("secret"));
+    }
+
+    #[test]
+    fn what_cannot_be_shown_whole_is_refused() {
+        let just = vec![b' '; SHOWN_TEXT_BYTES_MAX];
+        assert_eq!(ApproverView::new(&just, &[], BindParameters::default(), false).refusal(), None);
+        let over = [just.as_slice(), b"x"].concat();
+        let refused = ApproverView::new(&over, &[], BindParameters::default(), false).refusal().expect("refused");
+        assert!(refused.message.contains("65537 bytes"), "{}", refused.message);
+        assert!(ApproverView::new(b"EXECUTE p", &[&just], BindParameters::default(), false).refusal().is_some());
+        assert!(
+            ApproverView::new(b"DELETE", &[], bound(&bind(false, &[&just])), false).refusal().is_some()
+        );
+    }
+}

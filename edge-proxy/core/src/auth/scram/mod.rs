@@ -1,0 +1,331 @@
+//! The server side of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, 7677, 5929), without I/O.
+//!
+//! Errors match PostgreSQL's. The user name comes from the startup packet, and the name in the
+//! exchange is ignored.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hmac::digest::CtOutput;
+use hmac::{Hmac, Mac};
+use sha2::{Digest, Sha256};
+use writ_model::Secret;
+use writ_model::password::{ITERATIONS, KEY_BYTES, PASSWORDS_MAX, PasswordVerifiers, SALT_BYTES};
+use writ_model::sqlstate::{self, SqlState};
+
+use crate::wire::write::DiagnosticMessage;
+
+#[cfg(test)]
+mod tests;
+
+/// The mechanism without channel binding.
+pub const SCRAM: &str = "SCRAM-SHA-256";
+/// The mechanism with channel binding.
+pub const SCRAM_PLUS: &str = "SCRAM-SHA-256-PLUS";
+/// The maximum size of a client message, in bytes. PostgreSQL has the same limit.
+pub const MESSAGE_BYTES_MAX: usize = 1_024;
+/// The number of random bytes that the edge adds to the nonce.
+pub const NONCE_BYTES: usize = 18;
+/// The only channel binding type that PostgreSQL supports.
+const END_POINT: &str = "tls-server-end-point";
+/// The domain separator for deriving mock salts. It must not be used for anything else.
+const MOCK_SALT: &[u8] = b"writ scram mock salt\0";
+
+type ScramKey = [u8; KEY_BYTES];
+
+/// The keys of one password.
+#[derive(Clone, Copy)]
+struct ScramKeyPair {
+    stored_key: ScramKey,
+    server_key: ScramKey,
+}
+
+/// The salt and keys that verify a principal's passwords without containing them.
+#[derive(Clone)]
+pub struct ScramVerifier {
+    salt: [u8; SALT_BYTES],
+    /// `None` is an empty slot, which no proof matches.
+    keys: [Option<ScramKeyPair>; PASSWORDS_MAX],
+}
+
+impl std::fmt::Debug for ScramVerifier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Verifier(…)")
+    }
+}
+
+impl ScramVerifier {
+    /// Creates a verifier that accepts any of the principal's passwords.
+    #[must_use]
+    pub fn of(passwords: &PasswordVerifiers) -> Self {
+        let mut keys = [None; PASSWORDS_MAX];
+        keys.iter_mut().zip(&passwords.keys).for_each(|(to, from)| {
+            let (stored_key, server_key) = (*from.stored_key.expose(), *from.server_key.expose());
+            *to = Some(ScramKeyPair { stored_key, server_key });
+        });
+        Self { salt: passwords.salt, keys }
+    }
+
+    /// Creates a verifier for a `user` that does not exist or has no password. Its salt is derived
+    /// deterministically from `secret`, and it rejects every proof.
+    #[must_use]
+    pub fn mock(secret: &Secret<ScramKey>, user: &str) -> Self {
+        let derived = hmac(secret.expose(), &[MOCK_SALT, user.as_bytes()]);
+        let mut salt = [0; SALT_BYTES];
+        salt.iter_mut().zip(derived).for_each(|(to, from)| *to = from);
+        Self { salt, keys: [None; PASSWORDS_MAX] }
+    }
+
+    /// Returns the server key of the password that `proof` matches. Every slot is checked,
+    /// including empty ones, so that timing reveals nothing.
+    fn server_key(&self, proof: &ScramKey, said: &[&[u8]]) -> Option<ScramKey> {
+        let mut proven = None;
+        for keys in &self.keys {
+            let stored_key = keys.map_or([0; KEY_BYTES], |keys| keys.stored_key);
+            let mut client_key = *proof;
+            client_key.iter_mut().zip(hmac(&stored_key, said)).for_each(|(key, s)| *key ^= s);
+            let known = is_equal(&Sha256::digest(client_key), &stored_key);
+            if let Some(keys) = keys.filter(|_| known) {
+                proven = Some(keys.server_key);
+            }
+        }
+        proven
+    }
+}
+
+/// The channel binding data of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ChannelBindingData {
+    /// No binding is possible: there is no TLS, or the certificate's signature has no single hash
+    /// algorithm.
+    Unbound,
+    /// The hash of the edge's certificate, as defined by `tls-server-end-point`.
+    EndPoint(Vec<u8>),
+}
+
+impl ChannelBindingData {
+    /// Returns the mechanisms to offer, in order of preference.
+    #[must_use]
+    pub fn mechanisms(&self) -> &'static [&'static str] {
+        match self {
+            Self::Unbound => &[SCRAM],
+            Self::EndPoint(_) => &[SCRAM_PLUS, SCRAM],
+        }
+    }
+}
+
+/// An exchange that is waiting for the client-first-message.
+#[derive(Debug)]
+pub struct ExpectClientFirst {
+    salt: [u8; SALT_BYTES],
+    link: ChannelBindingData,
+    nonce: String,
+}
+
+/// An exchange that is waiting for the client-final-message.
+///
+/// It holds no keys. The client may be slow, and its proof must be checked against the passwords
+/// that exist when it answers (C6).
+#[derive(Debug)]
+pub struct ExpectClientFinal {
+    /// The expected value of the `c=` attribute.
+    binding: String,
+    nonce: String,
+    /// The client-first-message without its header, followed by the server-first-message.
+    so_far: String,
+}
+
+/// Proof that a client authenticated. Contains the data for AuthenticationSASLFinal.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ScramSuccess(String);
+
+impl ScramSuccess {
+    /// Returns the server-final-message.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.0
+    }
+}
+
+impl ExpectClientFirst {
+    /// Starts an exchange with the salt of `verifier`. `nonce` must come from a secure source of
+    /// randomness.
+    #[must_use]
+    pub fn new(verifier: &ScramVerifier, link: ChannelBindingData, nonce: &[u8; NONCE_BYTES]) -> Self {
+        Self { salt: verifier.salt, link, nonce: STANDARD.encode(nonce) }
+    }
+
+    /// Parses the client-first-message. Returns the next state and the server-first-message.
+    pub fn first(self, mechanism: &str, message: &[u8]) -> Result<(ExpectClientFinal, String), DiagnosticMessage> {
+        let Self { salt, link, nonce } = self;
+        let end_point = match (mechanism, &link) {
+            (SCRAM, _) => None,
+            (SCRAM_PLUS, ChannelBindingData::EndPoint(hash)) => Some(hash.as_slice()),
+            _ => {
+                return Err(refusal(
+                    sqlstate::PROTOCOL_VIOLATION,
+                    "client selected an invalid SASL authentication mechanism",
+                    "",
+                ));
+            }
+        };
+        let text = text(message)?;
+        let (header, bare) = split_header(text)?;
+        check_flag(header, end_point.is_some(), &link)?;
+        let mut attributes = bare.split(',');
+        match attributes.next() {
+            Some(first) if first.starts_with("m=") => {
+                return Err(refusal(
+                    sqlstate::NOT_SUPPORTED,
+                    "client requires an unsupported SCRAM extension",
+                    "",
+                ));
+            }
+            Some(first) if first.starts_with("n=") => {}
+            _ => return Err(malformed("Attribute expected, but another one was found.")),
+        }
+        let clients = attributes.next().and_then(|second| second.strip_prefix("r="));
+        let clients = clients.filter(|nonce| is_printable(nonce));
+        let clients = clients.ok_or_else(|| malformed("The nonce is missing or not printable."))?;
+        if !attributes.all(is_extension) {
+            return Err(malformed("Malformed attribute after the nonce."));
+        }
+        let nonce = format!("{clients}{nonce}");
+        let salt = STANDARD.encode(salt);
+        let answer = format!("r={nonce},s={salt},i={ITERATIONS}");
+        let binding = [header.as_bytes(), end_point.unwrap_or_default()].concat();
+        let so_far = format!("{bare},{answer}");
+        let binding = STANDARD.encode(binding);
+        Ok((ExpectClientFinal { binding, nonce, so_far }, answer))
+    }
+}
+
+impl ExpectClientFinal {
+    /// Parses the client-final-message and checks its proof against `verifier`. `user` is used only
+    /// in the error message.
+    pub fn last(self, verifier: &ScramVerifier, user: &str, message: &[u8]) -> Result<ScramSuccess, DiagnosticMessage> {
+        let text = text(message)?;
+        let (unproven, proof) = text
+            .rsplit_once(",p=")
+            .ok_or_else(|| malformed("The proof is missing or is not the last attribute."))?;
+        let proof: ScramKey =
+            decode(proof).ok_or_else(|| malformed("Malformed proof in client-final-message."))?;
+        let mut attributes = unproven.split(',');
+        let binding = attributes.next().and_then(|first| first.strip_prefix("c="));
+        let binding = binding.ok_or_else(|| malformed("The channel binding is missing."))?;
+        let nonce = attributes.next().and_then(|second| second.strip_prefix("r="));
+        let nonce = nonce.ok_or_else(|| malformed("The nonce is missing."))?;
+        if !attributes.all(is_extension) {
+            return Err(malformed("Malformed attribute after the nonce."));
+        }
+        if !is_equal(binding.as_bytes(), self.binding.as_bytes()) {
+            return Err(refusal(
+                sqlstate::AUTHENTICATION,
+                "SCRAM channel binding check failed",
+                "The client's channel binding data does not match this connection.",
+            ));
+        }
+        if !is_equal(nonce.as_bytes(), self.nonce.as_bytes()) {
+            return Err(refusal(
+                sqlstate::PROTOCOL_VIOLATION,
+                "invalid SCRAM response",
+                "Nonce does not match.",
+            ));
+        }
+        let said = [self.so_far.as_bytes(), b",", unproven.as_bytes()];
+        let Some(server_key) = verifier.server_key(&proof, &said) else {
+            let text = format!("password authentication failed for user \"{user}\"");
+            return Err(refusal(sqlstate::BAD_PASSWORD, text, ""));
+        };
+        Ok(ScramSuccess(format!("v={}", STANDARD.encode(hmac(&server_key, &said)))))
+    }
+}
+
+/// Splits a message into its GS2 header (`n,,`, `y,,` or `p=…,,`) and the rest.
+fn split_header(text: &str) -> Result<(&str, &str), DiagnosticMessage> {
+    let flag = text.find(',').ok_or_else(|| malformed("Comma expected."))?;
+    let (_, rest) = text.split_at_checked(flag + 1).unwrap_or((text, ""));
+    if rest.starts_with('a') {
+        return Err(refusal(
+            sqlstate::NOT_SUPPORTED,
+            "client uses authorization identity, but it is not supported",
+            "",
+        ));
+    }
+    if !rest.starts_with(',') {
+        return Err(malformed("Unexpected attribute in client-first-message."));
+    }
+    text.split_at_checked(flag + 2).ok_or_else(|| malformed("Comma expected."))
+}
+
+/// Checks the channel binding flag against the mechanism. This detects a downgrade attack that
+/// strips the offer of channel binding.
+fn check_flag(header: &str, plus: bool, link: &ChannelBindingData) -> Result<(), DiagnosticMessage> {
+    let flag = header.trim_end_matches(',');
+    match (flag.split_once('='), flag) {
+        (Some(("p", kind)), _) if plus && kind == END_POINT => Ok(()),
+        (Some(("p", _)), _) if plus => {
+            Err(refusal(sqlstate::PROTOCOL_VIOLATION, "unsupported SCRAM channel-binding type", ""))
+        }
+        (Some(("p", _)), _) => Err(malformed(
+            "The client selected SCRAM-SHA-256 without channel binding, but the SCRAM message includes channel binding \
+             data.",
+        )),
+        (None, "n" | "y") if plus => Err(malformed(
+            "The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data.",
+        )),
+        (None, "y") if *link != ChannelBindingData::Unbound => Err(refusal(
+            sqlstate::AUTHENTICATION,
+            "SCRAM channel binding negotiation error",
+            "The client supports SCRAM channel binding but thinks the server does not. However, this server does \
+             support channel binding.",
+        )),
+        (None, "n" | "y") => Ok(()),
+        _ => Err(malformed("Unexpected channel-binding flag.")),
+    }
+}
+
+fn text(message: &[u8]) -> Result<&str, DiagnosticMessage> {
+    if message.is_empty() {
+        return Err(malformed("The message is empty."));
+    }
+    if message.len() > MESSAGE_BYTES_MAX {
+        return Err(malformed("The message is too long."));
+    }
+    let text = std::str::from_utf8(message).ok().filter(|text| !text.contains('\0'));
+    text.ok_or_else(|| malformed("The message is not valid UTF-8 or contains a zero byte."))
+}
+
+/// Returns true if the nonce consists of printable characters other than a comma (RFC 5802).
+fn is_printable(nonce: &str) -> bool {
+    !nonce.is_empty() && nonce.bytes().all(|byte| (0x21..=0x7e).contains(&byte) && byte != b',')
+}
+
+/// Returns true for a well-formed extension attribute, which is ignored: a letter, `=` and a value.
+fn is_extension(attribute: &str) -> bool {
+    matches!(attribute.as_bytes(), [letter, b'=', _, ..] if letter.is_ascii_alphabetic())
+}
+
+fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
+    STANDARD.decode(text).ok()?.try_into().ok()
+}
+
+fn hmac(key: &[u8], parts: &[&[u8]]) -> ScramKey {
+    // HMAC accepts keys of any length, so this cannot fail.
+    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { return [0; KEY_BYTES] };
+    parts.iter().for_each(|part| mac.update(part));
+    mac.finalize().into_bytes().into()
+}
+
+/// Compares hashes in constant time, so that the lengths do not leak either.
+fn is_equal(left: &[u8], right: &[u8]) -> bool {
+    let hashed = |bytes| CtOutput::<Sha256>::new(Sha256::digest(bytes));
+    hashed(left) == hashed(right)
+}
+
+fn malformed(detail: &'static str) -> DiagnosticMessage {
+    refusal(sqlstate::PROTOCOL_VIOLATION, "malformed SCRAM message", detail)
+}
+
+fn refusal(code: SqlState, message: impl Into<String>, detail: &str) -> DiagnosticMessage {
+    DiagnosticMessage { detail: detail.to_owned(), ..Message::fatal(code, message, "") }
+}

@@ -1,0 +1,246 @@
+//! Parses the part of the catalog that describes implicitly executed code: function bodies,
+//! operators, casts, domains, hooks and keys.
+//!
+//! Expressions are not parsed to find the functions, casts and operators that they call. PostgreSQL
+//! records those in `pg_depend`, which omits only built-in functions.
+
+use serde::Deserialize;
+use writ_model::implicit_code::{ImplicitCode, UserCast, ColumnDependency, UserDomain, FunctionBody, RelationHook, HookEvent, RelationConstraint, RelationConstraintKind, UserOperator, DefinitionVersions};
+
+use super::CatalogError;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ImplicitCodeJson {
+    functions: Vec<BodyRow>,
+    operators: Vec<(String, String, u32)>,
+    casts: Vec<(String, String, u32)>,
+    domains: Vec<(String, String, Vec<u32>, Vec<u32>)>,
+    hooks: Vec<HookRow>,
+    dependences: Vec<(u32, i16, u32, i16)>,
+    keys: Vec<KeyRow>,
+    #[serde(default)]
+    versions: VersionsJson,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+struct VersionsJson {
+    functions: Vec<(u32, String)>,
+    relations: Vec<(u32, String)>,
+    #[serde(default)]
+    definitions: Vec<(DefinitionKind, u32, String)>,
+}
+
+/// The kind of object that a printed definition belongs to.
+#[derive(Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "snake_case")]
+enum DefinitionKind {
+    View,
+    Function,
+}
+
+#[derive(Deserialize)]
+struct BodyRow(
+    u32,
+    Option<String>,
+    bool,
+    Vec<String>,
+    Option<String>,
+    Vec<String>,
+    Option<String>,
+    Vec<u32>,
+    bool,
+    bool,
+);
+
+#[derive(Deserialize)]
+struct HookRow(u32, String, i16, u32, Option<String>);
+
+#[derive(Deserialize)]
+struct KeyRow(u32, String, String, Vec<i16>, u32, Vec<i16>, bool, Option<ForeignKeyStats>);
+
+/// The distribution of a foreign key's values, from `pg_class`, `pg_stats` and the row counters.
+#[derive(Deserialize)]
+struct ForeignKeyStats {
+    /// The number of rows in the referencing table.
+    rows: f64,
+    /// The number of rows in the referenced table.
+    referenced: f64,
+    /// The fraction of rows that have the most frequent value.
+    frequency: Option<f64>,
+    /// The number of distinct values. A negative number is a fraction of the row count.
+    distinct: Option<f64>,
+}
+
+/// Without statistics, a row is assumed to have this many times the average number of referencing
+/// rows.
+const UNKNOWN_SPREAD_TIMES: f64 = 10.0;
+
+impl ForeignKeyStats {
+    /// Estimates the maximum number of rows that reference a single row.
+    fn rows_each(&self) -> u32 {
+        let rows = self.rows.max(0.0);
+        let on_average = match self.distinct {
+            Some(values) if values > 0.0 => Some(1.0 / values),
+            Some(share) if share < 0.0 => Some(1.0 / (-share * rows.max(1.0))),
+            _ => None,
+        };
+        let share = match (self.frequency, on_average) {
+            (Some(most), Some(average)) => most.max(average),
+            (one, other) => {
+                one.or(other).unwrap_or(UNKNOWN_SPREAD_TIMES / self.referenced.max(1.0))
+            }
+        };
+        // The cast saturates.
+        (rows * share.min(1.0)).ceil() as u32
+    }
+}
+
+impl ImplicitCodeJson {
+    pub(super) fn read(self) -> Result<ImplicitCode, CatalogError> {
+        Ok(ImplicitCode {
+            functions: self.functions.into_iter().map(body).collect(),
+            operators: self
+                .operators
+                .into_iter()
+                .map(|(schema, name, function)| UserOperator { schema, name, function })
+                .collect(),
+            casts: self
+                .casts
+                .into_iter()
+                .map(|(source, target, function)| UserCast { source, target, function })
+                .collect(),
+            domains: self
+                .domains
+                .into_iter()
+                .map(|(name, base, functions, types)| UserDomain { name, base, functions, types })
+                .collect(),
+            hooks: self.hooks.into_iter().map(hook).collect::<Result<_, _>>()?,
+            dependences: self
+                .dependences
+                .into_iter()
+                .map(|(relation, column, source, source_column)| ColumnDependency {
+                    relation,
+                    column,
+                    source,
+                    source_column,
+                })
+                .collect(),
+            keys: self.keys.into_iter().map(key).collect::<Result<_, _>>()?,
+            versions: versions(self.versions),
+        })
+    }
+}
+
+fn versions(json: VersionsJson) -> DefinitionVersions {
+    let VersionsJson { functions, relations, definitions } = json;
+    let (views, printed): (Vec<_>, Vec<_>) =
+        definitions.into_iter().partition(|(sort, ..)| *sort == DefinitionKind::View);
+    let by_oid = |rows: Vec<(DefinitionKind, u32, String)>| {
+        rows.into_iter().map(|(_, oid, version)| (oid, version)).collect()
+    };
+    DefinitionVersions {
+        functions: functions.into_iter().collect(),
+        relations: relations.into_iter().collect(),
+        views: by_oid(views),
+        printed: by_oid(printed),
+    }
+}
+
+fn body(row: BodyRow) -> FunctionBody {
+    let BodyRow(oid, body, parsed, arguments, defaults, ..) = row;
+    let BodyRow(.., settings, extension, support, trigger, takes_values) = row;
+    FunctionBody {
+        oid,
+        body,
+        parsed,
+        arguments,
+        defaults,
+        settings,
+        extension,
+        support,
+        trigger,
+        takes_values,
+    }
+}
+
+fn hook(row: HookRow) -> Result<RelationHook, CatalogError> {
+    let HookRow(relation, event, column, function, arguments) = row;
+    let event = match event.as_str() {
+        "default" => HookEvent::Default,
+        "generated" => HookEvent::Generated,
+        "virtual" => HookEvent::Virtual,
+        "write" => HookEvent::Write,
+        "policy" => HookEvent::Policy,
+        "trigger" => HookEvent::Trigger,
+        "rule" => HookEvent::Rule,
+        "forced" => HookEvent::Forced,
+        "definition" => HookEvent::Definition,
+        _ => return Err(CatalogError::Letter { what: "hook", letter: event }),
+    };
+    let arguments = arguments.map_or_else(Vec::new, |hex| trigger_arguments(&hex));
+    Ok(RelationHook { relation, event, column, function, arguments })
+}
+
+/// Decodes hex-encoded `pg_trigger.tgargs`, a sequence of NUL-terminated strings.
+fn trigger_arguments(hex: &str) -> Vec<String> {
+    let digit = |b: u8| char::from(b).to_digit(16).and_then(|d| u8::try_from(d).ok());
+    let bytes: Vec<u8> = hex
+        .as_bytes()
+        .chunks_exact(2)
+        .filter_map(|pair| match pair {
+            [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
+            _ => None,
+        })
+        .collect();
+    let text = String::from_utf8_lossy(&bytes).into_owned();
+    text.strip_suffix('\0').map_or_else(Vec::new, |t| t.split('\0').map(str::to_owned).collect())
+}
+
+fn key(row: KeyRow) -> Result<RelationConstraint, CatalogError> {
+    let KeyRow(relation, name, kind, columns, referenced, referenced_columns, acts, spread) = row;
+    let along = spread.as_ref().map_or(0, ForeignKeyStats::rows_each);
+    let kind = match kind.as_str() {
+        "p" => RelationConstraintKind::Primary,
+        "u" => RelationConstraintKind::Unique,
+        "x" => RelationConstraintKind::Exclusion,
+        "f" => RelationConstraintKind::Foreign,
+        "c" => RelationConstraintKind::Check,
+        "d" => RelationConstraintKind::DefaultPartition,
+        _ => return Err(CatalogError::Letter { what: "constraint", letter: kind }),
+    };
+    Ok(RelationConstraint { relation, name, kind, columns, referenced, referenced_columns, acts, along })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_of_triggers_are_taken_apart() {
+        assert_eq!(trigger_arguments("61006200"), ["a", "b"]);
+        assert_eq!(trigger_arguments("6100"), ["a"]);
+        assert_eq!(trigger_arguments("00"), [""]);
+        assert_eq!(trigger_arguments(""), Vec::<String>::new());
+    }
+
+    #[test]
+    fn what_is_unknown_is_an_error_and_not_a_guess() {
+        assert!(hook(HookRow(1, "later".into(), 0, 2, None)).is_err());
+        assert!(key(KeyRow(1, "k".into(), "z".into(), vec![], 0, vec![], false, None)).is_err());
+    }
+
+    #[test]
+    fn rows_of_one_key_are_as_many_as_the_most_frequent_has() {
+        let each = |rows, referenced, frequency, distinct| {
+            ForeignKeyStats { rows, referenced, frequency, distinct }.rows_each()
+        };
+        assert_eq!(each(100_000.0, 10.0, Some(0.9), Some(10.0)), 90_000);
+        assert_eq!(each(100_000.0, 50_000.0, None, Some(-0.5)), 2);
+        assert_eq!(each(100_000.0, 100_000.0, None, Some(-1.0)), 1);
+        assert_eq!(each(4_000.0, 1_000.0, None, None), 40, "nobody has analysed it");
+        assert_eq!(each(4_000.0, 2.0, None, None), 4_000, "not more than there are");
+        assert_eq!(each(-1.0, -1.0, None, None), 0);
+    }
+}

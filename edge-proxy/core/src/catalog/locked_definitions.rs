@@ -1,0 +1,225 @@
+//! Handles definitions that cannot be read because another session has locked an object that they
+//! reference.
+//!
+//! To print a view, a parsed function body or a default, PostgreSQL locks the referenced objects,
+//! and blocks while another session holds an exclusive lock on one. The query omits those
+//! definitions, and the rest of its result is current. An omitted definition is copied from the
+//! previous catalog if its version is unchanged. Otherwise it is replaced with invalid SQL, so that
+//! analysis fails closed (E2).
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use serde::Deserialize;
+use writ_model::Relation;
+use writ_model::implicit_code::{ImplicitCode, DefinitionVersions};
+use writ_model::catalog::Catalog;
+
+use super::{CATALOG_QUERY, CatalogError, json_error};
+
+/// Returns one row with one text column that lists the definitions blocked by locks. See
+/// [`parse_definitions`].
+pub const LOCKED_QUERY: &str = include_str!("locked.sql");
+
+/// The placeholder for an omitted definition. PostgreSQL never prints a definition like this.
+pub const LEFT_OUT: &str = "(";
+/// The condition in [`CATALOG_QUERY`] that selects the views to print. Its exclusion list is empty
+/// by default.
+const VIEWS_PRINTED: &str = "c.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
+/// The corresponding condition for functions.
+const FUNCTIONS_PRINTED: &str = "f.oid OPERATOR(pg_catalog.<>) ALL ('{}'::pg_catalog.oid[])";
+
+/// A set of view and function definitions, identified by OID.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DefinitionOids {
+    /// Views, including materialized views.
+    pub views: BTreeSet<u32>,
+    /// Functions with a parsed body or with defaults.
+    pub functions: BTreeSet<u32>,
+}
+
+impl DefinitionOids {
+    /// Returns true if the set is empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.views.is_empty() && self.functions.is_empty()
+    }
+
+    /// Returns true if `others` contains every definition in this set.
+    #[must_use]
+    pub fn is_subset(&self, others: &Self) -> bool {
+        self.views.is_subset(&others.views) && self.functions.is_subset(&others.functions)
+    }
+
+    /// Adds `more`.
+    pub fn extend(&mut self, more: Self) {
+        self.views.extend(more.views);
+        self.functions.extend(more.functions);
+    }
+}
+
+/// Parses the result of [`LOCKED_QUERY`].
+pub fn parse_definitions(json: &str) -> Result<DefinitionOids, CatalogError> {
+    serde_json::from_str(json).map_err(json_error)
+}
+
+/// Returns [`CATALOG_QUERY`] without the definitions in `left_out`. `None` omits all definitions.
+#[must_use]
+pub fn catalog_query_without(left_out: Option<&DefinitionOids>) -> Cow<'static, str> {
+    let Some(left_out) = left_out else {
+        let without = CATALOG_QUERY.replace(VIEWS_PRINTED, "false");
+        return without.replace(FUNCTIONS_PRINTED, "false").into();
+    };
+    if left_out.is_empty() {
+        return CATALOG_QUERY.into();
+    }
+    let printed = |condition: &str, oids: &BTreeSet<u32>| {
+        let oids: Vec<String> = oids.iter().map(ToString::to_string).collect();
+        condition.replace("{}", &format!("{{{}}}", oids.join(",")))
+    };
+    let without = CATALOG_QUERY.replace(VIEWS_PRINTED, &printed(VIEWS_PRINTED, &left_out.views));
+    without.replace(FUNCTIONS_PRINTED, &printed(FUNCTIONS_PRINTED, &left_out.functions)).into()
+}
+
+/// [`CATALOG_QUERY`] for a session with uncommitted DDL.
+///
+/// It prints only the definitions that the transaction changed. The session already holds those
+/// locks, so the query does not block. Other definitions come from the shared catalog.
+pub static OWN_CATALOG_QUERY: LazyLock<String> = LazyLock::new(|| {
+    let query =
+        CATALOG_QUERY.replace(VIEWS_PRINTED, &format!("c.oid{}", include_str!("own_views.sql")));
+    query.replace(FUNCTIONS_PRINTED, include_str!("own_functions.sql"))
+});
+
+/// Fills in each omitted definition from `before` or with a placeholder. Returns the set of omitted
+/// definitions.
+pub(super) fn fill_in(
+    relations: &mut [Relation],
+    behind: Option<&mut ImplicitCode>,
+    before: Option<&Catalog>,
+) -> DefinitionOids {
+    let mut unread = DefinitionOids::default();
+    let mut unknown = ImplicitCode::default();
+    let ImplicitCode { functions, versions, .. } = behind.unwrap_or(&mut unknown);
+    for relation in relations.iter_mut().filter(|r| r.definition.as_deref() == Some(LEFT_OUT)) {
+        let oid = relation.oid;
+        unread.views.insert(oid);
+        let known = before_it(before, versions, |v| v.views.get(&oid));
+        let known = known.and_then(|before| before.relation_by_oid(oid)?.definition.clone());
+        relation.definition = known.or_else(|| Some(closed(versions.views.get(&oid))));
+    }
+    for function in functions {
+        let oid = function.oid;
+        // An unparsed body is its author's source, which may happen to equal the placeholder.
+        let body = function.parsed && function.body.as_deref() == Some(LEFT_OUT);
+        let defaults = function.defaults.as_deref() == Some(LEFT_OUT);
+        if !(body || defaults) {
+            continue;
+        }
+        unread.functions.insert(oid);
+        let known = before_it(before, versions, |v| v.printed.get(&oid));
+        let known = known.and_then(|before| before.body(oid));
+        let closed = || Some(closed(versions.printed.get(&oid)));
+        if body {
+            function.body = known.and_then(|known| known.body.clone()).or_else(closed);
+        }
+        if defaults {
+            function.defaults = known.and_then(|known| known.defaults.clone()).or_else(closed);
+        }
+    }
+    unread
+}
+
+/// Returns the previous catalog if it has the same version of the definition.
+fn before_it<'a>(
+    before: Option<&'a Catalog>,
+    now: &DefinitionVersions,
+    version: impl Fn(&DefinitionVersions) -> Option<&String>,
+) -> Option<&'a Catalog> {
+    let same = |before: &&Catalog| {
+        version(now).is_some_and(|now| version(&before.behind().versions) == Some(now))
+    };
+    before.filter(same)
+}
+
+/// Returns a placeholder that is not valid SQL. It differs for each version, because an approval
+/// covers only one version (C4).
+fn closed(version: Option<&String>) -> String {
+    format!("{LEFT_OUT}{}", version.map_or("", String::as_str))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{parse_catalog, parse_catalog_after};
+    use super::*;
+
+    fn definitions(views: &[u32], functions: &[u32]) -> DefinitionOids {
+        DefinitionOids {
+            views: views.iter().copied().collect(),
+            functions: functions.iter().copied().collect(),
+        }
+    }
+
+    #[test]
+    fn the_query_leaves_out_what_it_is_told_to() {
+        assert_eq!(CATALOG_QUERY.matches(VIEWS_PRINTED).count(), 1);
+        assert_eq!(CATALOG_QUERY.matches(FUNCTIONS_PRINTED).count(), 2);
+        let nothing = DefinitionOids::default();
+        assert_eq!(catalog_query_without(Some(&nothing)), CATALOG_QUERY);
+        let some = catalog_query_without(Some(&definitions(&[7, 9], &[8])));
+        assert_eq!(some.matches("ALL ('{7,9}'::pg_catalog.oid[])").count(), 1);
+        assert_eq!(some.matches("ALL ('{8}'::pg_catalog.oid[])").count(), 2);
+        let none = catalog_query_without(None);
+        assert!(!none.contains("'{}'::pg_catalog.oid[]") && none.contains("CASE WHEN false"));
+    }
+
+    /// Returns a catalog with one view and one function that have the given definition and version.
+    fn json(text: &str, version: &str) -> String {
+        let rows = r#"{"server_version_num":150018,"functions":[],
+            "relations":[[16410,"public","mails","v","dana",[[1,"id","integer","N",false,false]],"TEXT",[],false,false,0]],
+            "behind":{"operators":[],"casts":[],"domains":[],"hooks":[],"dependences":[],"keys":[],
+              "functions":[[16420,"TEXT",true,[],"TEXT",[],null,[],false,false],[16421,"(",false,[],null,[],null,[],false,false]],
+              "versions":{"functions":[],"relations":[],
+                "definitions":[["view",16410,"VERSION"],["function",16420,"VERSION"]]}}}"#;
+        rows.replace("TEXT", text).replace("VERSION", version)
+    }
+
+    fn texts(catalog: &Catalog) -> [Option<&str>; 3] {
+        let body = catalog.body(16_420).expect("there");
+        let view = catalog.relation_by_oid(16_410).expect("there");
+        [view.definition.as_deref(), body.body.as_deref(), body.defaults.as_deref()]
+    }
+
+    #[test]
+    fn what_was_left_out_keeps_its_text_only_while_it_is_the_same() {
+        let before = parse_catalog(&json("SELECT 1", "700:1")).expect("readable");
+        assert_eq!(texts(&before), [Some("SELECT 1"); 3]);
+        let same = parse_catalog_after(&json("(", "700:1"), Some(&before)).expect("readable");
+        assert_eq!(texts(&same.catalog), [Some("SELECT 1"); 3]);
+        assert_eq!(same.unread, definitions(&[16_410], &[16_420]), "it is still to be read");
+        let other = parse_catalog_after(&json("(", "701:1"), Some(&before)).expect("readable");
+        assert_eq!(texts(&other.catalog), [Some("(701:1"); 3]);
+        assert_eq!(other.unread, same.unread);
+        let alone = parse_catalog_after(&json("(", "700:1"), None).expect("readable");
+        assert_eq!(texts(&alone.catalog), [Some("(700:1"); 3]);
+        let plain = alone.catalog.body(16_421).expect("there");
+        assert_eq!(plain.body.as_deref(), Some("("), "a text of its author's own is as it is");
+    }
+
+    /// An object with an unreadable definition is never treated as a table, or as a function
+    /// without defaults.
+    #[test]
+    fn what_was_left_out_is_closed() {
+        let mut catalog = parse_catalog(&json("(", "700:1")).expect("readable");
+        let names =
+            writ_sql::NameContext { search_path: vec!["public".into()], ..writ_sql::NameContext::default() };
+        let is_opaque = |catalog: &Catalog| {
+            !writ_sql::analyze("SELECT * FROM mails", catalog, &names).facts().opaque.is_empty()
+        };
+        assert!(is_opaque(&catalog));
+        catalog = parse_catalog(&json("SELECT 1", "700:1")).expect("readable");
+        assert!(!is_opaque(&catalog), "control");
+    }
+}

@@ -1,0 +1,327 @@
+//! Redacts sensitive values from notification payloads and from messages raised by functions and
+//! triggers. The client's statements do not read these values, so query rewriting cannot mask them
+//! (E3).
+//!
+//! The redactor parses JSON, hstore, XML, `key=value` pairs, and PostgreSQL's output format for
+//! rows and arrays. It replaces values under the name of a masked column, and any value that a
+//! detector recognizes. Ids, short words and plain prose are kept. Like result screening
+//! ([`crate::screen`]), this is best effort and not a guarantee.
+
+mod similar_values;
+mod encoded;
+mod pairs;
+mod rows;
+mod documents;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use writ_model::ColumnMasks;
+
+use crate::screen::ValueDetector;
+use documents::DocumentNode;
+
+/// The replacement for a redacted value.
+pub const MARKER: &str = "***";
+/// The maximum length of a message to scan, in bytes. A longer message is redacted entirely.
+const TEXT_BYTES_MAX: usize = 1024 * 1024;
+/// The maximum number of opening brackets in a message that fail to parse. A message with more is
+/// redacted entirely.
+const MISREAD_MAX: usize = 64;
+/// The maximum depth to which strings nested in strings are scanned.
+const NESTED_MAX: usize = 4;
+/// The tag of people's names.
+const NAMES_OF_PEOPLE: &str = "pii.name";
+/// A key used for both people and things. A single lower-case word under it is assumed not to be a
+/// person's name.
+const ANYTHINGS_NAME: &str = "name";
+
+/// The values to redact from messages for one principal.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RedactionRules {
+    /// The names of masked columns, normalized by [`folded`].
+    names: BTreeSet<String>,
+    /// The names of columns that are masked because they are unclassified. They are redacted only
+    /// next to a key in `names`.
+    doubtful: BTreeSet<String>,
+    /// Indexes into [`ValueDetector::tags`].
+    tags: BTreeSet<usize>,
+    /// True if any column with people's names is masked.
+    people: bool,
+    /// True if the principal's access is unknown, so that everything is redacted.
+    everything: bool,
+}
+
+impl RedactionRules {
+    /// Creates the rules for a principal who has these masks and may not see values with the
+    /// detector's `tags`.
+    #[must_use]
+    pub fn new(masks: &ColumnMasks, tags: BTreeSet<usize>) -> Self {
+        let mut hidden = Self { tags, ..Self::default() };
+        for (schema, _, column, mask) in masks.iter() {
+            if matches!(schema, "pg_catalog" | "information_schema") {
+                continue;
+            }
+            hidden.people |= mask.tag.as_str() == NAMES_OF_PEOPLE;
+            if mask.tag.as_str() == crate::policy_gate::sensitivity::UNCLASSIFIED {
+                hidden.doubtful.insert(folded(column));
+            } else {
+                hidden.names.insert(folded(column));
+            }
+        }
+        hidden
+    }
+
+    /// Returns rules that redact every message entirely.
+    #[must_use]
+    pub fn everything() -> Self {
+        Self { everything: true, ..Self::default() }
+    }
+}
+
+/// Normalizes a name, so that `full_name`, `fullName` and `full-name` are equal.
+fn folded(name: &str) -> String {
+    name.chars().filter(|c| !matches!(c, '_' | '-' | ' ')).flat_map(char::to_lowercase).collect()
+}
+
+/// Replaces the sensitive values in `text` with [`MARKER`]. Returns `None` if there are none.
+#[must_use]
+pub fn cleared(text: &str, hidden: &RedactionRules, detect: &dyn ValueDetector) -> Option<String> {
+    if text.is_empty() {
+        return None;
+    }
+    if hidden.everything || text.len() > TEXT_BYTES_MAX {
+        return Some(MARKER.to_owned());
+    }
+    MessageRedactor { hidden, detect, nested: 0 }.cleared(text)
+}
+
+/// Replaces everything between pairs of `quote` with [`MARKER`]. Returns `None` if nothing is
+/// quoted.
+///
+/// This removes the literals from SQL (`'`) and the offending value from a server error (`"`).
+#[must_use]
+pub fn without_quoted(text: &str, quote: char) -> Option<String> {
+    let mut parts = text.split(quote);
+    let mut out = parts.next()?.to_owned();
+    let mut inside = true;
+    for part in parts {
+        out.push(quote);
+        out.push_str(if inside && !part.is_empty() { MARKER } else { part });
+        inside = !inside;
+    }
+    (out != text).then_some(out)
+}
+
+/// Returns true if a document could start at `at`. Only documents are expensive to try to parse.
+fn may_open(text: &str, at: usize) -> bool {
+    matches!(text.as_bytes().get(at), Some(b'{' | b'['))
+}
+
+/// Redacts one message and the strings nested in it.
+#[derive(Clone, Copy)]
+struct MessageRedactor<'a> {
+    hidden: &'a RedactionRules,
+    detect: &'a dyn ValueDetector,
+    nested: usize,
+}
+
+/// The ranges of a message to replace, each with its replacement.
+type RangeReplacements = Vec<(Range<usize>, String)>;
+
+impl MessageRedactor<'_> {
+    fn cleared(self, text: &str) -> Option<String> {
+        let mut places = RangeReplacements::new();
+        if self.nested > NESTED_MAX || !self.look_through(text, &mut places) {
+            return Some(MARKER.to_owned());
+        }
+        places.sort_by_key(|(range, _)| (range.start, std::cmp::Reverse(range.end)));
+        let mut out = String::with_capacity(text.len());
+        let mut at = 0;
+        for (range, instead) in places {
+            // This range overlaps one that was already replaced.
+            if range.start < at {
+                continue;
+            }
+            out.push_str(text.get(at..range.start)?);
+            out.push_str(&instead);
+            at = range.end;
+        }
+        out.push_str(text.get(at..)?);
+        (out != text).then_some(out)
+    }
+
+    /// Redacts a string that is nested in the current one.
+    fn inner(self, text: &str) -> Option<String> {
+        Self { nested: self.nested + 1, ..self }.cleared(text)
+    }
+
+    /// Collects the replacements for `text`. Returns false if it cannot be parsed.
+    fn look_through(self, text: &str, places: &mut RangeReplacements) -> bool {
+        let (mut at, mut prose, mut misread) = (0, 0, 0);
+        while let Some(found) = text.get(at..).and_then(|rest| rest.find(['{', '[', '(', '"', '<']))
+        {
+            let start = at + found;
+            let end = match self.structured(text, start, places) {
+                Some(end) => end,
+                None => {
+                    misread += usize::from(may_open(text, start));
+                    if misread > MISREAD_MAX {
+                        return false;
+                    }
+                    at = start + 1;
+                    continue;
+                }
+            };
+            self.prose(text, prose..start, places);
+            (at, prose) = (end, end);
+        }
+        self.prose(text, prose..text.len(), places);
+        true
+    }
+
+    /// Redacts the structured value at `start` and returns its end, or returns `None` if no known
+    /// format starts there.
+    fn structured(self, text: &str, start: usize, places: &mut RangeReplacements) -> Option<usize> {
+        let first = *text.as_bytes().get(start)?;
+        let node = match first {
+            b'"' => documents::hstore(text, start),
+            b'<' => return self.element(text, start, places),
+            b'(' => None,
+            _ => documents::json(text, start),
+        };
+        if let Some(node) = node {
+            self.node(text, &node, false, places);
+            return Some(node.range.end);
+        }
+        let row = rows::read(text, start)?;
+        let masked = row.fields.iter().filter(|field| {
+            let value = text.get((*field).clone()).unwrap_or_default();
+            !rows::is_plain(value)
+        });
+        places.extend(masked.map(|field| (field.clone(), MARKER.to_owned())));
+        Some(row.end)
+    }
+
+    /// Redacts the value of an XML leaf element, `<name>value`.
+    fn element(self, text: &str, start: usize, places: &mut RangeReplacements) -> Option<usize> {
+        let rest = text.get(start + 1..)?;
+        let (name, after) = rest.split_at_checked(rest.find(['>', '<'])?)?;
+        let after = after.strip_prefix('>')?;
+        let name = name.split_whitespace().next()?;
+        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | ':');
+        if !name.starts_with(char::is_alphabetic) || !name.chars().all(is_name) {
+            return None;
+        }
+        let from = text.len() - after.len();
+        let (value, _) = after.split_once('<')?;
+        let range = from..from + value.len();
+        if value.trim().is_empty() {
+            return Some(range.end);
+        }
+        if self.hides(name, value, true) {
+            places.push((range.clone(), MARKER.to_owned()));
+        } else {
+            self.prose(text, range.clone(), places);
+        }
+        Some(range.end)
+    }
+
+    /// Returns true if a value under this name must be redacted. `personal` means that it is next
+    /// to another redacted value.
+    fn hides(self, name: &str, value: &str, personal: bool) -> bool {
+        let name = folded(name);
+        let is_word = |c: char| {
+            c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '_' | '.' | ':' | '-')
+        };
+        if name == ANYTHINGS_NAME && value.chars().all(is_word) {
+            return false;
+        }
+        self.hidden.names.contains(&name) || (personal && self.hidden.doubtful.contains(&name))
+    }
+
+    /// Redacts one node of a document. With `all`, every value in the node is redacted.
+    fn node(self, text: &str, node: &DocumentNode, all: bool, places: &mut RangeReplacements) {
+        let raw = text.get(node.range.clone()).unwrap_or_default();
+        let replaced =
+            |places: &mut RangeReplacements| places.push((node.range.clone(), format!("\"{MARKER}\"")));
+        match &node.value {
+            documents::DocumentValue::Null => {}
+            _ if all && node.is_scalar() => replaced(places),
+            documents::DocumentValue::Plain => {}
+            documents::DocumentValue::Text => {
+                let Ok(inner) = serde_json::from_str::<String>(raw) else {
+                    return replaced(places);
+                };
+                if let Some(cleared) = self.inner(&inner) {
+                    let quoted = serde_json::Value::String(cleared).to_string();
+                    places.push((node.range.clone(), quoted));
+                }
+            }
+            documents::DocumentValue::List(values) => {
+                values.iter().for_each(|value| self.node(text, value, all, places));
+            }
+            documents::DocumentValue::Object(fields) => {
+                let name = |key: &Range<usize>| {
+                    let key = text.get(key.clone()).unwrap_or_default();
+                    serde_json::from_str::<String>(key).unwrap_or_default()
+                };
+                let value = |node: &DocumentNode| {
+                    let raw = text.get(node.range.clone()).unwrap_or_default();
+                    raw.trim_matches('"').to_owned()
+                };
+                // As in classification, an unclassified field next to personal data is treated as
+                // sensitive.
+                let personal =
+                    fields.iter().any(|(key, node)| self.hides(&name(key), &value(node), false));
+                for (key, node) in fields {
+                    let all = all || self.hides(&name(key), &value(node), personal);
+                    // A detector may recognize a value only together with its key, as in `"card":
+                    // 4111…`.
+                    let pair = key.start..node.range.end;
+                    let told = node.is_scalar()
+                        && self.finds(text, pair).any(|found| found.end > node.range.start);
+                    self.node(text, node, all || told, places);
+                }
+            }
+        }
+    }
+
+    /// Returns the ranges of the hidden values that the detector finds in `part`, relative to
+    /// `text`.
+    fn finds(self, text: &str, part: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        let mut found = Vec::new();
+        let bytes = text.as_bytes().get(part.clone()).unwrap_or_default();
+        self.detect.find(bytes, &mut |tag, range| {
+            if self.hidden.tags.contains(&tag) {
+                found.push(part.start + range.start..part.start + range.end);
+            }
+        });
+        found.into_iter()
+    }
+
+    /// Redacts unstructured text.
+    fn prose(self, text: &str, part: Range<usize>, places: &mut RangeReplacements) {
+        let Some(prose) = text.get(part.clone()).filter(|prose| !prose.trim().is_empty()) else {
+            return;
+        };
+        let mut hide = |range: Range<usize>| places.push((range, MARKER.to_owned()));
+        let found: Vec<_> = self.finds(text, part.clone()).collect();
+        similar_values::to(text, part.clone(), &found).for_each(&mut hide);
+        found.into_iter().for_each(&mut hide);
+        let moved = |range: Range<usize>| part.start + range.start..part.start + range.end;
+        if self.hidden.people {
+            self.detect.people(prose, &mut |range| hide(moved(range)));
+        }
+        pairs::read(prose)
+            .filter(|(name, value)| {
+                let value = prose.get(value.clone()).unwrap_or_default();
+                self.hides(prose.get(name.clone()).unwrap_or_default(), value, true)
+            })
+            .for_each(|(_, value)| hide(moved(value)));
+        encoded::texts(prose).for_each(|range| hide(moved(range)));
+    }
+}
+
+#[cfg(test)]
+mod tests;

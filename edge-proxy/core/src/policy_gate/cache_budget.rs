@@ -1,0 +1,73 @@
+//! Memory budgets for decision caches: one limit per cache, and one for all caches together.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The limit for all caches together, in bytes.
+pub(super) const BYTES_OF_ALL_MAX: usize = 256 * 1024 * 1024;
+/// The bytes that each cache may use even if other caches have exhausted the shared limit.
+pub(super) const BYTES_ALWAYS: usize = 64 * 1024;
+
+/// The bytes that all caches currently use.
+pub(super) type SharedCacheUsage = Arc<AtomicUsize>;
+
+/// The memory budget of one cache. Clearing or dropping it releases its bytes.
+#[derive(Debug)]
+pub(super) struct CacheBudget {
+    bytes: usize,
+    bytes_max: usize,
+    of_all: SharedCacheUsage,
+}
+
+impl CacheBudget {
+    /// Creates a budget of `bytes_max` bytes whose usage also counts towards `of_all`.
+    pub(super) fn new(bytes_max: usize, of_all: SharedCacheUsage) -> Self {
+        Self { bytes: 0, bytes_max, of_all }
+    }
+
+    /// Returns true if `more` bytes fit in the budget.
+    pub(super) fn has(&self, more: usize) -> bool {
+        let bytes = self.bytes.saturating_add(more);
+        let all = self.of_all.load(Ordering::Relaxed).saturating_add(more);
+        bytes <= BYTES_ALWAYS || (bytes <= self.bytes_max && all <= BYTES_OF_ALL_MAX)
+    }
+
+    /// Charges `more` bytes to the budget.
+    pub(super) fn take(&mut self, more: usize) {
+        self.bytes += more;
+        self.of_all.fetch_add(more, Ordering::Relaxed);
+    }
+
+    /// Releases all charged bytes.
+    pub(super) fn clear(&mut self) {
+        self.of_all.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.bytes = 0;
+    }
+}
+
+impl Drop for CacheBudget {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_has_some_room_whatever_the_others_take() {
+        let of_all = SharedCacheUsage::default();
+        let most = BYTES_OF_ALL_MAX / 2;
+        let mut rooms = [0; 3].map(|_| CacheBudget::new(most, Arc::clone(&of_all)));
+        assert!(rooms[0].has(most) && !rooms[0].has(most + 1), "its own bound");
+        rooms[0].take(most);
+        rooms[1].take(most);
+        assert!(!rooms[0].has(1) && rooms[2].has(BYTES_ALWAYS), "all is taken but for that");
+        assert!(!rooms[2].has(BYTES_ALWAYS + 1));
+        rooms[1].clear();
+        assert!(rooms[2].has(most), "control: there is room again");
+        drop(rooms);
+        assert_eq!(of_all.load(Ordering::Relaxed), 0, "what is gone is not counted");
+    }
+}

@@ -1,0 +1,93 @@
+//! Connection checks and the database role that a session uses.
+//!
+//! In some databases, each principal acts as its own role for the whole session. The role is a
+//! startup parameter, so RESET, DISCARD and the end of a transaction return to it and not to the
+//! edge's login role.
+
+use std::sync::Arc;
+
+use writ_decision::{connect, restricted};
+use writ_model::label::LabelText;
+use writ_model::{Actor, Denial, Limits, StatementFacts, Timestamp, Usage};
+use writ_sql::DefaultSearchPath;
+
+use crate::gate::{Gate, SessionNames};
+
+use super::state::{DatabaseState, ScopeKey};
+use super::{OwnSessionPredicate, PolicyGate};
+
+/// Checks that the principal may connect. Returns the actor and the session's limits, or the
+/// denial.
+pub(super) fn may_connect(
+    state: &DatabaseState,
+    key: &ScopeKey,
+    now: Timestamp,
+    usage: Usage,
+) -> Result<(Actor, Limits), Denial> {
+    let actor = state
+        .config
+        .actor(&key.principal)
+        .map_err(|e| Denial { reason: e.to_string(), next_step: "ask an administrator".into() })?;
+    let limits = connect(&state.policies, &state.subject(&actor), &key.context(now, usage))?;
+    Ok((actor, limits))
+}
+
+/// Returns the denial for a database that was removed from the configuration.
+pub(super) fn database_gone() -> Denial {
+    Denial {
+        reason: "this edge no longer serves the database".into(),
+        next_step: "run `writ databases list` to see the available databases".into(),
+    }
+}
+
+impl PolicyGate {
+    /// Sets the session's initial name resolution state. `own_path` is true if the client set its
+    /// own search path.
+    pub fn begin(&mut self, names: &SessionNames, own_path: bool) {
+        let (schemas, missing) = match own_path {
+            true => (names.login_path.clone(), Vec::new()),
+            false => (names.search_path.clone(), names.missing.clone()),
+        };
+        self.default_path = Arc::new(DefaultSearchPath { schemas, missing });
+        self.set_names(SessionNames::clone(names));
+    }
+
+    /// Returns the role that the session must start with, or `None` for the edge's login role.
+    #[must_use]
+    pub fn role(&self) -> Option<&str> {
+        self.acting.as_deref()
+    }
+
+    /// Returns whether the session must connect as the database's restricted role.
+    #[must_use]
+    pub fn is_restricted(&self) -> bool {
+        self.key.restricted
+    }
+
+    /// Returns true if the session is read-only, may see no sensitive column, and the database has
+    /// a restricted role. If the masks cannot be evaluated, every column counts as hidden.
+    pub(super) fn needs_restricted_role(&self) -> bool {
+        let hides_all = |masks| restricted::hides_everything(masks, self.sensitive().list());
+        self.state.database.restricted.is_some()
+            && self.key.read_only
+            && self.scope.masks.as_deref().map_or(true, hides_all)
+    }
+
+    /// Sets how the gate finds out whether `pg_cancel_backend` or `pg_terminate_backend` would stop a session.
+    pub fn set_own_sessions(&mut self, own_sessions: OwnSessionPredicate) {
+        self.connection.own_sessions = Some(own_sessions);
+    }
+
+    /// Sets the label that always prefixes `application_name` on this session's upstream
+    /// connection.
+    pub fn set_label(&mut self, label: Option<LabelText>) {
+        self.connection.label = label;
+    }
+
+    /// Returns true if the SQL to send contains this session's label, so that its decision cannot
+    /// be shared.
+    pub(super) fn is_labelled(&self, facts: &StatementFacts) -> bool {
+        self.connection.label.is_some()
+            && facts.settings.contains(writ_model::label::APPLICATION_NAME)
+    }
+}

@@ -1,0 +1,272 @@
+//! The uncached decision path. Calls [`writ_decision`] with this session's context and builds a
+//! `StatementDecision` from the result.
+
+use std::sync::Arc;
+
+use writ_audit::EncodedInputs;
+use writ_decision::{PolicyContext, DecisionOutcome, DecisionRequest, SessionRules, unknown};
+use writ_model::sqlstate;
+use writ_model::{ColumnMasks, Decision, Denial, OpaqueReason, StatementFacts, Timestamp, Verdict};
+use writ_policy::RequestContext;
+use writ_sql::{QualifiedSql, ShapeTemplate};
+
+use super::{PolicyGate, recorded_inputs, statement_profile, staleness};
+use crate::gate::StatementDecision;
+use crate::stop_session::StopRequest;
+use crate::{hardening, secrets};
+
+impl PolicyGate {
+    /// Decides `text`. `expected` is the planner's answer, if it was asked for a row estimate.
+    pub(super) fn decide(
+        &self,
+        text: &[u8],
+        expected: Option<Option<u64>>,
+        now: Timestamp,
+    ) -> StatementDecision {
+        let masks = match &self.scope.masks {
+            Ok(masks) => masks,
+            Err(denial) => return self.without_masks(text, denial.clone()),
+        };
+        let context = self.context_of(text, expected, now);
+        let question = self.question(&context, masks);
+        let Ok(text) = std::str::from_utf8(text) else {
+            let mut facts = unknown(OpaqueReason::Syntax("the statement is not valid UTF-8".into()));
+            facts.statements = 1;
+            return self.ruled(text, facts, None, &question, expected);
+        };
+        if let Some(ruling) = self.decide_own_call(text, &question, expected) {
+            return ruling;
+        }
+        let analysis = writ_sql::analyze(text, question.catalog, question.names);
+        let mut answered = DecisionSource::default();
+        let decided = question.decide_on(text, &analysis, |facts| {
+            let (decision, from) = self.answer(&question, facts);
+            answered = from;
+            decision
+        });
+        // Different SQL with the same facts may have a different row estimate.
+        let shares = expected.is_none() && !self.state.policies.wants_estimates();
+        if shares
+            && let Some(known) =
+                answered.known.filter(|known| is_built_from(known, &decided, masks))
+            && let Some(ruling) = known.for_text(text)
+        {
+            self.scope.note(text.as_bytes(), &known);
+            return ruling;
+        }
+        self.ruling(text.as_bytes(), decided, answered.inputs, &question, expected)
+    }
+
+    /// Decides a call that the edge answers itself. The server gets SQL that the edge wrote, and nothing of the client's.
+    fn decide_own_call(
+        &self,
+        text: &str,
+        question: &DecisionRequest<'_>,
+        expected: Option<Option<u64>>,
+    ) -> Option<StatementDecision> {
+        let (facts, sent, stops) = if let Some(stop) = StopRequest::read(text) {
+            let is_own =
+                self.connection.own_sessions.as_ref().is_some_and(|is_own| is_own(stop.process_id));
+            (stop.facts(), stop.sent(is_own), Some(stop))
+        } else {
+            let request = hardening::HardeningCall::read(text)?;
+            (request.facts(), request.sent(&self.state, &self.names.login_path), None)
+        };
+        let mut ruling = self.ruled(text.as_bytes(), facts, None, question, expected);
+        ruling.qualified = Some(Box::new(QualifiedSql::instead(sent)));
+        ruling.stops = stops;
+        Some(ruling)
+    }
+
+    /// Returns a template that applies `ruling` to other statements of the same shape. A statement
+    /// with different literals is decided from scratch to confirm it, so a cached decision equals a
+    /// fresh one (E5).
+    pub(super) fn template(&self, ruling: &StatementDecision, now: Timestamp) -> Option<ShapeTemplate> {
+        let text = std::str::from_utf8(&ruling.text).ok()?;
+        let rewritten = ruling.rewritten.as_deref().map(std::str::from_utf8).transpose().ok()?;
+        // With a `Match` right, the literal itself is compared with the masked column.
+        let matches = self.scope.masks.as_ref().is_ok_and(|masks| masks.matches_any());
+        if (matches && ruling.reads_masks()) || secrets::may_hold_one(&ruling.text) {
+            return None;
+        }
+        let assignments = ruling.is_sent_as_it_came() && !ruling.redact_binds;
+        ShapeTemplate::new(text, rewritten, assignments, |probe| {
+            let fresh = self.decide(probe.as_bytes(), None, now);
+            let sql =
+                fresh.rewritten.as_deref().map(|sql| String::from_utf8_lossy(sql).into_owned());
+            (ruling.for_other_literals(probe, sql.clone())? == fresh).then_some(sql)
+        })
+    }
+
+    /// Decides an EXECUTE. `facts` includes the facts of the prepared statements that it runs.
+    pub(super) fn rule_on_facts(
+        &self,
+        outer: &StatementDecision,
+        facts: StatementFacts,
+        expected: Option<Option<u64>>,
+        now: Timestamp,
+    ) -> StatementDecision {
+        let none = ColumnMasks::default();
+        let masks = self.scope.masks.as_deref().unwrap_or(&none);
+        let context = self.context_of(&outer.text, expected, now);
+        let question = self.question(&context, masks);
+        self.ruled(&outer.text, facts, Some(outer), &question, expected)
+    }
+
+    fn context_of(
+        &self,
+        text: &[u8],
+        expected: Option<Option<u64>>,
+        now: Timestamp,
+    ) -> RequestContext {
+        RequestContext {
+            rows_expected: expected.flatten(),
+            rows_undone: self.undone.rows_of(text),
+            ..self.key.context(now, self.usage(now))
+        }
+    }
+
+    /// Builds the decision request for this session.
+    pub(super) fn question<'a>(
+        &'a self,
+        context: &'a RequestContext,
+        masks: &'a ColumnMasks,
+    ) -> DecisionRequest<'a> {
+        let session = SessionRules {
+            limits: &self.session_limits,
+            read_only: self.key.read_only,
+            role: self.acting.as_deref(),
+            label: self.connection.label.as_ref(),
+        };
+        let (policies, subject) = (&*self.state.policies, self.state.subject(&self.actor));
+        DecisionRequest {
+            asker: PolicyContext { policies, subject, context, session },
+            names: &self.sql_names,
+            catalog: self.catalog(),
+            sensitive: self.sensitive(),
+            masks,
+            shared: self.state.contents(),
+        }
+    }
+
+    /// Returns policy's decision on these facts, and its source.
+    fn answer(&self, question: &DecisionRequest<'_>, facts: &StatementFacts) -> (Decision, DecisionSource) {
+        if let Some(refusal) = self.stale_decision(facts) {
+            return (refusal, DecisionSource::default());
+        }
+        let RequestContext { rows_expected, rows_undone, .. } = question.asker.context;
+        // A different estimate or rolled-back row count can change the decision for the same facts.
+        let of_text = rows_expected.is_some() || rows_undone.is_some();
+        match self.scope.of_facts(facts).filter(|_| !of_text) {
+            Some(known) => (
+                Decision::clone(&known.decision),
+                DecisionSource { inputs: known.inputs.clone(), known: Some(known) },
+            ),
+            None => {
+                let PolicyContext { context, policies, .. } = question.asker;
+                let asked = recorded_inputs::encoded(facts, question.sensitive, context, policies);
+                (question.ask(facts), DecisionSource { inputs: Some(asked), known: None })
+            }
+        }
+    }
+
+    /// Decides on facts alone. The statement keeps the rewrite of `outer`, if that has one.
+    fn ruled(
+        &self,
+        text: &[u8],
+        facts: StatementFacts,
+        outer: Option<&StatementDecision>,
+        question: &DecisionRequest<'_>,
+        expected: Option<Option<u64>>,
+    ) -> StatementDecision {
+        let (answer, answered) = self.answer(question, &facts);
+        let (decision, sqlstate) = question.judge(&facts, answer);
+        let mut decided = DecisionOutcome::new(facts, decision, sqlstate);
+        if let Some(StatementDecision { rewritten: Some(sql), masking, .. }) = outer {
+            decided.rewritten = Some(String::from_utf8_lossy(sql).into_owned());
+            decided.masking = masking.clone();
+        }
+        self.ruling(text, decided, answered.inputs, question, expected)
+    }
+
+    fn ruling(
+        &self,
+        text: &[u8],
+        mut decided: DecisionOutcome,
+        inputs: Option<Arc<EncodedInputs>>,
+        question: &DecisionRequest<'_>,
+        expected: Option<Option<u64>>,
+    ) -> StatementDecision {
+        if staleness::made(&decided.decision) {
+            decided.sqlstate = sqlstate::UNAVAILABLE;
+        }
+        // This build exists to test the second barrier on its own.
+        if cfg!(feature = "test-without-rewrite") && question.masks.is_restricted() {
+            decided.rewritten = None;
+        }
+        let redacts = self.state.policies.redacts_record(&decided.decision.rules);
+        let by_triggers =
+            writ_sql::trigger_writes(&decided.facts, question.catalog, question.names);
+        let mut ruling =
+            statement_profile::ruling(text, decided, &by_triggers, question.masks, question.sensitive);
+        if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
+            ruling.screen = self.screen(&ruling.facts, question.asker.context.now).map(Arc::new);
+        }
+        ruling.inputs = inputs;
+        ruling.estimated = expected.is_some();
+        ruling.expected = expected.flatten();
+        if redacts {
+            ruling.redact_binds = true;
+            ruling.profile = ruling.profile.without_text().unwrap_or(ruling.profile);
+        }
+        ruling
+    }
+
+    /// Refuses a statement because the masks could not be evaluated (C5).
+    fn without_masks(&self, text: &[u8], denial: Denial) -> StatementDecision {
+        let decision = writ_decision::refusal("masks", denial, self.state.config.epoch);
+        self.plain_ruling(
+            text,
+            DecisionOutcome::new(StatementFacts::default(), decision, sqlstate::REFUSED),
+        )
+    }
+
+    /// Builds a `StatementDecision` for a statement that uses no relation.
+    pub(super) fn plain_ruling(&self, text: &[u8], decided: DecisionOutcome) -> StatementDecision {
+        statement_profile::ruling(text, decided, &[], &ColumnMasks::default(), self.sensitive())
+    }
+}
+
+/// The source of a policy decision.
+#[derive(Default)]
+struct DecisionSource {
+    /// The inputs to policy evaluation.
+    inputs: Option<Arc<EncodedInputs>>,
+    /// The cached `StatementDecision` with the same facts, if the decision came from one.
+    known: Option<Arc<StatementDecision>>,
+}
+
+/// Returns whether `decided` would give the ruling `known`, which has the same facts, apart from the text. Every field is named,
+/// so that a new one cannot be left out of the comparison.
+fn is_built_from(known: &StatementDecision, decided: &DecisionOutcome, masks: &ColumnMasks) -> bool {
+    let DecisionOutcome {
+        facts,
+        decision,
+        sqlstate,
+        rewritten: None,
+        masking,
+        qualified: None,
+        written_back,
+        asks_constraints,
+        tries,
+        frees_keys,
+    } = decided
+    else {
+        return false;
+    };
+    *known.decision == *decision
+        && known.masking == *masking
+        && written_back.is_empty()
+        && known.guesses == masks.guesses(facts).max(u32::from(*asks_constraints))
+        && (known.sqlstate, known.tries, known.frees_keys) == (*sqlstate, *tries, *frees_keys)
+}

@@ -1,0 +1,83 @@
+//! Combines the facts and records of an EXECUTE with those of the prepared statements that it runs.
+
+use std::sync::Arc;
+
+use writ_model::StatementFacts;
+use writ_model::facts::{DdlFacts, RowsUse};
+
+use crate::gate::StatementDecision;
+use crate::approver_view::PREPARED_BEFORE;
+
+/// Adds the effects of `other` to `facts`. Every field is named, so that a new field cannot be
+/// overlooked.
+pub(super) fn merge(facts: &mut StatementFacts, other: &StatementFacts) {
+    let StatementFacts {
+        kinds,
+        reads,
+        writes,
+        defines,
+        functions,
+        extent,
+        along,
+        opaque,
+        session,
+        cursors,
+        compares,
+        rows: RowsUse { upserts, copies },
+        uncounted_changes,
+        defined: DdlFacts { schemas, kinds: sorts, replaces, moves },
+        // These describe the outer SQL, or took effect when the statement was prepared.
+        statements: _,
+        parameters: _,
+        executes: _,
+        prepares: _,
+        deallocates: _,
+        settings: _,
+    } = other;
+    facts.kinds.extend(kinds.iter().copied());
+    facts.reads.extend(reads.iter().cloned());
+    facts.writes.extend(writes.iter().cloned());
+    facts.defines.extend(defines.iter().cloned());
+    facts.functions.extend(functions.iter().cloned());
+    facts.extent = facts.extent.min(*extent);
+    facts.along = facts.along.max(*along);
+    facts.opaque.extend(opaque.iter().cloned());
+    facts.session.extend(session.iter().copied());
+    facts.cursors.extend(cursors.iter().cloned());
+    facts.compares.extend(compares.iter().cloned());
+    facts.rows.upserts |= upserts;
+    facts.uncounted_changes |= uncounted_changes;
+    facts.rows.copies = facts.rows.copies.max(*copies);
+    facts.defined.schemas.extend(schemas.iter().cloned());
+    facts.defined.kinds.extend(sorts.iter().cloned());
+    facts.defined.replaces.extend(replaces.iter().cloned());
+    facts.defined.moves.extend(moves.iter().cloned());
+}
+
+/// Gives the EXECUTE the highest leak potential of any statement that it runs (E3).
+pub(super) fn tell_as(ruling: &mut StatementDecision, prepared: &[Option<Arc<StatementDecision>>]) {
+    for before in prepared.iter().flatten() {
+        ruling.guesses = ruling.guesses.max(before.guesses);
+        ruling.tries = ruling.tries.max(before.tries);
+        ruling.frees_keys |= before.frees_keys;
+    }
+}
+
+/// Appends the SQL of the prepared statements to the EXECUTE's record (E6). SQL prepared with a
+/// Parse message appears in no other record.
+pub(super) fn record_as(ruling: &mut StatementDecision, prepared: &[Option<Arc<StatementDecision>>]) {
+    let Some(mut text) = ruling.profile.clear_text().map(str::to_owned) else { return };
+    for before in prepared.iter().flatten() {
+        text.push_str(PREPARED_BEFORE);
+        let Some(of_one) = before.profile.clear_text() else {
+            // If any of the statements is redacted, the whole record is.
+            ruling.profile =
+                ruling.profile.without_text().unwrap_or_else(|| ruling.profile.clone());
+            return;
+        };
+        text.push_str(of_one);
+    }
+    if let Some(with_all) = ruling.profile.with_text(&text) {
+        ruling.profile = with_all;
+    }
+}

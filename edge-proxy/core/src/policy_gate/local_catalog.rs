@@ -1,0 +1,74 @@
+//! A session-local catalog, used while the session's transaction has uncommitted DDL.
+
+use std::sync::Arc;
+
+use writ_decision::SensitiveColumns;
+use writ_model::{Catalog, Relation, Timestamp};
+
+use super::sensitivity::{KnownColumns, holds_rows, sensitive_columns};
+use super::state::DatabaseState;
+use crate::catalog::{ParsedCatalog, LEFT_OUT, parse_catalog_after};
+use crate::gate::LocalCatalogResult;
+
+/// The catalog as seen by the session's own transaction.
+pub(super) struct SessionLocalCatalog {
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) sensitive: SensitiveColumns,
+    /// True if other sessions have created tables that the shared catalog does not have yet.
+    pub(super) has_more: bool,
+    /// The shared catalog and classifications at the time this catalog was read.
+    shared: (Arc<Catalog>, Arc<KnownColumns>),
+    /// The time of the transaction's snapshot, if it is fixed. Catalog queries then miss later DDL
+    /// by other sessions, although the server executes against the latest definitions.
+    fixed_at: Option<Timestamp>,
+}
+
+impl SessionLocalCatalog {
+    /// Parses the result of [`crate::catalog::CATALOG_QUERY`]. Relations that exist only in this
+    /// catalog have not been classified.
+    pub(super) fn read(read: LocalCatalogResult<'_>, state: &DatabaseState) -> Result<Self, String> {
+        let text = std::str::from_utf8(read.json).map_err(|e| e.to_string())?;
+        let shared = &state.catalog;
+        let ParsedCatalog { catalog, own, is_fixed, .. } =
+            parse_catalog_after(text, Some(shared)).map_err(|e| e.to_string())?;
+        // Relations that other sessions have just created are treated as unclassified, as in the
+        // shared catalog.
+        let is_own = |relation: &Relation| own.contains(&relation.oid);
+        let is_new = |relation: &&Relation| {
+            holds_rows(relation.kind)
+                && !is_own(relation)
+                && shared.relation_by_oid(relation.oid).is_none()
+        };
+        // Definitions that this transaction did not change are copied from the shared catalog,
+        // which may not have them yet.
+        let is_closed = |relation: &Relation| {
+            relation.definition.as_deref().is_some_and(|text| text.starts_with(LEFT_OUT))
+        };
+        let has_more =
+            catalog.relations().iter().any(|relation| is_new(&relation) || is_closed(relation));
+        let carried = state.known.carried(shared, &catalog);
+        let list = sensitive_columns(&catalog, carried.as_ref().unwrap_or(&state.known), is_own);
+        let shared = (Arc::clone(&state.catalog), Arc::clone(&state.known));
+        let sensitive = SensitiveColumns::new(list);
+        Ok(Self {
+            catalog: Arc::new(catalog),
+            sensitive,
+            has_more,
+            shared,
+            fixed_at: is_fixed.then_some(read.begun),
+        })
+    }
+
+    /// Returns true if other sessions have committed DDL that this transaction's snapshot cannot
+    /// see.
+    pub(super) fn cannot_be_told(&self, state: &DatabaseState) -> bool {
+        self.fixed_at.is_some_and(|at| state.defined_at > at)
+    }
+
+    /// Returns true if the shared catalog or the classifications have changed since this catalog
+    /// was read.
+    pub(super) fn is_outdated(&self, state: &DatabaseState) -> bool {
+        let (catalog, known) = &self.shared;
+        !(Arc::ptr_eq(catalog, &state.catalog) && Arc::ptr_eq(known, &state.known))
+    }
+}

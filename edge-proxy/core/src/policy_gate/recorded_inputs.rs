@@ -1,0 +1,37 @@
+//! Records the inputs to policy evaluation, so that a decision can be replayed.
+
+use std::sync::Arc;
+
+use writ_audit::{DecisionInputs, EncodedInputs, RecordedFacts};
+use writ_decision::SensitiveColumns;
+use writ_model::{RelationUse, StatementFacts};
+use writ_policy::{Policies, RequestContext};
+
+use super::statement_profile::{column_ref, unquoted};
+
+/// Encodes the facts and the other inputs that rules read. Inputs that no rule reads are omitted,
+/// because they would differ for every execution.
+pub(super) fn encoded(
+    facts: &StatementFacts,
+    sensitive: &SensitiveColumns,
+    context: &RequestContext,
+    policies: &Policies,
+) -> Arc<EncodedInputs> {
+    let tags = |relation: &RelationUse, column: &String| {
+        sensitive.tags(&column_ref(relation, column)).to_vec()
+    };
+    let mut recorded = RecordedFacts::new(facts, tags);
+    for part in &mut recorded.opaque {
+        // Facts are shared by statements with different values, so they must contain none.
+        part.detail = unquoted(&part.detail, facts);
+    }
+    let usage = policies.counts_usage().then_some(context.usage);
+    Arc::new(EncodedInputs::new(&recorded, |facts| DecisionInputs {
+        facts,
+        at: policies.looks_at_time().then_some(context.now),
+        rows_expected: context.rows_expected,
+        rows_undone: context.rows_undone,
+        rows_last_hour: usage.map(|usage| usage.rows),
+        bytes_last_hour: usage.map(|usage| usage.bytes),
+    }))
+}

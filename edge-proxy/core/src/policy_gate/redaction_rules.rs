@@ -1,0 +1,37 @@
+//! Determines which values to redact from notices and notifications for a principal.
+
+use std::sync::Arc;
+
+use writ_model::ColumnRef;
+
+use super::PolicyGate;
+use crate::message_redaction::RedactionRules;
+
+impl PolicyGate {
+    /// Returns the redaction rules, or `None` if no data is masked for the principal.
+    pub(super) fn hides_in_messages(&self) -> Option<Arc<RedactionRules>> {
+        let Ok(masks) = &self.scope.masks else {
+            // C5: if the masks cannot be evaluated, redact everything.
+            return Some(Arc::new(RedactionRules::everything()));
+        };
+        if !masks.hides_data() {
+            return None;
+        }
+        let tags = match self.detect.as_deref() {
+            None => [].into(),
+            Some(detect) if self.state.policies.masks_by_tag() => {
+                let (schema, relation, column) = writ_sql::WORK_COLUMN;
+                let any = ColumnRef {
+                    schema: schema.to_owned(),
+                    relation: relation.to_owned(),
+                    column: column.to_owned(),
+                };
+                self.hidden(&[any], detect, self.now)
+            }
+            // A value's source column is unknown, so redact every tag that could be masked in any
+            // column.
+            Some(detect) => (0..detect.tags().len()).collect(),
+        };
+        Some(Arc::new(RedactionRules::new(masks, tags)))
+    }
+}

@@ -1,0 +1,60 @@
+//! Detects when a session retains values from columns that its principal may no longer see.
+
+use writ_model::mask::ColumnMask;
+use writ_model::{ColumnRef, Relation, StatementFacts};
+
+use super::PolicyGate;
+use crate::gate::RetainedColumn;
+
+impl PolicyGate {
+    /// Returns the columns that a statement with these facts reads, with their current masking.
+    pub(super) fn columns_of(&self, facts: &StatementFacts) -> Vec<RetainedColumn> {
+        let mut taken = Vec::new();
+        for read in &facts.reads {
+            let Some(relation) = self.catalog().relation_by_oid(read.oid) else { continue };
+            for column in relation.columns.iter().filter(|c| read.columns.contains(&c.name)) {
+                taken.push(RetainedColumn {
+                    relation: relation.oid,
+                    column: column.number,
+                    mask: self.mask_now(relation, &column.name),
+                    sensitive: self.sensitive().tag(&column_ref(relation, &column.name)).is_some(),
+                });
+            }
+        }
+        taken
+    }
+
+    /// Returns true if the column is masked more strictly now than when it was read.
+    pub(super) fn hides_more(&self, taken: &RetainedColumn) -> bool {
+        let relation = self.catalog().relation_by_oid(taken.relation);
+        let column = relation.and_then(|r| r.columns.iter().find(|c| c.number == taken.column));
+        match relation.zip(column) {
+            Some((relation, column)) => {
+                let mask = self.mask_now(relation, &column.name);
+                mask.is_some() && mask != taken.mask
+            }
+            // The column was dropped, so its current mask cannot be evaluated.
+            None => taken.sensitive && taken.mask.is_none() && self.hides_data(),
+        }
+    }
+
+    fn mask_now(&self, relation: &Relation, column: &str) -> Option<ColumnMask> {
+        let masks = self.scope.masks.as_ref().ok()?;
+        writ_sql::masks_of(self.catalog(), masks, relation).remove(column)
+    }
+
+    /// Returns true if any user column is masked in this session, or if the masks cannot be
+    /// evaluated.
+    #[must_use]
+    pub fn hides_data(&self) -> bool {
+        self.scope.masks.as_ref().map_or(true, |masks| masks.hides_data())
+    }
+}
+
+fn column_ref(relation: &Relation, column: &str) -> ColumnRef {
+    ColumnRef {
+        schema: relation.schema.clone(),
+        relation: relation.name.clone(),
+        column: column.to_owned(),
+    }
+}

@@ -1,0 +1,259 @@
+//! Builds a `StatementDecision`, including the constant part of the audit record and the columns shown to
+//! approvers.
+
+use sha2::{Digest, Sha256};
+use writ_audit::record::{self, ColumnUse, DecisionKind, OpaquePart, TextValue};
+use writ_audit::{EncodedStatement, StatementProfile};
+use writ_decision::{DecisionOutcome, SensitiveColumns, is_label_only};
+use writ_model::{
+    ColumnMasks, ColumnRef, Decision, OpaqueReason, RelationUse, StatementFacts, StatementKind,
+    Verdict,
+};
+
+use crate::gate::{LazyAsciiSql, StatementDecision, TouchedColumn};
+use crate::secrets;
+
+/// The maximum length of SQL to record verbatim, in bytes. Longer SQL is recorded as a digest.
+const RECORDED_TEXT_BYTES_MAX: usize = 1024 * 1024;
+
+/// Builds the ruling on `text`. `by_triggers` are the relations that triggers may write when it runs.
+pub(super) fn ruling(
+    text: &[u8],
+    decided: DecisionOutcome,
+    by_triggers: &[RelationUse],
+    masks: &ColumnMasks,
+    sensitive: &SensitiveColumns,
+) -> StatementDecision {
+    let DecisionOutcome { facts, decision, sqlstate, rewritten, masking, qualified, .. } = decided;
+    let DecisionOutcome { written_back, asks_constraints, tries, frees_keys, .. } = decided;
+    let masked = rewritten.is_some() && !masking.is_precaution && !is_label_only(&facts);
+    let mut profile = StatementProfile {
+        text: TextValue::Redacted,
+        kinds: facts.kinds.iter().copied().collect(),
+        reads: uses(&facts.reads, masks, sensitive),
+        writes: uses(&facts.writes, masks, sensitive),
+        functions: facts.functions.iter().cloned().collect(),
+        opaque: facts.opaque.iter().map(opaque_part).collect(),
+        decision: kind(&decision, masked),
+        rules: decision.rules.clone(),
+        reason: reason(&decision),
+        epoch: decision.epoch,
+        masked_columns: vec![],
+        rewritten: rewritten.is_some(),
+    };
+    if masked {
+        profile.masked_columns = masked_columns(&profile.reads);
+    }
+    let touched = touched(&profile);
+    // E2: columns that analysis cannot identify may be sensitive.
+    let redact_binds =
+        touched.iter().any(|c| !c.tag.is_empty()) || facts.opaque.iter().any(hides_columns);
+    profile.text = recorded_text(text, &facts, redact_binds);
+    if redact_binds {
+        unquote(&mut profile, &facts);
+    }
+    // The client's values do not reach these directly, so they are added after the record has decided what to hide.
+    add_writes(&mut profile.writes, uses(by_triggers, masks, sensitive));
+    StatementDecision {
+        guesses: masks.guesses(&facts).max(u32::from(asks_constraints)),
+        text: text.into(),
+        profile: EncodedStatement::from(&profile),
+        inputs: None,
+        facts: std::sync::Arc::new(facts),
+        decision: std::sync::Arc::new(decision),
+        sqlstate,
+        rewritten: rewritten.map(|sql| sql.into_bytes().into_boxed_slice()),
+        masking,
+        qualified: qualified.map(Box::new),
+        touched: touched.into(),
+        redact_binds,
+        screen: None,
+        tries,
+        frees_keys,
+        estimated: false,
+        expected: None,
+        written_back: written_back.into(),
+        stops: None,
+        ascii: LazyAsciiSql::default(),
+    }
+}
+
+fn unquote(profile: &mut StatementProfile, facts: &StatementFacts) {
+    profile.reason = unquoted(&profile.reason, facts);
+    profile.opaque.iter_mut().for_each(|part| part.detail = unquoted(&part.detail, facts));
+}
+
+fn add_writes(writes: &mut Vec<record::RelationUse>, more: Vec<record::RelationUse>) {
+    for write in more {
+        let is_same = |known: &&mut record::RelationUse| {
+            known.schema == write.schema && known.relation == write.relation
+        };
+        let Some(known) = writes.iter_mut().find(is_same) else {
+            writes.push(write);
+            continue;
+        };
+        for column in write.columns {
+            if !known.columns.contains(&column) {
+                known.columns.push(column);
+            }
+        }
+    }
+}
+
+/// Returns true if a statement that is opaque for this reason may use columns that its facts do not
+/// list.
+fn hides_columns(why: &OpaqueReason) -> bool {
+    use OpaqueReason as R;
+    match why {
+        R::Syntax(_)
+        | R::Limit(_)
+        | R::UnknownNode(_)
+        | R::UnknownRelation(_)
+        | R::UnknownColumn(_)
+        | R::DynamicSql(_)
+        | R::Session(_) => true,
+        R::UntrustedFunction(_)
+        | R::Rewrite(_)
+        | R::Oracle(_)
+        | R::Comparison(_)
+        | R::Replacement(_) => false,
+    }
+}
+
+/// Removes the values that a message quotes from the statement.
+pub(super) fn unquoted(words: &str, facts: &StatementFacts) -> String {
+    let of_parser = words.split(" at or near ").next().unwrap_or_default();
+    mistaken(facts).fold(of_parser.to_owned(), |words, name| words.replace(name, "…"))
+}
+
+/// Returns the unresolved identifiers that look like double-quoted values and not like names.
+fn mistaken(facts: &StatementFacts) -> impl Iterator<Item = &str> {
+    let unknown = facts.opaque.iter().filter_map(|why| match why {
+        OpaqueReason::UnknownColumn(name) | OpaqueReason::UnknownRelation(name) => Some(&**name),
+        _ => None,
+    });
+    let is_name = |name: &&str| {
+        !name.starts_with(|c: char| c.is_ascii_digit())
+            && name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '.' | '$'))
+    };
+    unknown.filter(move |name| !name.is_empty() && !is_name(name))
+}
+
+/// Returns the SQL to record. A statement that sets a password is redacted entirely. With
+/// `hides_values`, literals are removed, as bind values are.
+fn recorded_text(text: &[u8], facts: &StatementFacts, hides_values: bool) -> TextValue {
+    let sets_secret = facts
+        .kinds
+        .iter()
+        .any(|k| matches!(k, StatementKind::Role | StatementKind::Server | StatementKind::Unknown));
+    if sets_secret && secrets::names_one(text) {
+        return TextValue::Redacted;
+    }
+    let hides_values = hides_values || secrets::may_hold_one(text);
+    if text.len() > RECORDED_TEXT_BYTES_MAX {
+        return TextValue::Digest {
+            sha256: Sha256::digest(text).into(),
+            length: text.len() as u64,
+        };
+    }
+    if !hides_values {
+        return TextValue::Clear(String::from_utf8_lossy(text).into_owned());
+    }
+    // Where a literal ends can depend on a session setting.
+    let unsure = text.contains(&b'\\')
+        && facts.opaque.iter().any(|why| matches!(why, OpaqueReason::Session(_)));
+    std::str::from_utf8(text)
+        .ok()
+        .filter(|_| !unsure)
+        .and_then(writ_sql::without_values)
+        .map(|shown| {
+            let hide = |shown: String, name| shown.replace(&format!("\"{name}\""), "\"…\"");
+            mistaken(facts).fold(shown, hide)
+        })
+        .map_or(TextValue::Redacted, TextValue::Clear)
+}
+
+fn uses<'a>(
+    relations: impl IntoIterator<Item = &'a RelationUse>,
+    masks: &ColumnMasks,
+    sensitive: &SensitiveColumns,
+) -> Vec<record::RelationUse> {
+    relations
+        .into_iter()
+        .map(|relation| {
+            let masked = masks.relation(&relation.schema, &relation.name);
+            let columns = relation
+                .columns
+                .iter()
+                .map(|column| ColumnUse {
+                    name: column.clone(),
+                    tag: sensitive.tag(&column_ref(relation, column)).cloned(),
+                    masked: masked.is_some_and(|columns| columns.contains_key(column)),
+                })
+                .collect();
+            record::RelationUse {
+                schema: relation.schema.clone(),
+                relation: relation.name.clone(),
+                columns,
+            }
+        })
+        .collect()
+}
+
+pub(super) fn column_ref(relation: &RelationUse, column: &str) -> ColumnRef {
+    ColumnRef {
+        schema: relation.schema.clone(),
+        relation: relation.name.clone(),
+        column: column.to_owned(),
+    }
+}
+
+fn masked_columns(reads: &[record::RelationUse]) -> Vec<String> {
+    let name =
+        |r: &record::RelationUse, c: &ColumnUse| format!("{}.{}.{}", r.schema, r.relation, c.name);
+    reads
+        .iter()
+        .flat_map(|r| r.columns.iter().filter(|c| c.masked).map(move |c| name(r, c)))
+        .collect()
+}
+
+fn opaque_part(reason: &writ_model::OpaqueReason) -> OpaquePart {
+    OpaquePart { reason: reason.as_str().to_owned(), detail: reason.detail().to_owned() }
+}
+
+fn kind(decision: &Decision, rewritten: bool) -> DecisionKind {
+    match decision.verdict {
+        Verdict::Allow if rewritten => DecisionKind::Mask,
+        Verdict::Allow => DecisionKind::Allow,
+        Verdict::Hold(_) => DecisionKind::Hold,
+        Verdict::Deny(_) => DecisionKind::Deny,
+    }
+}
+
+fn reason(decision: &Decision) -> String {
+    match &decision.verdict {
+        Verdict::Allow => String::new(),
+        Verdict::Hold(terms) => terms.reason.clone(),
+        Verdict::Deny(denial) => denial.reason.clone(),
+    }
+}
+
+fn touched(profile: &StatementProfile) -> Vec<TouchedColumn> {
+    let side = |relations: &[record::RelationUse], written: bool| {
+        relations
+            .iter()
+            .flat_map(|r| {
+                r.columns.iter().map(move |c| TouchedColumn {
+                    schema: r.schema.clone(),
+                    relation: r.relation.clone(),
+                    column: c.name.clone(),
+                    tag: c.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
+                    written,
+                })
+            })
+            .collect::<Vec<_>>()
+    };
+    let mut all = side(&profile.writes, true);
+    all.extend(side(&profile.reads, false));
+    all
+}

@@ -1,0 +1,167 @@
+//! Pre-approved changes (C4), and digests of the definitions that their statements depend on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
+
+use sha2::{Digest, Sha256};
+use writ_model::pre_approval::DigestList;
+use writ_model::{ApprovalId, DatabaseName, PrincipalId, Timestamp};
+
+/// The first 16 bytes of a SHA-256 digest. This is enough to resist second-preimage attacks.
+pub type HalfDigest = [u8; 16];
+
+/// Digests of the database objects that a statement's names resolve to, and of their definitions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DependencyDigests {
+    /// Maps the digest of each object's name to the digest of its definition.
+    pub things: BTreeMap<HalfDigest, HalfDigest>,
+    /// The aspect and unqualified name of each entry, where known.
+    pub sorts: BTreeMap<HalfDigest, (DependencyAspect, String)>,
+}
+
+/// The aspect of a database object that a digest covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DependencyAspect {
+    /// The context for name resolution: the role, the search path, and temporary relations.
+    Lookup,
+    /// The relation that a name resolves to.
+    Identity,
+    /// The relation's columns and keys.
+    Shape,
+    /// Code that runs implicitly: views, triggers, functions and operators.
+    Code,
+}
+
+/// Builds a `DependencyDigests` from parts of definitions. The server may return the parts in any order.
+#[derive(Debug, Default)]
+pub(crate) struct DependencyDigestBuilder(BTreeMap<(DependencyAspect, String), (String, Vec<String>)>);
+
+impl DependencyDigestBuilder {
+    /// Adds one part of a definition. `name` is the name that DDL uses for the object.
+    pub(crate) fn add(&mut self, sort: DependencyAspect, thing: &dyn Debug, name: &str, part: &dyn Debug) {
+        // `Debug` escapes strings, so different parts never have the same representation.
+        let known = self.0.entry((sort, format!("{thing:?}"))).or_default();
+        name.clone_into(&mut known.0);
+        known.1.push(format!("{part:?}"));
+    }
+
+    pub(crate) fn footing(self) -> DependencyDigests {
+        let mut footing = DependencyDigests::default();
+        for ((sort, thing), (name, mut parts)) in self.0 {
+            parts.sort_unstable();
+            let thing = half([format!("{sort:?}").as_str(), &thing]);
+            footing.things.insert(thing, half(parts.iter().map(String::as_str)));
+            footing.sorts.insert(thing, (sort, name));
+        }
+        footing
+    }
+}
+
+fn half<'t>(texts: impl IntoIterator<Item = &'t str>) -> HalfDigest {
+    let mut hash = Sha256::new();
+    for text in texts {
+        hash.update((text.len() as u64).to_be_bytes());
+        hash.update(text);
+    }
+    let [first, _]: [HalfDigest; 2] = halves(hash.finalize().into());
+    first
+}
+
+fn halves(whole: [u8; 32]) -> [HalfDigest; 2] {
+    let (halves, _) = whole.as_chunks::<16>();
+    halves.try_into().unwrap_or_default()
+}
+
+impl DependencyDigests {
+    /// Returns the digests in the form used by RPCs and the event log.
+    #[must_use]
+    pub fn digests(&self) -> DigestList {
+        let whole = |(thing, definition): (&HalfDigest, &HalfDigest)| {
+            let mut whole = [0; 32];
+            let both = thing.iter().chain(definition);
+            whole.iter_mut().zip(both).for_each(|(to, from)| *to = *from);
+            whole
+        };
+        DigestList(self.things.iter().map(whole).collect())
+    }
+}
+
+impl From<&DigestList> for DependencyDigests {
+    fn from(digests: &DigestList) -> Self {
+        let pair = |whole: &[u8; 32]| {
+            let [thing, definition] = halves(*whole);
+            (thing, definition)
+        };
+        Self { things: digests.0.iter().map(pair).collect(), sorts: BTreeMap::new() }
+    }
+}
+
+/// A pre-approved change that is ready to run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApprovedChange {
+    /// The id of the approval request.
+    pub id: ApprovalId,
+    /// The principal that may run the change.
+    pub principal: PrincipalId,
+    /// The database in which it may run.
+    pub database: DatabaseName,
+    /// The digest of each statement, in order. See [`statement`].
+    pub statements: Vec<[u8; 32]>,
+    /// The definitions that the statements depended on when approval was requested.
+    pub footing: DependencyDigests,
+    /// The indexes of the statements that have already run.
+    pub used: BTreeSet<u32>,
+    /// The time at which the approval expires.
+    pub usable_until: Timestamp,
+}
+
+/// Returns the digest of a statement's SQL and, if it has parameters, of the types, formats and
+/// values in its Bind message.
+#[must_use]
+pub fn statement(words: &str, types: &[u8], values: &[u8]) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    for part in [words.as_bytes(), types, values] {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hash.finalize().into()
+}
+
+/// Returns the [`DependencyDigests`] key which records that `rule` held `statement` when approval was
+/// requested.
+pub(crate) fn held_by(statement: &[u8; 32], rule: &str) -> HalfDigest {
+    let mut hash = Sha256::new();
+    hash.update(b"held by");
+    hash.update(statement);
+    hash.update(rule);
+    let [half, _] = halves(hash.finalize().into());
+    half
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_footing_comes_back_from_its_digests() {
+        let mut parts = DependencyDigestBuilder::default();
+        parts.add(DependencyAspect::Shape, &"a", "a", &"one");
+        parts.add(DependencyAspect::Code, &"a", "a", &"two");
+        parts.add(DependencyAspect::Shape, &"a", "a", &"three");
+        let footing = parts.footing();
+        assert_eq!(footing.things.len(), 2);
+        assert_eq!(DependencyDigests::from(&footing.digests()).things, footing.things);
+        let mut other = DependencyDigestBuilder::default();
+        other.add(DependencyAspect::Shape, &"a", "a", &"three");
+        other.add(DependencyAspect::Shape, &"a", "a", &"one");
+        let other = other.footing();
+        assert!(other.things.iter().all(|(thing, is)| footing.things.get(thing) == Some(is)));
+    }
+
+    #[test]
+    fn values_make_another_statement() {
+        assert_ne!(statement("DELETE", b"", b""), statement("DELETE", b"", b"7"));
+        assert_ne!(statement("DELETE", b"4", b"7"), statement("DELETE", b"8", b"7"));
+        assert_ne!(statement("a", b"", b"b"), statement("ab", b"", b""));
+    }
+}

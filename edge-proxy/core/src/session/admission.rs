@@ -1,0 +1,525 @@
+//! Admission turns a decision into a [`Permit`], after waiting for an approval and a durable audit
+//! record if those are required.
+//!
+//! The client's message stays in the input buffer while admission waits. The session processes it
+//! again after each event.
+
+use std::sync::Arc;
+
+use writ_audit::{StatementEffect as RecordEffect, ProtocolKind};
+use writ_model::approval::GrantBinding;
+use writ_model::facts::SessionEffect;
+use writ_model::sqlstate;
+use writ_model::{ApprovalId, BasisDigest, Decision, Verdict};
+
+use super::approval::pre_approval;
+use super::approval::pre_approval::ChangeSubmission;
+use super::approval::hold::{HoldKind, CHANGED, HeldStatement, HoldStage, approval_ended};
+use super::recording::IntentParts;
+use super::running::RunningStatement;
+use super::approval::approval_recheck::RecheckState;
+use super::{StepContext, Session};
+use crate::wire::frame::BindParameters;
+use crate::gate::{Gate, Permit, StatementDecision};
+use crate::outbox::{ApprovalSubmission, Effect, ApprovalPurpose};
+use crate::approver_view::ApproverView;
+use crate::wire::write::DiagnosticMessage;
+
+/// The maximum number of times that approval is requested again for a held statement because its
+/// basis changed.
+const ASKED_AGAIN_MAX: u32 = 16;
+
+/// A statement whose admission is not finished.
+#[derive(Debug)]
+pub(crate) enum PendingAdmission {
+    Held(Box<HeldStatement>),
+    /// The statement's intent is written, and must be durable before the statement is forwarded
+    /// (E6).
+    Recorded {
+        seq: u64,
+        run: RunningStatement,
+    },
+}
+
+impl PendingAdmission {
+    /// Returns true if this admission is for exactly the SQL that `ruling` would send (E1).
+    fn is_of(&self, ruling: &StatementDecision) -> bool {
+        match self {
+            Self::Held(held) => held.ruling.text == ruling.text,
+            Self::Recorded { run, .. } => {
+                let denied = matches!(ruling.decision.verdict, Verdict::Deny(_));
+                !denied && run.ruling.text == ruling.text && run.ruling.sent() == ruling.sent()
+            }
+        }
+    }
+}
+
+/// PostgreSQL's error for a statement in a failed transaction.
+const FAILED: &str =
+    "current transaction is aborted, commands ignored until end of transaction block";
+
+/// The hint of a refusal that imitates a PostgreSQL error exactly. Such a refusal has no hint and
+/// no rule.
+pub(crate) const AS_THE_SERVER: &str = "";
+/// The PostgreSQL routine that reports a missing prepared statement. postgres.js checks for it and
+/// prepares the statement again.
+const LOOKS_STATEMENTS_UP: &str = "FetchPreparedStatement";
+
+/// Returns the DETAIL field for Writ's errors and notices about a statement.
+pub(crate) fn detail(ruling: &StatementDecision, request: Option<&ApprovalId>) -> String {
+    let rules = ruling.rules();
+    let epoch = ruling.decision.epoch;
+    match request {
+        Some(id) => format!("rule={rules} request={id} epoch={epoch}"),
+        None => format!("rule={rules} epoch={epoch}"),
+    }
+}
+
+/// The result of an admission attempt.
+pub(crate) enum AdmissionOutcome<R = RunningStatement> {
+    /// Forward the statement.
+    Go(Permit, R),
+    /// Refuse the statement. The `RunningStatement` contains the error for the client.
+    Refuse(RunningStatement),
+    /// Admission is waiting for an event.
+    Wait,
+}
+
+impl<G: Gate> Session<G> {
+    /// Tries to admit the statement at the front of the client's buffer. Called again after each
+    /// event.
+    pub(crate) fn admit(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        bind: Option<BindParameters<'_>>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        match self.admission_of(ruling, cx) {
+            None => {
+                let number = self.recorder.next_number();
+                let enough =
+                    self.guessed_enough(ruling, cx).or_else(|| self.took_enough(ruling, cx));
+                match (&ruling.decision.verdict, enough) {
+                    (Verdict::Allow | Verdict::Hold(_), Some(message)) => {
+                        self.withhold(number, ruling, protocol, bind, None, message, cx)
+                    }
+                    (Verdict::Allow, None) => {
+                        self.charge_offered(ruling, cx);
+                        self.record(number, ruling, protocol, bind, None, cx)
+                    }
+                    (Verdict::Deny(_), _) => self.refuse(number, ruling, protocol, bind, cx),
+                    (Verdict::Hold(_), None) => self.hold(number, ruling, protocol, bind, cx),
+                }
+            }
+            Some(PendingAdmission::Held(held)) => self.resume(held, ruling, protocol, bind, cx),
+            Some(PendingAdmission::Recorded { seq, run }) => self.go_when_durable(seq, run, cx),
+        }
+    }
+
+    /// Takes the pending admission if it is for this statement, and abandons it otherwise.
+    fn admission_of(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) -> Option<PendingAdmission> {
+        if self.admission.as_ref().is_some_and(|admission| !admission.is_of(ruling)) {
+            self.abandon_admission("another statement replaced it", cx);
+        }
+        self.admission.take()
+    }
+
+    /// Cancels an approval request whose basis has changed (C4, E5) and requests a new one. Returns
+    /// `None` if the hold ends instead.
+    fn void(
+        &mut self,
+        held: &mut HeldStatement,
+        ruling: &Arc<StatementDecision>,
+        bind: Option<BindParameters<'_>>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<AdmissionOutcome> {
+        cx.out.effects.push(Effect::CancelApproval {
+            id: held.id.clone(),
+            reason: "the basis of the decision changed",
+        });
+        // Do not wait for a new approval while holding locks that block other sessions.
+        if matches!(ruling.decision.verdict, Verdict::Hold(_))
+            && held.seal == RecheckState::Open
+            && held.asked_again < ASKED_AGAIN_MAX
+        {
+            // A new statement number makes the session ignore updates for the old request.
+            let number = self.recorder.next_number();
+            let mut shown = self.shown(ruling, bind);
+            let purpose = self.purpose(ruling, bind, &mut shown);
+            let (what, again) = ((purpose, shown), held.asked_again + 1);
+            return Some(self.ask(number, ruling, bind, what, again, cx));
+        }
+        held.stage = HoldStage::Ended(CHANGED.to_owned());
+        None
+    }
+
+    fn resume(
+        &mut self,
+        mut held: Box<HeldStatement>,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        bind: Option<BindParameters<'_>>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        if !matches!(held.stage, HoldStage::Ended(_))
+            && !self.still_stands(&mut held.asked_on, ruling)
+            && let Some(asked) = self.void(&mut held, ruling, bind, cx)
+        {
+            return asked;
+        }
+        if held.has_no_place() {
+            // The statement is not covered by a pre-approved change, so it needs its own approval.
+            let number = self.recorder.next_number();
+            let mut shown = self.shown(ruling, bind);
+            let purpose = self.wait_or_leave(ruling, bind, &mut shown);
+            return self.ask(number, ruling, bind, (purpose, shown), 0, cx);
+        }
+        if matches!(ruling.decision.verdict, Verdict::Deny(_))
+            && held.asked != HoldKind::Change
+            && !matches!(held.stage, HoldStage::Ended(_))
+        {
+            // E1: a catalog change or the time can turn a hold into a denial within one epoch. No
+            // approval overrides that.
+            cx.out.effects.push(Effect::CancelApproval {
+                id: held.id.clone(),
+                reason: "policy now refuses the statement",
+            });
+            return self.refuse(held.number, ruling, protocol, bind, cx);
+        }
+        match &held.stage {
+            HoldStage::Asked | HoldStage::Waiting | HoldStage::Using => {}
+            HoldStage::Granted => {
+                if let Some(id) = held.id.clone() {
+                    let digest = self.binding(ruling, bind, held.asked_on.basis).digest();
+                    cx.out.effects.push(Effect::UseGrant {
+                        number: held.number,
+                        id,
+                        digest,
+                        epoch: held.ruling.decision.epoch,
+                    });
+                    held.stage = HoldStage::Using;
+                }
+            }
+            HoldStage::Used => match self.sealed(&mut held.seal, ruling, protocol, cx) {
+                None => {}
+                Some(Ok(())) => {
+                    self.charge_offered(ruling, cx);
+                    return self.record(held.number, ruling, protocol, bind, held.id.as_ref(), cx);
+                }
+                Some(Err(reason)) => {
+                    let message = not_run(ruling, held.id.as_ref(), &reason);
+                    let id = held.id.as_ref();
+                    return self.withhold(held.number, ruling, protocol, bind, id, message, cx);
+                }
+            },
+            HoldStage::Left | HoldStage::Ended(_) => {
+                let asking = (held.asked == HoldKind::Change).then(|| Arc::clone(&held.ruling));
+                let (ruling, id) = (asking.as_ref().unwrap_or(ruling), held.id.as_ref());
+                let message = held.last_words(ruling);
+                return self.withhold(held.number, ruling, protocol, bind, id, message, cx);
+            }
+        }
+        self.admission = Some(PendingAdmission::Held(held));
+        AdmissionOutcome::Wait
+    }
+
+    /// Requests approval, unless the statement is too large to show to approvers in full.
+    fn hold(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        bind: Option<BindParameters<'_>>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        if self.replies.has_failed()
+            && !ruling.facts.session.contains(&SessionEffect::TransactionEnd)
+        {
+            // Do not request approval for a statement that the server would reject.
+            let message = DiagnosticMessage::error(sqlstate::FAILED_TRANSACTION, FAILED, AS_THE_SERVER);
+            return self.withhold(number, ruling, protocol, bind, None, message, cx);
+        }
+        if self.follows_changes() && !self.replies.drained(cx) {
+            // The statement's position in a change depends on whether the earlier statements have
+            // run.
+            return AdmissionOutcome::Wait;
+        }
+        let mut shown = self.shown(ruling, bind);
+        let purpose = self.purpose(ruling, bind, &mut shown);
+        match shown.refusal() {
+            None => self.ask(number, ruling, bind, (purpose, shown), 0, cx),
+            Some(mut message) => {
+                message.detail = detail(ruling, None);
+                self.withhold(number, ruling, protocol, bind, None, message, cx)
+            }
+        }
+    }
+
+    fn shown(&self, ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> ApproverView {
+        let executes = self.executed_texts(ruling);
+        let bind = bind.unwrap_or_default();
+        let mut shown = ApproverView::new(&ruling.text, &executes, bind, ruling.redact_binds);
+        shown.statement.insert_str(0, &self.apart.changes.otherwise.shown());
+        shown
+    }
+
+    fn ask(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        bind: Option<BindParameters<'_>>,
+        (purpose, shown): (ApprovalPurpose, ApproverView),
+        asked_again: u32,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let Verdict::Hold(terms) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
+        let asked = HoldKind::from(&purpose);
+        let asked_on = self.asked_on(ruling);
+        let binding = self.binding(ruling, bind, asked_on.basis);
+        let ask = ApprovalSubmission {
+            number,
+            statement_id: self.recorder.statement_id(number),
+            digest: binding.digest(),
+            binding,
+            sent: ruling.sent().to_vec(),
+            terms: terms.clone(),
+            rules: ruling.decision.rules.iter().map(ToString::to_string).collect(),
+            kinds: ruling.facts.kinds.iter().map(|k| k.as_str()).collect(),
+            touched: ruling.touched.to_vec(),
+            shown,
+            epoch: ruling.decision.epoch,
+            purpose,
+        };
+        cx.out.effects.push(Effect::RequestApproval(Box::new(ask)));
+        let ruling = Arc::clone(ruling);
+        let (stage, seal) = (HoldStage::Asked, RecheckState::Open);
+        let held = HeldStatement { id: None, number, ruling, asked, stage, asked_again, asked_on, seal };
+        self.admission = Some(PendingAdmission::Held(Box::new(held)));
+        AdmissionOutcome::Wait
+    }
+
+    /// Requests pre-approval of a change.
+    pub(crate) fn send_change(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        change: ChangeSubmission,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let asked_on = self.asked_on(ruling);
+        let binding = self.binding(ruling, None, asked_on.basis);
+        let ChangeSubmission { ahead, terms, rules, kinds, touched, shown } = change;
+        let decision = Decision {
+            verdict: Verdict::Hold(terms.clone()),
+            rules: rules.iter().filter_map(|rule| rule.parse().ok()).collect(),
+            ..Decision::clone(&ruling.decision)
+        };
+        cx.out.effects.push(Effect::RequestApproval(Box::new(ApprovalSubmission {
+            number,
+            statement_id: self.recorder.statement_id(number),
+            digest: binding.digest(),
+            binding,
+            sent: Vec::new(),
+            terms,
+            rules,
+            kinds,
+            touched,
+            shown,
+            epoch: ruling.decision.epoch,
+            purpose: ApprovalPurpose::Ahead(ahead),
+        })));
+        // Record the request as held, not as denied.
+        let ruling = self.gate.asking(ruling, decision);
+        let (asked, stage, seal) = (HoldKind::Change, HoldStage::Asked, RecheckState::Open);
+        let held = HeldStatement { id: None, number, ruling, asked, stage, asked_again: 0, asked_on, seal };
+        self.admission = Some(PendingAdmission::Held(Box::new(held)));
+        AdmissionOutcome::Wait
+    }
+
+    fn binding(&self, ruling: &StatementDecision, bind: Option<BindParameters<'_>>, basis: BasisDigest) -> GrantBinding {
+        let names = self.gate.names();
+        GrantBinding {
+            principal: self.recorder.profile.principal.clone(),
+            session: self.recorder.profile.session.clone(),
+            database: self.recorder.profile.database.clone(),
+            role: names.role.clone(),
+            search_path: names.search_path.clone(),
+            statement: ruling.text.to_vec(),
+            bind: bind.unwrap_or_default().tail.to_vec(),
+            basis,
+        }
+    }
+
+    /// Writes the intent, and admits the statement once the record is as durable as its class
+    /// requires.
+    fn record(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        bind: Option<BindParameters<'_>>,
+        approval: Option<&ApprovalId>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let parts = IntentParts { protocol, effect: RecordEffect::Forwarded, approval, bind };
+        let run = self.run(number, ruling, None, cx);
+        match self.recorder.write_intent(number, ruling, &parts, cx) {
+            Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
+            // E6: a strict statement waits for its record; an approved one is strict by definition.
+            Ok(seq) if ruling.decision.strict || approval.is_some() => {
+                if seq > self.recorder.durable {
+                    cx.out.effects.push(Effect::Sync(seq));
+                }
+                self.go_when_durable(seq, run, cx)
+            }
+            Ok(_) => AdmissionOutcome::Go(Permit::grant(), run),
+        }
+    }
+
+    /// Admits a further Execute of a statement whose grant was already used. It is recorded, but
+    /// needs no new approval.
+    pub(crate) fn admit_continuation(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        bind: BindParameters<'_>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        if let Some(PendingAdmission::Recorded { seq, run }) = self.admission_of(ruling, cx) {
+            return self.go_when_durable(seq, run, cx);
+        }
+        let number = self.recorder.next_number();
+        match ruling.decision.verdict {
+            Verdict::Deny(_) => self.refuse(number, ruling, ProtocolKind::Execute, Some(bind), cx),
+            _ => self.record(number, ruling, ProtocolKind::Execute, Some(bind), None, cx),
+        }
+    }
+
+    fn go_when_durable(&mut self, seq: u64, run: RunningStatement, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+        if seq > self.recorder.durable {
+            self.admission = Some(PendingAdmission::Recorded { seq, run });
+            return AdmissionOutcome::Wait;
+        }
+        let started = cx.now;
+        AdmissionOutcome::Go(Permit::grant(), RunningStatement { started, ..run })
+    }
+
+    fn refuse(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        bind: Option<BindParameters<'_>>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let Verdict::Deny(denial) = &ruling.decision.verdict else { return AdmissionOutcome::Wait };
+        if let Some(change) = pre_approval::asked_for(&ruling.text) {
+            return self.ask_for_change(number, (ruling, protocol), &change, cx);
+        }
+        let mut message =
+            DiagnosticMessage::error(ruling.sqlstate, denial.reason.clone(), denial.next_step.clone());
+        if denial.next_step == AS_THE_SERVER {
+            message.routine = LOOKS_STATEMENTS_UP;
+        } else {
+            message.detail = detail(ruling, None);
+        }
+        self.withhold(number, ruling, protocol, bind, None, message, cx)
+    }
+
+    #[allow(clippy::too_many_arguments)]
+    pub(crate) fn withhold(
+        &mut self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        bind: Option<BindParameters<'_>>,
+        approval: Option<&ApprovalId>,
+        message: DiagnosticMessage,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        let parts = IntentParts { protocol, effect: RecordEffect::Withheld, approval, bind };
+        let run = self.run(number, ruling, Some(message), cx);
+        match self.recorder.write_intent(number, ruling, &parts, cx) {
+            Ok(_) => AdmissionOutcome::Refuse(run),
+            // The statement is refused either way, but the error now reports the full spool.
+            Err(_full) => AdmissionOutcome::Refuse(unrecorded(run)),
+        }
+    }
+
+    fn run(
+        &self,
+        number: u64,
+        ruling: &Arc<StatementDecision>,
+        refusal: Option<DiagnosticMessage>,
+        cx: &StepContext<'_>,
+    ) -> RunningStatement {
+        RunningStatement {
+            number,
+            started: cx.now,
+            ruling: Arc::clone(ruling),
+            rows: 0,
+            row_limit: 0,
+            sqlstate: None,
+            tag: smol_str::SmolStr::default(),
+            refusal: refusal.map(Box::new),
+            recorded: true,
+        }
+    }
+
+    /// Abandons the pending admission, records this, and cancels its approval request. Returns the
+    /// error for the client if the statement was held.
+    pub(crate) fn abandon_admission(
+        &mut self,
+        reason: &'static str,
+        cx: &mut StepContext<'_>,
+    ) -> Option<DiagnosticMessage> {
+        match self.admission.take() {
+            None => None,
+            Some(PendingAdmission::Recorded { run, .. }) => {
+                self.finish(&run, true, cx);
+                None
+            }
+            Some(PendingAdmission::Held(held)) => {
+                let message = approval_ended(&held.ruling, held.id.as_ref(), reason);
+                cx.out.effects.push(Effect::CancelApproval { id: held.id.clone(), reason });
+                let parts = IntentParts {
+                    protocol: ProtocolKind::Simple,
+                    effect: RecordEffect::Withheld,
+                    approval: held.id.as_ref(),
+                    bind: None,
+                };
+                let run = self.run(held.number, &held.ruling, Some(message), cx);
+                if self.recorder.write_intent(held.number, &held.ruling, &parts, cx).is_ok() {
+                    self.finish(&run, true, cx);
+                }
+                run.refusal.map(|message| *message)
+            }
+        }
+    }
+}
+
+/// Returns the error for an approved statement that cannot be forwarded. Its grant is already
+/// consumed.
+fn not_run(ruling: &StatementDecision, id: Option<&ApprovalId>, reason: &str) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::APPROVAL_ENDED,
+        format!("the statement was approved but did not run: {reason}"),
+        "nothing was changed; run it again to ask for another approval",
+    );
+    message.detail = detail(ruling, id);
+    message
+}
+
+/// Refuses a statement whose intent did not fit in the spool. It gets no outcome record, because no
+/// space was reserved for one.
+fn unrecorded(run: RunningStatement) -> RunningStatement {
+    RunningStatement { refusal: Some(Box::new(spool_full())), recorded: false, ..run }
+}
+
+fn spool_full() -> DiagnosticMessage {
+    DiagnosticMessage::error(
+        sqlstate::UNAVAILABLE,
+        "the statement cannot be recorded: the edge's audit spool is full, or your quota of it is used up",
+        "nothing was sent to the database; ask an operator to restore the audit lake or enlarge the spool",
+    )
+}

@@ -1,0 +1,264 @@
+//! The final check that an approved statement still means what was approved (C4).
+//!
+//! Another session can replace a view or a function at any time, and by holding a lock it can
+//! control when the statement resolves its names. The edge therefore prepares the statement first,
+//! which makes the server lock the relations that it uses, and then reads the catalog. If the
+//! definitions match the approval, the statement runs in the same transaction.
+//!
+//! Functions cannot be locked. One that is replaced after this check may still run.
+
+use writ_audit::ProtocolKind;
+use writ_model::facts::ValueRetention;
+use writ_model::{BasisDigest, StatementFacts, StatementKind, sqlstate};
+
+use crate::session::admission::PendingAdmission;
+use crate::session::freshness::CatalogReloadState;
+use crate::session::limits::metering::ends_transactions;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::freshness::probe::{PROBE, Probe, DecisionReadiness};
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::pipeline::LimitCheck;
+use crate::session::{StepContext, Session};
+use crate::wire::frame;
+use crate::gate::{Gate, Permit, StatementDecision, DecisionVersion};
+use crate::wire::write;
+
+/// The state of the final check.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum RecheckState {
+    /// The check has not started.
+    #[default]
+    Open,
+    /// The server is taking the locks.
+    Locking,
+    /// The locks are held, and the catalog is being read.
+    Reading,
+    /// The definitions are fixed until the end of the transaction.
+    Done,
+    /// The check failed for this reason.
+    Failed(String),
+}
+
+/// Returns true if the server resolves the statement's names at Bind. Utility statements such as
+/// TRUNCATE resolve them when they run.
+fn is_planned(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let planned = |k: &K| matches!(k, K::Select | K::Insert | K::Update | K::Delete | K::Merge);
+    facts.executes.is_empty() && facts.kinds.iter().all(planned)
+}
+
+/// The basis on which approval was requested.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ApprovalBasis {
+    pub(in crate::session) basis: BasisDigest,
+    /// The stamp at which the basis was last verified.
+    stamp: DecisionVersion,
+}
+
+impl<G: Gate> Session<G> {
+    /// Returns the SQL of the prepared statements that a statement executes, ordered by name.
+    pub(crate) fn executed_texts(&self, ruling: &StatementDecision) -> Vec<&[u8]> {
+        let mut texts: Vec<&[u8]> = Vec::new();
+        for name in &ruling.facts.executes {
+            let name = name.as_bytes();
+            let by_sql = self.prepared.by_sql.get(name).into_iter().flatten();
+            texts.extend(by_sql.map(|prepared| &*prepared.text));
+            texts.extend(self.prepared.statements.get(name).map(|prepared| &*prepared.ruling.text));
+        }
+        texts
+    }
+
+    /// Returns the current basis of a held statement.
+    pub(crate) fn asked_on(&self, ruling: &StatementDecision) -> ApprovalBasis {
+        let basis = self.gate.basis(ruling, &self.executed_texts(ruling));
+        ApprovalBasis { basis, stamp: self.gate.stamp() }
+    }
+
+    /// Returns true if the basis of an approval request is unchanged, whatever else has changed
+    /// (E5).
+    pub(crate) fn still_stands(&self, asked_on: &mut ApprovalBasis, ruling: &StatementDecision) -> bool {
+        if asked_on.stamp == self.gate.stamp() {
+            return true;
+        }
+        let now = self.asked_on(ruling);
+        let stands = now.basis == asked_on.basis;
+        if stands {
+            *asked_on = now;
+        }
+        stands
+    }
+
+    /// Advances the final check. Returns `Some(Ok(()))` once the statement's objects can no longer
+    /// change, and `None` while the check is pending.
+    pub(crate) fn sealed(
+        &mut self,
+        seal: &mut RecheckState,
+        ruling: &StatementDecision,
+        protocol: ProtocolKind,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<(), String>> {
+        match std::mem::take(seal) {
+            RecheckState::Open => {
+                let Some(texts) = self.gate.locks(ruling) else { return Some(Ok(())) };
+                // A query or DML statement in a portal holds its locks once its Bind is answered.
+                if !self.replies.drained(cx) {
+                    return None;
+                }
+                let planned = protocol == ProtocolKind::Execute && is_planned(&ruling.facts);
+                if !planned && self.lock(&texts, cx) {
+                    *seal = RecheckState::Locking;
+                } else {
+                    *seal = RecheckState::Reading;
+                    self.read_definitions(cx);
+                }
+                None
+            }
+            RecheckState::Locking => {
+                if self.freshness.probe.is_none() {
+                    *seal = RecheckState::Reading;
+                    self.read_definitions(cx);
+                } else {
+                    *seal = RecheckState::Locking;
+                }
+                None
+            }
+            RecheckState::Reading => {
+                let reads =
+                    self.freshness.stale.awaiting_database || self.freshness.probe.is_some();
+                if reads
+                    || (self.freshness.stale.catalog && self.ready_to_rule(None, cx) == DecisionReadiness::Wait)
+                {
+                    *seal = RecheckState::Reading;
+                    return None;
+                }
+                *seal = RecheckState::Done;
+                Some(Ok(()))
+            }
+            RecheckState::Done => {
+                *seal = RecheckState::Done;
+                Some(Ok(()))
+            }
+            RecheckState::Failed(reason) => Some(Err(reason)),
+        }
+    }
+
+    /// Runs the final check for SQL that stores what it reads and also ends its transaction, so
+    /// that it cannot be rolled back afterwards.
+    pub(crate) fn seal_for(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) -> LimitCheck {
+        if !(ends_transactions(&ruling.facts) && self.may_be_undone(&ruling.facts)) {
+            return LimitCheck::Kept;
+        }
+        if ruling.facts.rows.copies == ValueRetention::KeptBehindEnd {
+            return LimitCheck::Refused(self.gate.refuse(
+                sqlstate::REFUSED,
+                "the query string ends a transaction and then stores data that it reads",
+                "send the COMMIT or ROLLBACK by itself, then the rest",
+            ));
+        }
+        let looked = self.freshness.looked.get_or_insert_default();
+        let mut seal = std::mem::take(&mut looked.seal);
+        let sealed = self.sealed(&mut seal, ruling, ProtocolKind::Simple, cx);
+        self.freshness.looked.get_or_insert_default().seal = seal;
+        match sealed {
+            None => LimitCheck::Wait,
+            Some(Ok(())) => LimitCheck::Kept,
+            Some(Err(reason)) => {
+                let next = "run it again, statement by statement";
+                LimitCheck::Refused(self.gate.refuse(sqlstate::REFUSED, &reason, next))
+            }
+        }
+    }
+
+    /// Prepares and closes `texts` to take their locks, which last until the end of the
+    /// transaction. Returns true if there are replies to wait for.
+    fn lock(&mut self, texts: &[String], cx: &mut StepContext<'_>) -> bool {
+        let utf8 = self.server_reads_utf8();
+        let readable = |text: &String| match utf8 || text.is_ascii() {
+            true => Some(text.clone()),
+            false => writ_sql::in_ascii(text),
+        };
+        let texts: Vec<String> = texts.iter().filter_map(readable).collect();
+        if texts.is_empty() {
+            return false;
+        }
+        let out = cx.out.statement(Permit::grant());
+        for text in &texts {
+            write::parse(PROBE, text.as_bytes(), &[], out);
+            write::close(b'S', PROBE, out);
+        }
+        // Use Flush, because Sync would end an implicit transaction.
+        write::bare(b'H', out);
+        let replies = 2 * texts.len();
+        self.replies.pending.extend((1..=replies).map(|at| PendingReply::Own { last: at == replies }));
+        self.freshness.probe = Some(Probe::lock());
+        true
+    }
+
+    /// Reloads the catalog, or the session-local catalog if the session has uncommitted DDL.
+    fn read_definitions(&mut self, cx: &mut StepContext<'_>) {
+        if self.freshness.stale.catalog_in_transaction {
+            self.freshness.stale.catalog = true;
+            let _ = self.ready_to_rule(None, cx);
+        } else {
+            self.freshness.stale.awaiting_database = true;
+            cx.out.effects.push(crate::outbox::Effect::RefreshDatabase);
+        }
+    }
+
+    fn seal(&mut self) -> Option<&mut RecheckState> {
+        match &mut self.admission {
+            Some(PendingAdmission::Held(held)) => Some(&mut held.seal),
+            _ => self.freshness.looked.as_deref_mut().map(|looked| &mut looked.seal),
+        }
+    }
+
+    /// Handles a server error while the locks are being taken.
+    pub(crate) fn lock_failed(&mut self, body: &[u8], cx: &mut StepContext<'_>) {
+        let said = frame::error_field(body, b'M').unwrap_or_default();
+        let reason = format!("the database reported: {}", String::from_utf8_lossy(said));
+        if let Some(seal) = self.seal() {
+            *seal = RecheckState::Failed(reason);
+        }
+        // The server skips the rest of the probe until Sync.
+        self.replies.pending.retain(|pending| !matches!(pending, PendingReply::Own { .. }));
+        self.replies.pending.push_back(PendingReply::OwnSync);
+        write::bare(b'S', cx.out.control());
+        (self.replies.series_open, self.replies.flushed) = (false, true);
+    }
+
+    /// Reports that [`crate::Effect::RefreshDatabase`] failed. Call [`Session::on_client`]
+    /// afterwards.
+    ///
+    /// The session fails closed. Unknown names stay opaque (E2), an approved statement does not run
+    /// unchecked, and nothing is decided on a catalog that is missing the session's own DDL.
+    pub fn on_database_unread(&mut self) {
+        self.freshness.stale.awaiting_database = false;
+        self.note_unread();
+        if self.freshness.reading == CatalogReloadState::Own {
+            self.freshness.reading = CatalogReloadState::Failed;
+            self.freshness.stale.catalog = true;
+        }
+        if let Some(seal) = self.seal()
+            && *seal == RecheckState::Reading
+        {
+            *seal = RecheckState::Failed("the definitions of the objects that it uses could not be read".to_owned());
+        }
+    }
+
+    /// Returns true if the server is taking locks for a statement, and so may be blocked by other
+    /// sessions.
+    pub(crate) fn is_locking(&self) -> bool {
+        self.freshness.probe.as_ref().is_some_and(Probe::locks)
+    }
+
+    /// Returns true if the locks are held in an implicit transaction, which a Sync from the edge
+    /// would end.
+    pub(crate) fn has_locks_to_keep(&self) -> bool {
+        let seal = match &self.admission {
+            Some(PendingAdmission::Held(held)) => Some(&held.seal),
+            _ => self.freshness.looked.as_deref().map(|looked| &looked.seal),
+        };
+        seal.is_some_and(|seal| matches!(seal, RecheckState::Locking | RecheckState::Reading | RecheckState::Done))
+            && self.replies.transaction == TransactionStatus::Idle
+    }
+}

@@ -1,0 +1,7 @@
+//! Holds statements for approval, and tracks pre-approved changes (C4).
+
+pub(super) mod approval_recheck;
+pub(super) mod change_progress;
+pub(super) mod hold;
+pub(super) mod pre_approval;
+pub(super) mod settings;

@@ -1,0 +1,575 @@
+//! Pre-approval (C4), for a whole change or for a statement that cannot be held because its
+//! transaction would block other sessions.
+//!
+//! A change is an ordered list of statements. When policy holds one of them, the session checks
+//! that it has reached that position in the change. The statement's names must resolve to the
+//! definitions that were approved, or to those that the change's earlier statements produced. After
+//! any other DDL on those objects, even by this session, the statement is held as usual.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_model::pre_approval::{PreApproval, DigestList, FOOTING_MAX, REQUEST_END, REQUEST_START, STATEMENTS_MAX, USABLE};
+use writ_model::facts::{ValueRetention, SessionEffect};
+use writ_model::{
+    ApprovalId, Decision, HoldTerms, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate,
+};
+
+use crate::session::admission::{AdmissionOutcome, detail};
+use crate::session::limits::metering::changes_rows;
+use super::change_progress::{ChangeProgress, held_with};
+use crate::session::protocol::replies::TransactionStatus;
+use super::settings::{MeaningfulSettings, is_meaningful, reads_session};
+use crate::session::{StepContext, Session};
+use crate::pre_approval::{ApprovedChange, HalfDigest, statement};
+use crate::wire::frame;
+use crate::wire::frame::BindParameters;
+use crate::gate::{Gate, StatementDecision, CatalogView, TouchedColumn};
+use crate::outbox::ApprovalPurpose;
+use crate::approver_view::ApproverView;
+use crate::wire::write::DiagnosticMessage;
+
+/// The number of DDL statements to remember in case they belong to a change that the edge has not
+/// received yet.
+const EARLY_MAX: usize = 16;
+
+/// A session's DDL history and its progress through pre-approved changes.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeTracker {
+    /// True if there is any state to track. Most transactions have none.
+    follows: bool,
+    /// The DDL and held statements of the open transaction, in order.
+    defined: Vec<Arc<StatementDecision>>,
+    /// True if the open transaction may hold locks that block other sessions.
+    locks: bool,
+    /// The progress through each available change, newest first.
+    begun: Vec<ChangeProgress>,
+    /// The last DDL statement, until its resulting definitions have been read.
+    ran: Option<Arc<StatementDecision>>,
+    /// True if `ran` has been committed, so that other sessions may have run DDL after it.
+    committed: bool,
+    /// Recent DDL that needed no approval. It may be the start of a change that this edge has not
+    /// received yet.
+    early: VecDeque<(Timestamp, Arc<StatementDecision>)>,
+    /// True if part of the transaction was rolled back or did not run.
+    undone: bool,
+    /// The session settings that change the meaning of statements.
+    pub(in crate::session) otherwise: MeaningfulSettings,
+    /// The change and position assigned to the held statement.
+    granted: Option<(ApprovalId, usize)>,
+}
+
+impl ChangeTracker {
+    /// Handles the end of a transaction. `failed` means that it was rolled back, and `settled` that
+    /// nothing else is in flight.
+    #[inline]
+    pub(crate) fn end_transaction(&mut self, failed: bool, settled: bool) {
+        if self.follows {
+            self.end_followed(failed, settled);
+        }
+    }
+
+    #[cold]
+    fn end_followed(&mut self, failed: bool, settled: bool) {
+        self.defined.clear();
+        self.locks = false;
+        if failed || std::mem::take(&mut self.undone) {
+            self.note_undone();
+            self.undone = false;
+        } else if settled {
+            self.committed = self.ran.is_some();
+            self.begun.iter_mut().for_each(ChangeProgress::keep);
+        }
+        self.follows = self.ran.is_some() || !(self.begun.is_empty() && self.early.is_empty());
+    }
+
+    /// Records that part of the transaction was rolled back or did not run. The extent is not
+    /// tracked, so all uncommitted progress is discarded.
+    pub(crate) fn note_undone(&mut self) {
+        (self.follows, self.undone) = (true, true);
+        self.ran = None;
+        self.early.clear();
+        self.begun.iter_mut().for_each(ChangeProgress::go_back);
+    }
+
+    fn forget(&mut self) {
+        self.begun.clear();
+        self.ran = None;
+    }
+}
+
+/// Returns true if a statement has a position in a change. Statements that change nothing may run
+/// in between, in any order.
+fn has_place(facts: &StatementFacts) -> bool {
+    facts.kinds.iter().any(|kind| kind.changes())
+}
+
+/// Returns true if a statement may leave row or relation locks that block other sessions.
+fn stops_others(facts: &StatementFacts) -> bool {
+    use StatementKind as K;
+    let stops = |kind: &K| {
+        matches!(
+            kind,
+            K::Update
+                | K::Delete
+                | K::Merge
+                | K::Truncate
+                | K::Alter
+                | K::Drop
+                | K::Lock
+                | K::Maintenance
+                | K::Do
+                | K::Call
+                | K::Unknown
+        )
+    };
+    // Creating an object that references existing relations, such as a foreign key, locks those
+    // relations.
+    let on_others = facts.kinds.contains(&K::Create)
+        && !facts.kinds.contains(&K::Select)
+        && !(facts.reads.is_empty() && facts.defined.kinds.iter().all(|kind| kind == "table"));
+    let advises = |name: &String| name.starts_with("pg_catalog.pg_advisory");
+    let is_temporary = |name: &str| name.starts_with("pg_temp");
+    let of_its_own =
+        !facts.writes.is_empty() && facts.writes.iter().all(|write| is_temporary(&write.schema));
+    let stops = facts.kinds.iter().any(stops) || on_others || facts.functions.iter().any(advises);
+    facts.session.contains(&SessionEffect::RowLocks) || facts.rows.upserts || (stops && !of_its_own)
+}
+
+/// Returns the types and values of a Bind message, or empty slices if it has no values.
+fn values(bind: Option<BindParameters<'_>>) -> (&[u8], &[u8]) {
+    let BindParameters { tail, types } = bind.unwrap_or_default();
+    match frame::walk_values(tail, |_, _| {}) {
+        Some(0) | None => (&[], &[]),
+        Some(_) => (types, tail),
+    }
+}
+
+/// Returns the digest of each statement in the SQL, or `None` if it refers to a prepared statement
+/// or a cursor by name.
+fn digests(ruling: &StatementDecision, bind: Option<BindParameters<'_>>) -> Option<Vec<[u8; 32]>> {
+    if !ruling.facts.executes.is_empty() || !ruling.facts.cursors.is_empty() {
+        return None;
+    }
+    let found = writ_sql::written(std::str::from_utf8(&ruling.text).ok()?).ok()?;
+    let (types, values) = values(bind);
+    let of = |one: writ_sql::NormalizedStatement| statement(&one.words, types, values);
+    (!found.is_empty()).then(|| found.into_iter().map(of).collect())
+}
+
+impl<G: Gate> Session<G> {
+    /// Records a startup setting that changes the meaning of statements ([`is_meaningful`]).
+    pub fn note_begun_otherwise(&mut self, name: &str, value: &str) {
+        let text = format!("SET {name} TO '{}'", value.replace('\'', "''"));
+        self.apart.changes.otherwise.note(&text);
+    }
+
+    /// Returns true if this session may run any pre-approved change.
+    pub(crate) fn follows_changes(&self) -> bool {
+        !self.gate.approved_ahead().is_empty()
+    }
+
+    /// Updates the session's progress through each available change. Returns true if there is one.
+    fn follow_changes(&mut self) -> bool {
+        self.apart.changes.follows = true;
+        let approved = self.gate.approved_ahead();
+        if approved.is_empty() {
+            self.apart.changes.forget();
+            return false;
+        }
+        if let Some(ran) = self.apart.changes.ran.take() {
+            let now = self.gate.footing(&[&ran], CatalogView::Here);
+            let committed = std::mem::take(&mut self.apart.changes.committed);
+            let with_it = self.apart.changes.begun.iter_mut().filter(|one| one.has_ran);
+            with_it.for_each(|one| one.leave(&ran.facts, &now, committed));
+            if committed {
+                self.apart.changes.begun.iter_mut().for_each(ChangeProgress::keep);
+            }
+        }
+        let early = std::mem::take(&mut self.apart.changes.early);
+        let mut before = std::mem::take(&mut self.apart.changes.begun);
+        for change in approved.into_iter().rev() {
+            let known = before.iter().position(|one| one.change.id == change.id);
+            let known = known.map(|at| before.swap_remove(at));
+            self.apart.changes.begun.push(match known {
+                Some(known) => known.with(change),
+                None => self.begin(change, &early),
+            });
+        }
+        self.apart.changes.early = early;
+        true
+    }
+
+    /// Computes the session's progress through a change that the edge has just received.
+    fn begin(
+        &self,
+        change: Arc<ApprovedChange>,
+        early: &VecDeque<(Timestamp, Arc<StatementDecision>)>,
+    ) -> ChangeProgress {
+        let usable_until = change.usable_until;
+        let mut begun = ChangeProgress::new(change);
+        // Statements that ran before the approval do not count. A backup that they made may be
+        // outdated.
+        for (_, ran) in early.iter().filter(|(at, _)| at.plus(USABLE) >= usable_until) {
+            let Some(statements) = digests(ran, None) else { continue };
+            let Some(place) = begun.place_of(&statements) else { continue };
+            begun.leave(&ran.facts, &self.gate.footing(&[ran], CatalogView::Here), true);
+            begun.now.next = place + statements.len();
+        }
+        begun
+    }
+
+    /// Returns the pre-approved change and position that cover a held statement, if any.
+    fn place_in_change(
+        &mut self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+    ) -> Option<(ApprovalId, usize)> {
+        if !self.apart.changes.otherwise.is_empty() || !self.follow_changes() {
+            return None;
+        }
+        let statements = digests(ruling, bind)?;
+        let now = self.gate.footing(&[ruling], CatalogView::Here);
+        self.apart.changes.begun.iter().find_map(|one| {
+            let place = one.place_of(&statements).filter(|_| one.stands_on(&now))?;
+            let is_covered = one.was_held_so(&statements, &ruling.decision.rules);
+            is_covered.then(|| (one.change.id.clone(), place))
+        })
+    }
+
+    /// Chooses the kind of approval to request for a held statement, and completes the content
+    /// shown to approvers.
+    pub(crate) fn purpose(
+        &mut self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+        shown: &mut ApproverView,
+    ) -> ApprovalPurpose {
+        self.apart.changes.granted = self.place_in_change(ruling, bind);
+        if let Some((change, place)) = &self.apart.changes.granted
+            && let Ok(place) = u32::try_from(*place)
+        {
+            let after = digests(ruling, bind).map_or(0, |all| all.len().saturating_sub(1));
+            let places_after = u32::try_from(after).unwrap_or(u32::MAX);
+            return ApprovalPurpose::Approved { change: change.clone(), place, places_after };
+        }
+        self.wait_or_leave(ruling, bind, shown)
+    }
+
+    /// Like `purpose`, for a statement that no pre-approved change covers. If its transaction
+    /// blocks other sessions, pre-approval of the transaction is requested where possible.
+    pub(crate) fn wait_or_leave(
+        &mut self,
+        ruling: &StatementDecision,
+        bind: Option<BindParameters<'_>>,
+        shown: &mut ApproverView,
+    ) -> ApprovalPurpose {
+        let begun = self.replies.transaction == TransactionStatus::Open || self.replies.series_open;
+        if !begun || !self.apart.changes.locks {
+            return ApprovalPurpose::Waits;
+        }
+        let defined: Vec<Arc<StatementDecision>> = self.apart.changes.defined.clone();
+        let mut rulings: Vec<&StatementDecision> = defined.iter().map(|ruling| &**ruling).collect();
+        let (mut statements, mut held) = (Vec::new(), Vec::new());
+        let mut before = String::new();
+        for ruling in &rulings {
+            let Some(found) = digests(ruling, None) else { return ApprovalPurpose::Waits };
+            held.extend(held_with(&found, &ruling.decision));
+            statements.extend(found);
+            let text = String::from_utf8_lossy(&ruling.text);
+            before.push_str(text.trim_end_matches([';', ' ', '\n']));
+            before.push_str(";\n");
+        }
+        let Some(found) = digests(ruling, bind) else { return ApprovalPurpose::Waits };
+        held.extend(held_with(&found, &ruling.decision));
+        statements.extend(found);
+        rulings.push(ruling);
+        let mut footing = self.gate.footing(&rulings, CatalogView::Everywhere);
+        footing.things.extend(held);
+        let footing = footing.digests();
+        if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
+            return ApprovalPurpose::Waits;
+        }
+        shown.statement.insert_str(0, &before);
+        ApprovalPurpose::Ahead(Box::new(PreApproval { statements: DigestList(statements), footing }))
+    }
+
+    /// Tracks a statement that is being forwarded.
+    pub(crate) fn note_change(&mut self, ruling: &Arc<StatementDecision>, now: Timestamp) {
+        let facts = &ruling.facts;
+        self.apart.changes.follows = true;
+        if facts.session.contains(&SessionEffect::Undo) {
+            self.apart.changes.note_undone();
+        }
+        self.apart.changes.locks = self.apart.changes.locks || stops_others(facts);
+        self.apart.changes.otherwise.note_text(facts, &ruling.text);
+        if !has_place(facts) {
+            return;
+        }
+        let defines = facts.session.contains(&SessionEffect::Definitions);
+        let held = matches!(ruling.decision.verdict, Verdict::Hold(_));
+        if (defines || held) && self.apart.changes.defined.len() <= STATEMENTS_MAX {
+            self.apart.changes.defined.push(Arc::clone(ruling));
+        }
+        let granted = self.apart.changes.granted.take().filter(|_| held);
+        let knows_changes = self.follow_changes();
+        if defines && !held {
+            let early = &mut self.apart.changes.early;
+            if early.len() >= EARLY_MAX {
+                early.pop_front();
+            }
+            early.push_back((now, Arc::clone(ruling)));
+        }
+        if !knows_changes {
+            return;
+        }
+        let Some(statements) = digests(ruling, None) else { return };
+        let now = self.gate.footing(&[ruling], CatalogView::Here);
+        for one in &mut self.apart.changes.begun {
+            let place = match &granted {
+                Some((change, place)) if *change == one.change.id => Some(*place),
+                _ => one.place_of(&statements).filter(|_| one.stands_on(&now)),
+            };
+            one.has_ran = place.is_some();
+            one.now.next = place.map_or(one.now.next, |place| place + statements.len());
+        }
+        self.apart.changes.ran = defines.then(|| Arc::clone(ruling));
+    }
+}
+
+/// The content of a pre-approval request for a whole change.
+pub(crate) struct ChangeSubmission {
+    pub(crate) ahead: Box<PreApproval>,
+    pub(crate) terms: HoldTerms,
+    pub(crate) rules: Vec<String>,
+    pub(crate) kinds: Vec<&'static str>,
+    pub(crate) touched: Vec<TouchedColumn>,
+    pub(crate) shown: ApproverView,
+}
+
+/// Returns the SQL of the change if `text` is a pre-approval request.
+pub(crate) fn asked_for(text: &[u8]) -> Option<String> {
+    let text = std::str::from_utf8(text).ok()?;
+    let quoted = text.trim_end_matches(';').strip_prefix(REQUEST_START)?;
+    Some(quoted.strip_suffix(REQUEST_END)?.replace("''", "'"))
+}
+
+impl<G: Gate> Session<G> {
+    /// Evaluates a change without running it. Each statement is decided as if it ran now, assuming
+    /// that the objects created by earlier statements exist.
+    pub(crate) fn judge_change(
+        &mut self,
+        file: &str,
+        now: Timestamp,
+    ) -> Result<ChangeSubmission, DiagnosticMessage> {
+        let refused = |what: String, next: &str| DiagnosticMessage::error(sqlstate::REFUSED, what, next);
+        let written = writ_sql::written(file).map_err(|why| {
+            let next = "send plain SQL; psql meta-commands are not supported";
+            DiagnosticMessage::error(
+                sqlstate::SYNTAX_ERROR,
+                format!("could not parse the change: {why}"),
+                next,
+            )
+        })?;
+        let mut rulings: Vec<Arc<StatementDecision>> = Vec::with_capacity(written.len());
+        let mut terms: Option<HoldTerms> = None;
+        let mut rules: Vec<String> = Vec::new();
+        let (mut statements, mut held) = (Vec::new(), Vec::new());
+        let mut defines = false;
+        for (number, one) in written.iter().enumerate() {
+            let text = file.get(one.range.clone()).unwrap_or_default();
+            let ruling = self.gate.rule(text.as_bytes(), now);
+            let decision = match (&ruling.decision.verdict, defines) {
+                (Verdict::Deny(_), true) => self.gate.once_defined(&ruling),
+                _ => Decision::clone(&ruling.decision),
+            };
+            match &decision.verdict {
+                Verdict::Allow => {}
+                Verdict::Hold(of_one) => {
+                    add_terms(&mut terms, of_one.clone());
+                    rules.extend(decision.rules.iter().map(ToString::to_string));
+                }
+                Verdict::Deny(denial) => {
+                    let what = format!(
+                        "statement {} of the change would be refused: {}",
+                        number + 1,
+                        denial.reason
+                    );
+                    return Err(refused(what, &denial.next_step));
+                }
+            }
+            if let Some((why, next)) = self.why_not_ahead(&ruling) {
+                return Err(refused(format!("statement {} of the change {why}", number + 1), next));
+            }
+            defines |= ruling.facts.session.contains(&SessionEffect::Definitions);
+            if has_place(&ruling.facts) {
+                let digest = statement(&one.words, &[], &[]);
+                held.extend(held_with(&[digest], &decision));
+                statements.push(digest);
+            }
+            rulings.push(ruling);
+        }
+        let Some(terms) = terms else {
+            let what = "nothing in the change needs an approval".to_owned();
+            return Err(DiagnosticMessage::error(sqlstate::NO_DATA, what, "run it directly"));
+        };
+        self.whole_change(file, (statements, held), &rulings, terms, rules)
+    }
+
+    /// Returns the reason and a hint if a statement cannot be pre-approved.
+    fn why_not_ahead(&self, ruling: &StatementDecision) -> Option<(&'static str, &'static str)> {
+        let facts = &ruling.facts;
+        let changes = has_place(facts);
+        // A view over masked columns stores no data, and ALTER is not rewritten with masks, so both
+        // can be pre-approved.
+        let alters = facts.kinds.iter().all(|kind| *kind == StatementKind::Alter);
+        let defines = (facts.writes.is_empty() || alters) && facts.rows.copies == ValueRetention::No;
+        if changes && !defines && self.gate.reads_masked(facts) {
+            return Some((
+                "reads columns that are masked for you, and would change data based on the masked values",
+                "have someone who can see these columns request and run the change",
+            ));
+        }
+        if !facts.executes.is_empty() || !facts.cursors.is_empty() {
+            return Some(("refers to a prepared statement or cursor by name", "write out the SQL instead"));
+        }
+        if facts.session.contains(&SessionEffect::Undo) {
+            return Some((
+                "rolls back earlier statements",
+                "remove the ROLLBACK; only statements that take effect can be approved",
+            ));
+        }
+        let runs_code = |kind| matches!(kind, &StatementKind::Do | &StatementKind::Call);
+        if (changes_rows(facts) || facts.kinds.iter().any(runs_code)) && reads_session(facts) {
+            return Some((
+                "depends on settings of the session that runs it, which approvers cannot see",
+                "replace the settings with literal values",
+            ));
+        }
+        let means = facts.settings.iter().any(|name| is_meaningful(name));
+        if means || (!changes && facts.session.contains(&SessionEffect::Names)) {
+            return Some((
+                "changes the meaning of later statements",
+                "remove it, and use schema-qualified names and literal values instead",
+            ));
+        }
+        None
+    }
+
+    /// Builds the pre-approval request for a change whose statements have been evaluated.
+    fn whole_change(
+        &self,
+        file: &str,
+        (statements, held): (Vec<[u8; 32]>, Vec<(HalfDigest, HalfDigest)>),
+        rulings: &[Arc<StatementDecision>],
+        terms: HoldTerms,
+        rules: Vec<String>,
+    ) -> Result<ChangeSubmission, DiagnosticMessage> {
+        let all: Vec<&StatementDecision> = rulings.iter().map(|ruling| &**ruling).collect();
+        let mut footing = self.gate.footing(&all, CatalogView::Everywhere);
+        footing.things.extend(held);
+        let footing = footing.digests();
+        if statements.len() > STATEMENTS_MAX || footing.0.len() > FOOTING_MAX {
+            let what = format!(
+                "the change has {} statements and {} dependencies; the limits are {STATEMENTS_MAX} and {FOOTING_MAX}",
+                statements.len(),
+                footing.0.len()
+            );
+            return Err(DiagnosticMessage::error(sqlstate::TOO_LARGE, what, "split it into several requests"));
+        }
+        let shown = ApproverView::new(file.as_bytes(), &[], BindParameters::default(), false);
+        if let Some(too_large) = shown.refusal() {
+            return Err(too_large);
+        }
+        let kinds: BTreeSet<_> =
+            all.iter().flat_map(|r| &r.facts.kinds).map(|kind| kind.as_str()).collect();
+        let rules: BTreeSet<_> = rules.into_iter().collect();
+        let mut touched: Vec<TouchedColumn> = Vec::new();
+        for column in all.iter().flat_map(|r| r.touched.iter()) {
+            if !touched.contains(column) {
+                touched.push(column.clone());
+            }
+        }
+        Ok(ChangeSubmission {
+            ahead: Box::new(PreApproval { statements: DigestList(statements), footing }),
+            terms,
+            rules: rules.into_iter().collect(),
+            kinds: kinds.into_iter().collect(),
+            touched,
+            shown,
+        })
+    }
+}
+
+/// Returns true if a statement stores masked values, or uses them to select the rows to change.
+pub(crate) fn works_on_masks(ruling: &StatementDecision) -> bool {
+    use StatementKind as K;
+    let stores =
+        |kind: &K| matches!(kind, K::Insert | K::Update | K::Delete | K::Merge | K::Create);
+    ruling.reads_masks()
+        && !ruling.facts.reads.is_empty()
+        && ruling.written_back.is_empty()
+        && ruling.facts.kinds.iter().any(stores)
+}
+
+/// Merges the terms of several rules into one request: the approver groups that they have in
+/// common, if any, and the largest quorum.
+fn add_terms(all: &mut Option<HoldTerms>, one: HoldTerms) {
+    let Some(all) = all else {
+        *all = Some(one);
+        return;
+    };
+    let both: Vec<_> =
+        all.approvers.iter().filter(|g| one.approvers.contains(g)).cloned().collect();
+    if !both.is_empty() {
+        all.approvers = both;
+    }
+    all.quorum = all.quorum.max(one.quorum);
+    if !all.reason.contains(&one.reason) {
+        all.reason = format!("{}; {}", all.reason, one.reason);
+    }
+}
+
+/// Returns the error for a statement that needs approval but could not be held.
+pub(crate) fn run_later(ruling: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::REFUSED,
+        "the statement did not run: it needs an approval, and waiting in this transaction would block other sessions",
+        format!(
+            "ROLLBACK, and run the whole transaction again once {id} is approved: writ approvals show {id}"
+        ),
+    );
+    message.detail = detail(ruling, Some(id));
+    message
+}
+
+/// Returns the response to a pre-approval request.
+pub(crate) fn asked(ruling: &StatementDecision, id: &ApprovalId) -> DiagnosticMessage {
+    let mut message = DiagnosticMessage::error(
+        sqlstate::REFUSED,
+        format!("approval {id} was requested; nothing has run yet"),
+        format!("run the change once it is approved: writ approvals show {id}"),
+    );
+    message.detail = detail(ruling, Some(id));
+    message
+}
+
+impl<G: Gate> Session<G> {
+    /// Requests pre-approval of a whole change, or refuses it with the reason.
+    pub(crate) fn ask_for_change(
+        &mut self,
+        number: u64,
+        (ruling, protocol): (&Arc<StatementDecision>, ProtocolKind),
+        file: &str,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome {
+        match self.judge_change(file, cx.now) {
+            Ok(asked) => self.send_change(number, ruling, asked, cx),
+            Err(mut message) => {
+                message.detail = detail(ruling, None);
+                self.withhold(number, ruling, protocol, None, None, message, cx)
+            }
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Tracks session settings that can change the meaning of an approved statement (C4).
+
+use std::collections::VecDeque;
+
+use writ_model::StatementFacts;
+use writ_model::facts::RelationUse;
+
+/// The settings that cannot change a statement's meaning: timeouts, planner and logging options,
+/// and those that the approval is bound to. Any other setting can.
+const HARMLESS: [&str; 24] = [
+    "application_name",
+    "check_function_bodies",
+    "client_encoding",
+    "client_min_messages",
+    "cursor_tuple_fraction",
+    "default_transaction_deferrable",
+    "default_transaction_isolation",
+    "default_transaction_read_only",
+    "deadlock_timeout",
+    "effective_cache_size",
+    "from_collapse_limit",
+    "geqo",
+    "idle_in_transaction_session_timeout",
+    "idle_session_timeout",
+    "join_collapse_limit",
+    "lock_timeout",
+    "maintenance_work_mem",
+    "random_page_cost",
+    "role",
+    "search_path",
+    "seq_page_cost",
+    "statement_timeout",
+    "synchronous_commit",
+    "work_mem",
+];
+/// The prefixes of further harmless settings.
+const HARMLESS_PREFIXES: [&str; 7] =
+    ["cpu_", "enable_", "jit", "log_", "max_parallel_", "parallel_", "transaction_"];
+
+/// Returns true if a setting can change the meaning of an approved statement. Custom settings
+/// always can, because code reads them.
+#[must_use]
+pub fn is_meaningful(setting: &str) -> bool {
+    let is_own = setting.contains('.');
+    is_own
+        || !HARMLESS.contains(&setting)
+            && !HARMLESS_PREFIXES.iter().any(|prefix| setting.starts_with(prefix))
+}
+
+/// Functions that return session state. A pre-approved change must not depend on them.
+const OF_SESSION: [&str; 7] = [
+    "current_query",
+    "current_setting",
+    "currval",
+    "inet_client_addr",
+    "inet_client_port",
+    "lastval",
+    "show_all_settings",
+];
+/// The prefixes of the `pg_…` functions that return no session state. Most others do.
+const NOT_OF_SESSION: [&str; 14] = [
+    "pg_advisory_",
+    "pg_char_to_encoding",
+    "pg_client_encoding",
+    "pg_column_size",
+    "pg_encoding_to_char",
+    "pg_get_",
+    "pg_indexes_size",
+    "pg_input_",
+    "pg_notify",
+    "pg_relation_size",
+    "pg_size_",
+    "pg_sleep",
+    "pg_table_size",
+    "pg_typeof",
+];
+/// The system relations that describe only definitions. Others expose the activity and settings of
+/// sessions.
+const OF_DATABASE: [&str; 24] = [
+    "pg_attrdef",
+    "pg_attribute",
+    "pg_class",
+    "pg_collation",
+    "pg_constraint",
+    "pg_database",
+    "pg_depend",
+    "pg_description",
+    "pg_enum",
+    "pg_extension",
+    "pg_index",
+    "pg_indexes",
+    "pg_inherits",
+    "pg_matviews",
+    "pg_namespace",
+    "pg_policies",
+    "pg_policy",
+    "pg_proc",
+    "pg_roles",
+    "pg_sequences",
+    "pg_tables",
+    "pg_trigger",
+    "pg_type",
+    "pg_views",
+];
+
+/// Returns true if a statement reads its session's settings or the activity of other sessions.
+pub(crate) fn reads_session(facts: &StatementFacts) -> bool {
+    let says = |name: &str| {
+        let is_other = || !NOT_OF_SESSION.iter().any(|prefix| name.starts_with(prefix));
+        OF_SESSION.contains(&name) || (name.starts_with("pg_") && is_other())
+    };
+    let calls = |name: &String| name.strip_prefix("pg_catalog.").is_some_and(says);
+    let shows = |read: &RelationUse| {
+        read.schema == "pg_catalog" && !OF_DATABASE.contains(&read.name.as_str())
+    };
+    facts.functions.iter().any(calls) || facts.reads.iter().any(shows)
+}
+
+/// Functions of `pg_trgm` and `isn` that change comparison behaviour without a SET.
+const SETTERS: [&str; 2] = ["set_limit", "isn_weak"];
+/// The maximum number of setting statements to show to approvers. The newest are kept.
+const SHOWN_MAX: usize = 16;
+/// The maximum length in bytes of a setting statement to show. For a longer one, only its length is
+/// shown.
+const TEXT_BYTES_MAX: usize = 1_024;
+
+/// The statements in a session that changed a meaningful setting.
+///
+/// Approvers must see them, because the held SQL alone does not show what it does. A later
+/// statement does not replace an earlier one for the same setting, because it may have failed or
+/// been rolled back.
+#[derive(Debug, Default)]
+pub(crate) struct MeaningfulSettings {
+    /// The distinct statements, ordered by their last occurrence.
+    texts: VecDeque<Box<str>>,
+    /// True if older statements were dropped.
+    more: bool,
+}
+
+impl MeaningfulSettings {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.texts.is_empty()
+    }
+
+    /// Records a forwarded statement if it changes a meaningful setting.
+    #[inline]
+    pub(crate) fn note_text(&mut self, facts: &StatementFacts, text: &[u8]) {
+        if !facts.settings.is_empty() || !facts.functions.is_empty() {
+            self.note_what(facts, text);
+        }
+    }
+
+    #[cold]
+    fn note_what(&mut self, facts: &StatementFacts, text: &[u8]) {
+        let sets =
+            |name: &String| name.rsplit('.').next().is_some_and(|last| SETTERS.contains(&last));
+        let means = facts.settings.iter().any(|name| is_meaningful(name));
+        if means || facts.functions.iter().any(sets) {
+            self.note(&String::from_utf8_lossy(text));
+        }
+    }
+
+    /// Records a statement that changes a meaningful setting.
+    pub(crate) fn note(&mut self, text: &str) {
+        let text: Box<str> = match text.len() {
+            0..=TEXT_BYTES_MAX => text.trim_end_matches([';', ' ', '\n']).into(),
+            long => format!("-- settings changed by a statement of {long} bytes").into(),
+        };
+        self.texts.retain(|known| *known != text);
+        self.texts.push_back(text);
+        if self.texts.len() > SHOWN_MAX {
+            self.texts.pop_front();
+            self.more = true;
+        }
+    }
+
+    /// Returns the preamble that approvers see above a held statement.
+    pub(crate) fn shown(&self) -> String {
+        if self.is_empty() {
+            return String::new();
+        }
+        let more = if self.more { "-- and earlier ones, which are not shown\n" } else { "" };
+        let texts: Vec<&str> = self.texts.iter().map(|text| &**text).collect();
+        format!(
+            "-- earlier settings in this session that affect what statements do:\n{more}{};\n\n",
+            texts.join(";\n")
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_known_to_be_harmless_may_change_a_meaning() {
+        for setting in
+            ["bytea_output", "transform_null_equals", "extra_float_digits", "app.tenant", "log_x.n"]
+        {
+            assert!(is_meaningful(setting), "{setting}");
+        }
+        for setting in ["lock_timeout", "enable_seqscan", "search_path"] {
+            assert!(!is_meaningful(setting), "{setting}");
+        }
+    }
+
+    #[test]
+    fn the_servers_own_words_may_be_of_the_session() {
+        let reads = |functions: &[&str], relation: Option<&str>| {
+            let read = relation.map(|name| RelationUse {
+                oid: 12_000,
+                schema: "pg_catalog".into(),
+                name: name.into(),
+                columns: [].into(),
+                through_view: false,
+            });
+            let functions = functions.iter().map(|name| format!("pg_catalog.{name}")).collect();
+            let reads = read.into_iter().collect();
+            reads_session(&StatementFacts { functions, reads, ..StatementFacts::default() })
+        };
+        for name in ["current_setting", "current_query", "pg_listening_channels", "pg_cursor"] {
+            assert!(reads(&[name], None), "{name}");
+        }
+        for name in ["pg_settings", "pg_prepared_statements", "pg_stat_activity", "pg_locks"] {
+            assert!(reads(&[], Some(name)), "{name}");
+        }
+        assert!(!reads(&["now", "lower", "pg_get_viewdef", "pg_typeof"], Some("pg_class")));
+    }
+}

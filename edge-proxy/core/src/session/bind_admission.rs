@@ -1,0 +1,104 @@
+//! Admits statements that can run code during planning.
+//!
+//! PostgreSQL plans a statement at Bind and evaluates immutable functions while doing so.
+//! User-defined ones can read tables. Such a statement is therefore approved and recorded at Bind
+//! (C4, E6), and its first Execute uses the same record.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_model::Verdict;
+
+use super::admission::AdmissionOutcome;
+use super::running::RunningStatement;
+use super::{StepContext, Session};
+use crate::wire::frame::BindParameters;
+use crate::gate::{Gate, Permit, StatementDecision};
+
+/// The statements recorded at Bind in the current series, by portal name.
+pub(crate) type RecordedBinds = VecDeque<(Box<[u8]>, RunningStatement)>;
+
+impl<G: Gate> Session<G> {
+    /// Admits a Bind. The result has a `RunningStatement` if planning may run user-defined code.
+    #[inline]
+    pub(crate) fn admit_bound(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        bind: BindParameters<'_>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
+        let facts = &ruling.facts;
+        let runs = !facts.functions.is_empty()
+            && facts.runs_users_code()
+            && !matches!(ruling.decision.verdict, Verdict::Deny(_));
+        if !runs {
+            return match self.admit_prepared(ruling, cx) {
+                AdmissionOutcome::Go(permit, ()) => AdmissionOutcome::Go(permit, None),
+                AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
+                AdmissionOutcome::Wait => AdmissionOutcome::Wait,
+            };
+        }
+        self.admit_planned(ruling, bind, cx)
+    }
+
+    #[cold]
+    fn admit_planned(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        bind: BindParameters<'_>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
+        // No portal exists yet, so nothing has locked the objects that the approved statement uses.
+        let protocol = match ruling.decision.verdict {
+            Verdict::Hold(_) => ProtocolKind::Parse,
+            _ => ProtocolKind::Execute,
+        };
+        match self.admit(ruling, protocol, Some(bind), cx) {
+            AdmissionOutcome::Go(permit, run) => AdmissionOutcome::Go(permit, Some(Box::new(run))),
+            AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
+            AdmissionOutcome::Wait => AdmissionOutcome::Wait,
+        }
+    }
+
+    /// Keeps the record of a bound statement for its Execute.
+    pub(crate) fn note_planned(&mut self, portal: &[u8], run: RunningStatement) {
+        self.apart.planned.push_back((portal.into(), run));
+    }
+
+    #[inline]
+    pub(crate) fn has_planned(&self) -> bool {
+        !self.apart.planned.is_empty()
+    }
+
+    /// Admits the first Execute of a portal whose statement was recorded at Bind.
+    pub(crate) fn take_planned(
+        &mut self,
+        portal: &[u8],
+        ruling: &Arc<StatementDecision>,
+        cx: &StepContext<'_>,
+    ) -> Option<AdmissionOutcome> {
+        let planned = &mut self.apart.planned;
+        let is_it = |(name, run): &(Box<[u8]>, RunningStatement)| {
+            **name == *portal && Arc::ptr_eq(&run.ruling, ruling)
+        };
+        let (_, run) = planned.iter().rposition(is_it).and_then(|at| planned.remove(at))?;
+        Some(AdmissionOutcome::Go(Permit::grant(), RunningStatement { started: cx.now, ..run }))
+    }
+
+    /// At the end of a series, writes the outcomes of statements that were recorded at Bind and
+    /// never executed.
+    #[inline]
+    pub(crate) fn finish_bound(&mut self, cx: &mut StepContext<'_>) {
+        if self.has_planned() {
+            self.finish_planned(cx);
+        }
+    }
+
+    #[cold]
+    fn finish_planned(&mut self, cx: &mut StepContext<'_>) {
+        while let Some((_, run)) = self.apart.planned.pop_front() {
+            self.finish(&run, true, cx);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Retries a decision with a fresh catalog before refusing a statement over a name that is unknown
+//! or resolves unexpectedly. The object may have just been created by another session or outside
+//! the gateway.
+
+use writ_model::{OpaqueReason, Verdict};
+
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{StepContext, Session};
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::Effect;
+
+/// The maximum number of statements to retry per message. An EXECUTE may stand for several.
+const LOOKED_MAX: usize = 8;
+
+/// Returns true if a newer catalog could change this refusal.
+fn may_be_outdated(ruling: &StatementDecision) -> bool {
+    use OpaqueReason as R;
+    let by_names = |reason: &R| match reason {
+        R::UnknownRelation(_)
+        | R::UnknownColumn(_)
+        | R::UntrustedFunction(_)
+        | R::Session(_)
+        | R::Rewrite(_)
+        | R::Oracle(_)
+        | R::Comparison(_)
+        | R::Replacement(_) => true,
+        R::Syntax(_) | R::Limit(_) | R::UnknownNode(_) | R::DynamicSql(_) => false,
+    };
+    let opaque = &ruling.facts.opaque;
+    let refused = matches!(ruling.decision.verdict, Verdict::Deny(_));
+    refused && !opaque.is_empty() && opaque.iter().all(by_names)
+}
+
+impl<G: Gate> Session<G> {
+    /// Starts a catalog reload if that could change the refusal of `text`. Returns true if the
+    /// statement must wait for it.
+    pub(crate) fn look_again(&mut self, text: &[u8], ruling: &StatementDecision, cx: &mut StepContext<'_>) -> bool {
+        if !may_be_outdated(ruling)
+            || self.replies.transaction == TransactionStatus::Failed
+            || self.replies.skipping
+        {
+            return false;
+        }
+        // Retry each statement once, however long the reload took. The list is cleared when the
+        // message is consumed.
+        let looked = &mut self.freshness.looked.get_or_insert_default().texts;
+        if looked.iter().any(|before| **before == *text) || looked.len() >= LOOKED_MAX {
+            return false;
+        }
+        looked.push(text.into());
+        if self.freshness.stale.catalog_in_transaction {
+            // This session uses a session-local catalog, which must be read again to see other
+            // sessions' DDL.
+            self.freshness.stale.catalog = true;
+            let _ = self.ready_to_rule(None, cx);
+        } else {
+            self.freshness.stale.awaiting_database = true;
+            cx.out.effects.push(Effect::RefreshDatabase);
+        }
+        true
+    }
+}

@@ -1,0 +1,526 @@
+//! Detects DDL that races with a statement in flight (E3).
+//!
+//! A statement may be sent just before DDL commits, or wait for that DDL's lock. It was then
+//! decided against the old definitions, but the server runs it with the new ones. If this may have
+//! happened, the result is withheld until the catalog is reloaded. It is released only if the
+//! statement would still be forwarded with the same SQL.
+
+use std::sync::Arc;
+
+use writ_model::facts::ValueRetention;
+use writ_model::{DurationMs, StatementFacts, StatementKind, Timestamp, Verdict, sqlstate};
+
+use crate::session::admission::detail;
+use crate::session::limits::metering::CutoffReason;
+use crate::session::protocol::pending::PendingReply;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::compact_timestamp::CompactTimestamp;
+use crate::session::{StepContext, Session};
+use crate::pre_approval::DependencyDigests;
+use crate::wire::frame;
+use crate::wire::frame::{FrameHeader, FrameScan};
+use crate::gate::{CatalogFreshness, Gate, StatementDecision, CatalogView, DecisionVersion};
+use crate::outbox::{Effect, EndReason};
+use crate::wire::write::DiagnosticMessage;
+
+/// A statement that takes longer than this to start answering may have waited for a DDL lock, or
+/// for earlier statements in its query string.
+const PROMPT: DurationMs = DurationMs(20);
+/// The number of RowDescriptions cached per session.
+const DESCRIBED: usize = 16;
+/// A catalog check is worthwhile for a result that took this many times as long as a check does.
+const LOOKS_PER_ANSWER: u64 = 10;
+/// A result that takes this long to start is always checked, because checks are slowest exactly
+/// when DDL is running.
+const SLOW: DurationMs = DurationMs(500);
+
+const WHAT: &str =
+    "result withheld: objects that the statement uses were redefined while it ran";
+const NEXT: &str = "run it again";
+const NEXT_CHANGE: &str = "its changes may have been applied; check before you run it again";
+
+/// The current treatment of server replies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum ReplyHandling {
+    #[default]
+    Pass,
+    /// Replies are withheld while the catalog is checked.
+    Looking,
+    /// The client was sent an error. Replies are dropped until ReadyForQuery.
+    Dropping,
+}
+
+/// The state of this session's DDL that could invalidate other sessions' decisions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum OwnDdlState {
+    #[default]
+    No,
+    /// The DDL is in an open transaction and is not visible to other sessions.
+    Open,
+    /// The end of the transaction is in flight, so the DDL may become visible at any moment.
+    Ending,
+}
+
+/// The state of DDL race detection for a session.
+#[derive(Debug, Default)]
+pub(crate) struct DdlRaceDetector {
+    /// A time at or before which all statements in flight were known to match the database's
+    /// catalog.
+    good_at: CompactTimestamp,
+    /// The time at which the last catalog check ended.
+    resumed_at: CompactTimestamp,
+    /// True if the next reply starts a statement's result, so the server has just resolved its
+    /// names.
+    begins: bool,
+    /// True if the statement runs user-defined functions, which can resolve names at any time.
+    is_late: bool,
+    /// True if the catalog was checked for the current result.
+    looked: bool,
+    stage: ReplyHandling,
+    redefines: OwnDdlState,
+    /// True if the last catalog check failed.
+    unread: bool,
+    /// True if a newer configuration was loaded while statements decided under the old one were in
+    /// flight.
+    refreshed: bool,
+}
+
+impl DdlRaceDetector {
+    /// Returns true if the running statement calls functions that can resolve names at any time.
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late
+    }
+}
+
+/// A cache of the hashes of RowDescriptions that have no masked columns.
+#[derive(Debug)]
+pub(crate) struct CheckedDescriptions {
+    hasher: ahash::RandomState,
+    /// The stamp under which the descriptions were checked.
+    stamp: DecisionVersion,
+    /// A direct-mapped table of hashes.
+    seen: [u64; DESCRIBED],
+}
+
+impl<G: Gate> Session<G> {
+    /// Records that a statement message is being forwarded.
+    #[inline]
+    pub(crate) fn note_sent(&mut self, now: Timestamp) {
+        self.overtaken.begins = true;
+        if self.replies.pending.is_empty() {
+            let now = CompactTimestamp::at(now);
+            self.overtaken.good_at = now;
+            (self.overtaken.is_late, self.overtaken.refreshed) = (false, false);
+            if self.replies.transaction == TransactionStatus::Idle {
+                self.freshness.begun = now;
+            }
+        }
+    }
+
+    /// Records that a statement has completed. If another one follows, the server resolves its
+    /// names only now, so its result may have to be withheld.
+    #[inline]
+    pub(crate) fn note_completed(&mut self, cx: &mut StepContext<'_>) {
+        let more = match self.replies.pending.front() {
+            Some(PendingReply::Query(run)) => run.ruling.facts.statements > 1,
+            // Usually only the following Sync is pending.
+            _ => {
+                let pending = &self.replies.pending;
+                pending.len() > 1 && pending.iter().any(|pending| pending.run().is_some())
+            }
+        };
+        if more {
+            self.overtaken.begins = true;
+            let _ = self.keeps_back(&[], cx);
+        }
+    }
+
+    /// Returns true if the server's `input` must be withheld.
+    #[inline]
+    pub(crate) fn keeps_back(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+        let DdlRaceDetector { stage, begins, is_late, good_at, refreshed, .. } = self.overtaken;
+        let decided = !(begins || is_late)
+            || (good_at.until(cx.now) <= PROMPT
+                && !refreshed
+                && self.definitions() == CatalogFreshness::Known);
+        if stage == ReplyHandling::Pass && decided {
+            self.pass_on();
+            return false;
+        }
+        self.looks_first(input, cx)
+    }
+
+    #[inline]
+    fn definitions(&self) -> CatalogFreshness {
+        self.gate.definitions(self.overtaken.redefines == OwnDdlState::Ending)
+    }
+
+    /// Records that the catalog check failed, so the withheld result cannot be validated.
+    pub(crate) fn note_unread(&mut self) {
+        self.overtaken.unread = self.overtaken.stage == ReplyHandling::Looking;
+    }
+
+    /// Records that the gate has loaded a newer configuration.
+    #[cold]
+    pub(crate) fn note_refreshed(&mut self) {
+        self.overtaken.refreshed |= !self.replies.pending.is_empty();
+    }
+
+    #[inline]
+    fn pass_on(&mut self) {
+        self.overtaken.looked &= !self.overtaken.begins;
+        self.overtaken.begins = false;
+    }
+
+    #[cold]
+    fn looks_first(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+        match self.overtaken.stage {
+            ReplyHandling::Dropping => return false,
+            ReplyHandling::Looking => return self.is_looking(input, cx),
+            ReplyHandling::Pass => {}
+        }
+        let running = |pending: &PendingReply| match pending {
+            PendingReply::Query(run) | PendingReply::Execute(run) => run.refusal.is_none(),
+            _ => false,
+        };
+        let runs = self.replies.pending.iter().any(running);
+        let waited = self.overtaken.good_at.until(cx.now);
+        let worth = waited > PROMPT
+            && waited.0 >= self.gate.look_takes().0.saturating_mul(LOOKS_PER_ANSWER);
+        // Exclude the time spent on checks, or every statement in a long series would wait for one.
+        let looks_names_up = self.overtaken.begins || self.overtaken.is_late;
+        let is_slow = looks_names_up && waited.min(self.overtaken.resumed_at.until(cx.now)) >= SLOW;
+        let definitions = self.definitions();
+        // Check only at the start of a result, so that long-running DDL does not cause constant
+        // checks.
+        let unsettled = self.overtaken.begins
+            && matches!(definitions, CatalogFreshness::Changing | CatalogFreshness::Changed);
+        let replaced = self.overtaken.refreshed || definitions == CatalogFreshness::Replaced;
+        if !runs || !self.gate.hides_values() {
+            self.pass_on();
+            return false;
+        }
+        if worth || is_slow || unsettled {
+            self.look(cx);
+            return true;
+        }
+        if replaced {
+            // The catalog is current, but the statement may have been decided against an older one.
+            return self.compare(input, cx);
+        }
+        self.pass_on();
+        false
+    }
+
+    fn look(&mut self, cx: &mut StepContext<'_>) {
+        // A reload that is already running may have started too early.
+        if !self.freshness.stale.awaiting_database {
+            self.overtaken.stage = ReplyHandling::Looking;
+            self.overtaken.good_at = CompactTimestamp::at(cx.now);
+            self.freshness.stale.awaiting_database = true;
+            cx.out.effects.push(Effect::RefreshDatabase);
+        }
+    }
+
+    /// Returns true while the result must still be withheld. Once the check has finished, discards
+    /// a result that lost the race.
+    fn is_looking(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+        if self.freshness.stale.awaiting_database {
+            return true;
+        }
+        self.overtaken.stage = ReplyHandling::Pass;
+        self.overtaken.resumed_at = CompactTimestamp::at(cx.now);
+        self.compare(input, cx)
+    }
+
+    /// Discards the result if the running statements' decisions no longer hold. Returns true if the
+    /// session has ended.
+    fn compare(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> bool {
+        self.pass_on();
+        self.overtaken.looked = true;
+        let running = |pending: &PendingReply| match pending {
+            PendingReply::Query(run) | PendingReply::Execute(run) if run.refusal.is_none() => {
+                Some(Arc::clone(&run.ruling))
+            }
+            _ => None,
+        };
+        let running: Vec<_> = self.replies.pending.iter().filter_map(running).collect();
+        // Uncommitted DDL is only in the session-local catalog, which cannot be read now. Compare
+        // other sessions' definitions in the shared catalog instead. Such a session runs one
+        // statement at a time.
+        let defines = self.freshness.stale.catalog_in_transaction;
+        let stood = defines.then(|| self.footing_of(&running));
+        if !self.fresh(cx) {
+            return true;
+        }
+        let unread = std::mem::take(&mut self.overtaken.unread);
+        let stands = match stood {
+            _ if unread => false,
+            // The statement's own DDL changed its dependencies, and its only output is
+            // CommandComplete.
+            _ if matches!(&running[..], [one] if only_defines(&one.facts)) && is_done(input) => {
+                true
+            }
+            Some(before) => before == self.footing_of(&running),
+            None => running.iter().all(|ruling| self.would_go_on(ruling, cx)),
+        };
+        self.overtaken.refreshed = false;
+        if !stands {
+            self.hide_answer(running.len() == 1, cx);
+        }
+        self.ended.is_some()
+    }
+
+    fn footing_of(&self, running: &[Arc<StatementDecision>]) -> DependencyDigests {
+        let running: Vec<&StatementDecision> = running.iter().map(|ruling| &**ruling).collect();
+        self.gate.footing(&running, CatalogView::Elsewhere)
+    }
+
+    /// Returns true if a statement in flight would now be sent with the same SQL and the same
+    /// screening.
+    fn would_go_on(&mut self, ruling: &Arc<StatementDecision>, cx: &StepContext<'_>) -> bool {
+        // For an EXECUTE, check the statements that it runs.
+        let mut texts = Vec::new();
+        for name in &ruling.facts.executes {
+            let name = name.as_bytes();
+            texts.extend(self.prepared.by_sql.get(name).into_iter().flatten().cloned());
+            texts.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.ruling)));
+        }
+        if texts.is_empty() {
+            texts.push(Arc::clone(ruling));
+        }
+        let names = Arc::clone(self.gate.names());
+        texts.iter().all(|before| {
+            let now = self.gate.rule_as(before, &names, cx.now);
+            match now.decision.verdict {
+                // Rules may depend on the time, so a denial alone does not prove a race.
+                Verdict::Deny(_) => now.facts == before.facts && now.touched == before.touched,
+                Verdict::Allow | Verdict::Hold(_) => {
+                    now.sent() == before.sent() && now.screen == before.screen
+                }
+            }
+        })
+    }
+
+    /// Sends the client an error in place of the result. `alone` means that no other statement is
+    /// pending.
+    fn hide_answer(&mut self, alone: bool, cx: &mut StepContext<'_>) {
+        let lasts = |pending: &PendingReply| pending.run().is_some_and(|run| outlives_undo(&run.ruling));
+        let lasts = self.replies.pending.iter().any(lasts);
+        if self.usage.meter.is_some() && !lasts {
+            return self.cut_short(&CutoffReason::Overtaken, cx);
+        }
+        if !alone || lasts || self.replies.transaction == TransactionStatus::Open {
+            // End the session: the client could not tell which statements ran, or the session keeps
+            // their effects, such as row locks.
+            return self.end_with(
+                sqlstate::SERIALIZATION_FAILURE,
+                WHAT,
+                EndReason::Unavailable,
+                cx,
+            );
+        }
+        let front = self.replies.pending.iter_mut().find_map(|pending| match pending {
+            PendingReply::Query(run) | PendingReply::Execute(run) => Some(run),
+            _ => None,
+        });
+        let Some(run) = front else { return };
+        let message = overtaken(&run.ruling, false);
+        message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
+        run.refusal = Some(Box::new(message));
+        self.overtaken.stage = ReplyHandling::Dropping;
+    }
+
+    /// Returns true, and starts a catalog check, if a RowDescription refers to a masked or unknown
+    /// column. Forwarded SQL never returns a masked column directly, so a name must have resolved
+    /// to a different object.
+    #[inline]
+    pub(crate) fn describes_hidden(
+        &mut self,
+        header: FrameHeader,
+        rest: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        if header.tag != b'T' {
+            return false;
+        }
+        let Some(whole) = rest.get(..header.total) else { return false };
+        let body = frame::body(whole);
+        let known = self.apart.described.as_deref();
+        !known.is_some_and(|known| known.has(body, self.gate.stamp()))
+            && self.describes_another(body, cx)
+    }
+
+    #[cold]
+    fn describes_another(&mut self, body: &[u8], cx: &mut StepContext<'_>) -> bool {
+        let defines = self.freshness.stale.catalog_in_transaction;
+        if !self.overtaken.looked
+            && !defines
+            && self.gate.hides_values()
+            && self.gate.hides_described(body)
+        {
+            self.look(cx);
+            return true;
+        }
+        let stamp = self.gate.stamp();
+        let known = self.apart.described.take().filter(|known| known.stamp == stamp);
+        let mut known = known.unwrap_or_else(|| CheckedDescriptions::new(stamp));
+        known.note(body);
+        self.apart.described = Some(known);
+        false
+    }
+
+    /// Returns true if a result is withheld for a catalog check. It may contain the server's final
+    /// error, so the caller must not report a closed upstream connection until the check ends.
+    #[must_use]
+    pub fn keeps_answer(&self) -> bool {
+        self.overtaken.stage == ReplyHandling::Looking
+    }
+
+    /// Returns true if replies are neither withheld nor dropped.
+    #[inline]
+    pub(crate) fn passes_answer(&self) -> bool {
+        self.overtaken.stage == ReplyHandling::Pass
+    }
+
+    /// Returns true if replies are being dropped.
+    #[inline]
+    pub(crate) fn drops_answer(&self) -> bool {
+        self.overtaken.stage == ReplyHandling::Dropping
+    }
+
+    /// Returns true if a message is forwarded even while a result is dropped: a notification or
+    /// ReadyForQuery. The statement's notices and parameter values are dropped with its result.
+    pub(crate) fn is_told(&mut self, tag: u8, cx: &mut StepContext<'_>) -> bool {
+        match tag {
+            b'Z' => self.overtaken.stage = ReplyHandling::Pass,
+            // The server is waiting for COPY data, but the client was told that the statement
+            // failed.
+            b'G' => {
+                self.end_with(sqlstate::SERIALIZATION_FAILURE, WHAT, EndReason::Unavailable, cx)
+            }
+            _ => {}
+        }
+        matches!(tag, b'Z' | b'A')
+    }
+
+    /// Records that a forwarded statement runs code that can resolve names at any time.
+    #[inline]
+    pub(crate) fn note_late(&mut self, facts: &StatementFacts) {
+        self.overtaken.is_late |= !facts.functions.is_empty() && facts.runs_users_code();
+    }
+
+    /// Records forwarded DDL. `ends` means that other sessions may see it as soon as it has run.
+    pub(crate) fn note_redefinition(&mut self, ruling: &StatementDecision, ends: bool, cx: &mut StepContext<'_>) {
+        if self.overtaken.redefines == OwnDdlState::No && ruling.facts.redefines() {
+            self.overtaken.redefines = OwnDdlState::Open;
+        }
+        if ends {
+            self.may_redefine(cx);
+        }
+    }
+
+    /// Records a message that may end the transaction. If the transaction has DDL, other sessions
+    /// check their results from now on.
+    pub(crate) fn may_redefine(&mut self, cx: &mut StepContext<'_>) {
+        if self.overtaken.redefines == OwnDdlState::Open {
+            self.overtaken.redefines = OwnDdlState::Ending;
+            cx.out.effects.push(Effect::Redefining);
+        }
+    }
+
+    /// Handles a transaction status from the server. Once the transaction has ended, its DDL is
+    /// either committed or gone.
+    pub(crate) fn end_redefinition(&mut self, open: bool, cx: &mut StepContext<'_>) {
+        if self.overtaken.redefines == OwnDdlState::Ending {
+            self.overtaken.redefines = if open { OwnDdlState::Open } else { OwnDdlState::No };
+            cx.out.effects.push(Effect::Redefined);
+        }
+    }
+
+    /// Returns true if the catalog is current enough to decide on. Otherwise starts a reload.
+    #[inline]
+    pub(crate) fn is_defined(&mut self, cx: &mut StepContext<'_>) -> bool {
+        !self.gate.is_outdated() || self.is_defined_for_it(cx)
+    }
+
+    #[cold]
+    fn is_defined_for_it(&mut self, cx: &mut StepContext<'_>) -> bool {
+        if !self.gate.hides_values() {
+            return true;
+        }
+        if !self.freshness.stale.awaiting_database {
+            self.freshness.stale.awaiting_database = true;
+            cx.out.effects.push(Effect::RefreshDatabase);
+        }
+        false
+    }
+}
+
+/// Returns true if the SQL consists only of CREATE, ALTER and DROP, and copies no rows.
+fn only_defines(facts: &StatementFacts) -> bool {
+    use StatementKind::{Alter, Create, Drop};
+    facts.rows.copies == ValueRetention::No
+        && facts.kinds.iter().all(|kind| matches!(kind, Create | Alter | Drop))
+}
+
+/// Returns true if `input` reaches CommandComplete without any result rows or errors.
+fn is_done(mut input: &[u8]) -> bool {
+    while let FrameScan::Frame(header) = frame::scan(input) {
+        match header.tag {
+            b'C' => return true,
+            b'1' | b'2' | b'3' | b'N' | b'n' | b't' => {}
+            _ => return false,
+        }
+        input = input.get(header.total..).unwrap_or_default();
+    }
+    false
+}
+
+/// Returns true if a statement may leave session state that survives ROLLBACK and could reveal a
+/// value: an advisory lock, a sequence value or a random seed.
+fn outlives_undo(ruling: &StatementDecision) -> bool {
+    let lasts = |name: &String| {
+        name.strip_prefix("pg_catalog.").is_some_and(|name| {
+            matches!(name, "nextval" | "set_config" | "setseed" | "setval")
+                || name.contains("_advisory_")
+        })
+    };
+    ruling.facts.functions.iter().any(lasts)
+}
+
+impl CheckedDescriptions {
+    fn new(stamp: DecisionVersion) -> Box<Self> {
+        Box::new(Self { hasher: ahash::RandomState::new(), stamp, seen: [0; DESCRIBED] })
+    }
+
+    fn has(&self, description: &[u8], stamp: DecisionVersion) -> bool {
+        let hash = self.hasher.hash_one(description);
+        self.stamp == stamp && self.seen.get(place(hash)) == Some(&hash)
+    }
+
+    fn note(&mut self, description: &[u8]) {
+        let hash = self.hasher.hash_one(description);
+        if let Some(seen) = self.seen.get_mut(place(hash)) {
+            *seen = hash;
+        }
+    }
+}
+
+fn place(hash: u64) -> usize {
+    usize::try_from(hash % DESCRIBED as u64).unwrap_or_default()
+}
+
+/// Returns the error that replaces a discarded result. `undone` means that the statement is rolled
+/// back.
+pub(in crate::session) fn overtaken(ruling: &StatementDecision, undone: bool) -> DiagnosticMessage {
+    let facts = &ruling.facts;
+    let changes =
+        !undone && (facts.runs_users_code() || facts.kinds.iter().any(|kind| kind.changes()));
+    // Drivers retry serialization failures automatically, which is unsafe if changes may have been
+    // applied.
+    let code = if changes { sqlstate::UNAVAILABLE } else { sqlstate::SERIALIZATION_FAILURE };
+    let mut message = DiagnosticMessage::error(code, WHAT, if changes { NEXT_CHANGE } else { NEXT });
+    message.detail = detail(ruling, None);
+    message
+}

@@ -1,0 +1,91 @@
+//! Rechecks statements that run later than they were decided.
+//!
+//! A portal is bound, and a cursor opened, before its rows are produced by Execute, by FETCH or,
+//! for a cursor WITH HOLD, at commit. Its relations are resolved and locked at the start. The
+//! user-defined functions that it calls can still be replaced, and the names in their bodies are
+//! resolved when they run. If names or definitions have changed in between, that code is therefore
+//! checked again against the current ones (E1).
+
+use std::sync::Arc;
+
+use writ_model::facts::{CursorUse, SessionEffect};
+use writ_model::{StatementFacts, Verdict, sqlstate};
+
+use crate::session::protocol::prepared_names::Portal;
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{StepContext, Session};
+use crate::gate::{Gate, StatementDecision};
+
+impl<G: Gate> Session<G> {
+    /// Returns true if a portal resolves some names only when it runs.
+    pub(crate) fn looks_up_late(&mut self, portal: &[u8]) -> bool {
+        let Some(portal) = self.prepared.portals.get(portal) else { return false };
+        let facts = &portal.ruling.facts;
+        facts.runs_users_code()
+            || !facts.cursors.is_empty()
+            || !facts.executes.is_empty()
+            || (facts.session.contains(&SessionEffect::TransactionEnd)
+                && self.screening.taken().is_some_and(|taken| taken.runs_at_commit()))
+    }
+
+    /// Returns the current decision for a portal that was bound under different names, definitions
+    /// or policies. Returns `Some(None)` if the portal may no longer run as bound, and `None` if
+    /// the decision is pending.
+    pub(crate) fn portal_ruling(
+        &mut self,
+        portal: &Portal,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Option<Arc<StatementDecision>>> {
+        let before = &portal.ruling;
+        let same_names = portal.names == *self.gate.names();
+        if same_names || !before.facts.executes.is_empty() {
+            let fresh = self.rule_again(&before.text, cx)?;
+            let denied = matches!(fresh.decision.verdict, Verdict::Deny(_));
+            return Some((denied || fresh.sent() == before.sent()).then_some(fresh));
+        }
+        // The statement's own reads and writes use the names as they were resolved at Bind.
+        let bound = self.gate.rule_as(before, &portal.names, cx.now);
+        if matches!(bound.decision.verdict, Verdict::Deny(_)) {
+            return Some(Some(bound));
+        }
+        if before.facts.runs_users_code() && !self.gate.code_may_run(&before.facts) {
+            return Some(None);
+        }
+        if let Some(refused) = self.fetches_outdated(before, cx) {
+            return Some(Some(refused));
+        }
+        Some((bound.sent() == before.sent()).then_some(bound))
+    }
+
+    /// Refuses SQL that changes names or definitions if a cursor could then run functions before
+    /// the edge can decide again.
+    pub(crate) fn runs_past_changes(&mut self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
+        let changes = facts.session.contains(&SessionEffect::Names)
+            || facts.session.contains(&SessionEffect::Definitions);
+        if !changes {
+            return None;
+        }
+        let in_text = facts.statements > 1 && self.runs_cursors(facts);
+        // Sync commits an implicit transaction, but is not a statement that could be refused.
+        let at_sync = self.replies.series_open
+            && self.replies.transaction == TransactionStatus::Idle
+            && self.screening.taken().is_some_and(|taken| taken.runs_at_commit());
+        (in_text || at_sync).then(|| {
+            self.gate.refuse(
+                sqlstate::REFUSED,
+                "cannot change names or definitions while a cursor that calls functions is open",
+                "send the statements one at a time, and Sync after each",
+            )
+        })
+    }
+
+    /// Returns true if a statement runs user-defined functions through a cursor.
+    fn runs_cursors(&mut self, facts: &StatementFacts) -> bool {
+        let of_text = facts.cursors.iter().any(|c| !matches!(c, CursorUse::Close(_)));
+        let ends = facts.session.contains(&SessionEffect::TransactionEnd);
+        (of_text && facts.runs_users_code())
+            || self.screening.taken().is_some_and(|taken| {
+                taken.fetches_users_code(facts) || (ends && taken.runs_at_commit())
+            })
+    }
+}

@@ -1,0 +1,164 @@
+//! Tracks whether the session's cached name resolution state, catalog and encoding are still valid.
+
+pub(super) mod deferred_execution;
+pub(super) mod catalog_retry;
+pub(super) mod ddl_race;
+pub(super) mod probe;
+
+use writ_model::{DurationMs, Timestamp};
+use writ_sql::Charset;
+
+use super::limits::row_estimate::PlannerEstimate;
+use probe::Probe;
+use super::approval::approval_recheck::RecheckState;
+use super::compact_timestamp::CompactTimestamp;
+use crate::gate::DecisionVersion;
+
+/// The maximum number of repeated probes per client message that other sessions' changes can cause.
+const ASKED_AGAIN_MAX: u8 = 3;
+/// The time after which the count of repeated probes resets. A held message can wait for minutes.
+const ASKED_AGAIN_AFTER: DurationMs = DurationMs::from_seconds(10);
+
+/// The cached session state that must be read from the server again.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct StaleFlags {
+    /// search_path, role or settings may have changed.
+    pub(crate) names: bool,
+    /// Definitions may have changed.
+    pub(crate) catalog: bool,
+    /// Name resolution changed in this transaction, so its end may undo that.
+    pub(crate) names_in_transaction: bool,
+    /// Definitions changed since the transaction began.
+    pub(crate) catalog_in_transaction: bool,
+    /// A catalog reload was requested and has not finished.
+    pub(crate) awaiting_database: bool,
+}
+
+impl StaleFlags {
+    /// Returns true if any cached state may be outdated or may be rolled back.
+    pub(crate) fn any(self) -> bool {
+        self.names || self.catalog || self.names_in_transaction || self.catalog_in_transaction
+    }
+
+    /// Records that name resolution may have changed.
+    pub(crate) fn names_changed(&mut self) {
+        (self.names, self.names_in_transaction) = (true, true);
+    }
+
+    /// Records that definitions may have changed.
+    pub(crate) fn definitions_changed(&mut self) {
+        (self.catalog, self.catalog_in_transaction) = (true, true);
+    }
+
+    /// Records that this transaction's changes to names and definitions may be rolled back.
+    pub(crate) fn transaction_may_end(&mut self) {
+        self.names |= self.names_in_transaction;
+        self.catalog |= self.catalog_in_transaction;
+    }
+}
+
+/// The state of the catalog reload that follows this session's DDL.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum CatalogReloadState {
+    /// No reload is pending.
+    #[default]
+    Done,
+    /// A reload is in progress.
+    Own,
+    /// The reload failed, so the catalog is missing the session's DDL.
+    Failed,
+}
+
+/// The statements of the current message that have been rechecked against a fresh catalog.
+#[derive(Debug, Default)]
+pub(crate) struct MessageRechecks {
+    pub(crate) texts: Vec<Box<[u8]>>,
+    /// The state of the recheck for a statement that cannot be rolled back.
+    pub(crate) seal: RecheckState,
+}
+
+/// The edge's knowledge of how the server decodes the session's SQL and resolves its names.
+#[derive(Debug)]
+pub(crate) struct FreshnessTracker {
+    pub(crate) stale: StaleFlags,
+    pub(crate) reading: CatalogReloadState,
+    /// The probe in flight, if any.
+    pub(crate) probe: Option<Probe>,
+    /// The number of consecutive probes that were cancelled.
+    pub(crate) probes_cancelled: u8,
+    /// The pending or most recent row estimate.
+    pub(crate) estimate: Option<PlannerEstimate>,
+    /// The rechecks done for the current message. Boxed, because few messages need them and
+    /// sessions must stay small.
+    pub(crate) looked: Option<Box<MessageRechecks>>,
+    /// The number of probes repeated because of other sessions' changes, and the time of the last
+    /// one.
+    pub(crate) asked_again: (u8, CompactTimestamp),
+    /// A time no later than the start of the current transaction.
+    pub(crate) begun: CompactTimestamp,
+    /// The stamp at which the name resolution state was last read.
+    pub(crate) named_at: DecisionVersion,
+    /// The client encoding, as last reported by the server.
+    pub(crate) charset: Charset,
+}
+
+impl Default for FreshnessTracker {
+    fn default() -> Self {
+        Self {
+            stale: StaleFlags::default(),
+            reading: CatalogReloadState::Done,
+            probe: None,
+            probes_cancelled: 0,
+            estimate: None,
+            looked: None,
+            asked_again: (0, CompactTimestamp::default()),
+            begun: CompactTimestamp::default(),
+            named_at: DecisionVersion::default(),
+            charset: Charset::UTF8,
+        }
+    }
+}
+
+impl FreshnessTracker {
+    /// Resets the per-message state after a client message is consumed.
+    pub(crate) fn end_message(&mut self) {
+        self.looked = None;
+        self.asked_again.0 = 0;
+    }
+
+    /// Returns true if the server should be probed again. `changed` means that other sessions have
+    /// changed something since the last probe.
+    ///
+    /// Retries are limited. Under constant DDL, a result that is newer than the message has to
+    /// suffice, or the session would make no progress.
+    pub(crate) fn ask_again(&mut self, changed: bool, now: Timestamp) -> bool {
+        let (asked, last) = self.asked_again;
+        let asked = if last.until(now) > ASKED_AGAIN_AFTER { 0 } else { asked };
+        let again = changed && asked < ASKED_AGAIN_MAX;
+        if again {
+            self.asked_again = (asked + 1, CompactTimestamp::at(now));
+        }
+        again
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_always_late_goes_on() {
+        let mut freshness = FreshnessTracker::default();
+        let at = |seconds: i64| Timestamp(1_800_000_000_000_000 + seconds * 1_000_000);
+        let mut asked = |changed, now| freshness.ask_again(changed, now);
+        assert!(!asked(false, at(0)));
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(|now| asked(true, at(now))),
+            [true, true, true, false, false]
+        );
+        // A held statement is decided on the state at the end of its wait.
+        assert!(asked(true, at(60)));
+        freshness.end_message();
+        assert!(freshness.ask_again(true, at(60)));
+    }
+}

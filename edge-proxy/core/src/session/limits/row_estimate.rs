@@ -1,0 +1,85 @@
+//! Gets the planner's row estimate for rules that need it.
+//!
+//! The statement waits while the edge asks the planner over a separate connection, and is then
+//! decided with the estimate. The planner never sees a statement that policy denies without the
+//! estimate (E1).
+
+use std::sync::Arc;
+
+use writ_model::{DurationMs, Timestamp, sqlstate};
+
+use crate::session::freshness::CatalogReloadState;
+use crate::session::freshness::probe::is_nameless;
+use crate::session::{StepContext, Session};
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::Effect;
+
+/// How long an estimate is reused for SQL that is decided repeatedly, such as a held statement.
+const ESTIMATE_AGE_MAX: DurationMs = DurationMs::from_seconds(10);
+
+/// A request for a row estimate.
+#[derive(Debug)]
+pub(crate) struct PlannerEstimate {
+    text: Box<[u8]>,
+    asked_at: Timestamp,
+    answer: EstimateState,
+}
+
+#[derive(Debug)]
+enum EstimateState {
+    Awaited,
+    Said(Option<u64>),
+}
+
+impl<G: Gate> Session<G> {
+    /// Delivers the planner's row estimate, or `None` if it has none. Call [`Session::on_client`]
+    /// afterwards.
+    pub fn on_estimate(&mut self, rows: Option<u64>) {
+        if let Some(estimate) = &mut self.freshness.estimate
+            && matches!(estimate.answer, EstimateState::Awaited)
+        {
+            estimate.answer = EstimateState::Said(rows);
+        }
+    }
+
+    /// Decides `text`, with the planner's estimate if a rule needs it. Returns `None` if the
+    /// decision is pending.
+    pub(crate) fn rule_text(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        if self.freshness.estimate.as_ref().is_some_and(|e| matches!(e.answer, EstimateState::Awaited)) {
+            return None;
+        }
+        let ruling = self.gate.rule(text, cx.now);
+        if self.freshness.reading == CatalogReloadState::Failed {
+            self.freshness.reading = CatalogReloadState::Done;
+            if !is_nameless(&ruling.facts, false) {
+                return Some(self.gate.refuse(
+                    sqlstate::UNAVAILABLE,
+                    "the database's catalog could not be read after this session ran DDL",
+                    "retry; if the problem persists, contact the database's owner",
+                ));
+            }
+        }
+        if self.look_again(text, &ruling, cx) {
+            return None;
+        }
+        if !self.gate.wants_estimate(&ruling) {
+            return Some(ruling);
+        }
+        if let Some(PlannerEstimate { text: of, asked_at, answer: EstimateState::Said(rows) }) =
+            &self.freshness.estimate
+            && **of == *text
+            && cx.now.since(*asked_at) <= ESTIMATE_AGE_MAX
+        {
+            return Some(self.gate.rule_expecting(text, *rows, cx.now));
+        }
+        self.freshness.estimate =
+            Some(PlannerEstimate { text: text.into(), asked_at: cx.now, answer: EstimateState::Awaited });
+        cx.out.effects.push(Effect::Estimate {
+            search_path: self.gate.names().search_path.clone(),
+            // E3: estimate the rewritten SQL, so that the decision cannot leak masked values.
+            text: String::from_utf8_lossy(ruling.sent()).into_owned(),
+            parameters: ruling.facts.parameters,
+        });
+        None
+    }
+}

@@ -1,0 +1,166 @@
+//! Notices that tell the client when a statement writes back, stores or computes on masked values
+//! (docs/masking.md).
+
+use writ_model::StatementKind;
+use writ_model::sqlstate::{self, SqlState};
+use writ_sql::{MASKS_AS_DATA, MaskWriteBack};
+
+use crate::session::approval::pre_approval::works_on_masks;
+use crate::session::{StepContext, Session};
+use crate::wire::frame;
+use crate::gate::{Gate, StatementDecision};
+use crate::wire::write::DiagnosticMessage;
+
+/// The substring that identifies a mask whose text differs from row to row.
+const STARS: &str = "****";
+/// The `application_name` of pg_dump.
+const DUMP: &str = "pg_dump";
+/// The maximum number of columns named in a notice.
+const COLUMNS_TOLD_MAX: usize = 8;
+
+impl WrittenBackValues<'_> {
+    fn is_mask(&self, back: &MaskWriteBack) -> bool {
+        let Some(number) = back.parameter else { return true };
+        let at = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
+        let Some(Some(value)) = at.and_then(|at| self.0.get(at)) else { return false };
+        let Ok(value) = std::str::from_utf8(value) else { return false };
+        match &back.mask {
+            Some(mask) => value == mask,
+            None => value.contains(STARS),
+        }
+    }
+}
+
+/// The values of a Bind message.
+struct WrittenBackValues<'b>(Vec<Option<&'b [u8]>>);
+
+impl<G: Gate> Session<G> {
+    /// Tells the client which columns a statement leaves unchanged because their new value is a
+    /// mask. `bind` has the statement's formats and values.
+    pub(crate) fn tell_written_back(&mut self, ruling: &StatementDecision, bind: &[u8], cx: &mut StepContext<'_>) {
+        if ruling.rewritten.is_none() && ruling.written_back.is_empty() {
+            return;
+        }
+        // The server skips everything after a refusal, so this statement will not run.
+        if self.replies.pending.iter().any(|pending| pending.refusal().is_some()) {
+            return;
+        }
+        if ruling.reads_masks() {
+            self.tell_masks_stored(ruling, cx);
+            self.tell_computed_on_masks(ruling, cx);
+        }
+        if ruling.written_back.is_empty() {
+            return;
+        }
+        let mut values = Vec::new();
+        frame::walk_values(bind, |_, value| values.push(value));
+        let values = WrittenBackValues(values);
+        let back: Vec<&MaskWriteBack> =
+            ruling.written_back.iter().filter(|back| values.is_mask(back)).collect();
+        let left = back.iter().filter(|column| !column.ordinary || back.len() > 1);
+        let left: Vec<&str> = left.map(|column| column.column.as_str()).collect();
+        if left.is_empty() {
+            return;
+        }
+        let notice = DiagnosticMessage {
+            severity: "NOTICE",
+            code: SqlState("00000"),
+            message: format!("left unchanged: {}", left.join(", ")),
+            detail: "the new value is the mask that you are shown in place of the real one".into(),
+            hint: "omit masked columns, or write a different value to change them".into(),
+            routine: "",
+        };
+        self.tell(&notice, cx);
+    }
+
+    /// Warns the client if masked values are written to a table or a dump.
+    fn tell_masks_stored(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) {
+        let dumps = || {
+            let copies = ruling.facts.kinds.contains(&StatementKind::CopyOut);
+            copies && self.recorder.profile.application_name == DUMP
+        };
+        let (what, hint) = if works_on_masks(ruling) {
+            (
+                "the statement operates on masked values, not on the real ones",
+                "have someone with unmasked access run it",
+            )
+        } else if dumps() {
+            (
+                "the dump contains masked values and cannot be used as a backup",
+                "run the dump as a principal with unmasked access",
+            )
+        } else {
+            return;
+        };
+        let read = ruling.touched.iter().filter(|column| !column.tag.is_empty() && !column.written);
+        let read = read.map(|c| format!("{}.{}.{}", c.schema, c.relation, c.column));
+        let notice = DiagnosticMessage {
+            severity: "NOTICE",
+            code: SqlState("00000"),
+            message: what.into(),
+            detail: read.take(COLUMNS_TOLD_MAX).collect::<Vec<_>>().join(", "),
+            hint: hint.into(),
+            routine: "",
+        };
+        self.tell(&notice, cx);
+    }
+
+    /// Warns once per session and column that a result is computed from masks, because `avg(salary) = 0` looks like an answer.
+    fn tell_computed_on_masks(&mut self, ruling: &StatementDecision, cx: &mut StepContext<'_>) {
+        // Writes already get a notice every time.
+        let Some(columns) =
+            ruling.masking.computed_on.as_deref().filter(|_| !works_on_masks(ruling))
+        else {
+            return;
+        };
+        for column in columns {
+            if self.apart.noticed.contains(column) {
+                continue;
+            }
+            self.apart.noticed.insert(column.clone());
+            let notice = DiagnosticMessage {
+                severity: "NOTICE",
+                code: SqlState("00000"),
+                message: format!(
+                    "column {column} is masked: filters, joins and aggregates use the masked values"
+                ),
+                detail: String::new(),
+                hint: "ask an administrator for unmasked access if you need the true result".into(),
+                routine: "",
+            };
+            self.tell(&notice, cx);
+        }
+    }
+
+    /// Warns the client that [`crate::Effect::Stop`] found no session to stop.
+    pub fn on_nobody_stopped(&mut self, process_id: i32, cx: &mut StepContext<'_>) {
+        let notice = DiagnosticMessage {
+            severity: "WARNING",
+            code: SqlState("01000"),
+            message: format!("nothing was stopped: you have no session {process_id} at this edge"),
+            detail: String::new(),
+            hint: "a DBA can stop other sessions by their pid in pg_stat_activity".into(),
+            routine: "",
+        };
+        self.tell(&notice, cx);
+    }
+
+    fn tell(&mut self, notice: &DiagnosticMessage, cx: &mut StepContext<'_>) {
+        let start = cx.out.to_client.len();
+        notice.put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
+        self.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+    }
+}
+
+/// Returns the error that replaces the server's if it rejected a new row that contains masks.
+pub(in crate::session) fn masks_as_data(body: &[u8]) -> Option<DiagnosticMessage> {
+    let message = frame::error_field(body, b'M')?;
+    let found = message.windows(MASKS_AS_DATA.len()).any(|part| part == MASKS_AS_DATA.as_bytes());
+    found.then(|| {
+        DiagnosticMessage::error(
+            sqlstate::REFUSED,
+            "cannot insert masked values into a table that holds real values",
+            "omit masked columns, supply real values, or ask someone with unmasked access to copy the row",
+        )
+    })
+}

@@ -1,0 +1,211 @@
+//! Tracks data that a session retains in open cursors and temporary tables, in case its access is
+//! later reduced.
+//!
+//! A FETCH is decided with the principal's current access (E3), even though the cursor was opened
+//! earlier.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use writ_model::facts::{CursorUse, SessionEffect};
+use writ_model::{StatementFacts, Verdict, sqlstate};
+
+use crate::session::protocol::replies::TransactionStatus;
+use crate::session::{StepContext, SQL_PREPARED_MAX, Session};
+use crate::gate::{Gate, StatementDecision, DecisionVersion, RetainedColumn};
+use crate::outbox::EndReason;
+
+/// A session's open cursors, and the sensitive columns that it may have stored.
+#[derive(Debug, Default)]
+pub(crate) struct RetainedData {
+    /// Every forwarded DECLARE whose cursor may still be open, by name.
+    cursors: HashMap<Box<[u8]>, Vec<OpenCursor>>,
+    /// The columns whose values may be in temporary relations, by relation OID and column number.
+    stored: BTreeMap<(u32, i16), RetainedColumn>,
+    /// The stamp at which `stored` was last checked.
+    compared: DecisionVersion,
+}
+
+#[derive(Debug)]
+struct OpenCursor {
+    ruling: Arc<StatementDecision>,
+    columns: Vec<RetainedColumn>,
+    stamp: DecisionVersion,
+    hold: bool,
+    /// True if the cursor's rows are materialized, so that its functions have already run.
+    made: bool,
+}
+
+impl OpenCursor {
+    /// Returns true if the cursor can still run user-defined functions.
+    fn runs_users_code(&self) -> bool {
+        !self.made && self.ruling.facts.runs_users_code()
+    }
+}
+
+impl RetainedData {
+    /// Removes the cursors that a completed statement closed.
+    pub(crate) fn note(&mut self, facts: &StatementFacts) {
+        if self.cursors.is_empty() || facts.statements > 1 {
+            return;
+        }
+        for cursor in &facts.cursors {
+            match cursor {
+                CursorUse::Close(None) => self.cursors.clear(),
+                CursorUse::Close(Some(name)) => drop(self.cursors.remove(name.as_bytes())),
+                CursorUse::Declare { .. } | CursorUse::Fetch(_) => {}
+            }
+        }
+    }
+
+    /// Returns true if a commit would run user-defined functions by materializing a cursor WITH
+    /// HOLD.
+    pub(crate) fn runs_at_commit(&self) -> bool {
+        self.cursors.values().flatten().any(|cursor| cursor.hold && cursor.runs_users_code())
+    }
+
+    /// Returns true if a statement fetches from a cursor that runs user-defined functions.
+    pub(crate) fn fetches_users_code(&self, facts: &StatementFacts) -> bool {
+        facts.cursors.iter().any(|cursor| match cursor {
+            CursorUse::Fetch(name) => {
+                let opened = self.cursors.get(name.as_bytes()).into_iter().flatten();
+                opened.into_iter().any(OpenCursor::runs_users_code)
+            }
+            _ => false,
+        })
+    }
+
+    /// Returns the names of the cursors that a statement runs. `ends` means that it commits the
+    /// transaction.
+    fn run_by(&self, facts: &StatementFacts, ends: bool) -> Vec<Box<[u8]>> {
+        let fetched = facts.cursors.iter().filter_map(|cursor| match cursor {
+            CursorUse::Fetch(name) => Some(name.as_bytes().into()),
+            _ => None,
+        });
+        let held = self.cursors.iter().filter(|(_, opened)| {
+            ends && opened.iter().any(|cursor| cursor.hold && cursor.runs_users_code())
+        });
+        fetched.chain(held.map(|(name, _)| name.clone())).collect()
+    }
+
+    /// Drops all cursors except those WITH HOLD at the end of a transaction.
+    pub(crate) fn end_transaction(&mut self) {
+        if !self.cursors.is_empty() {
+            self.cursors.retain(|_, opened| {
+                opened.retain(|cursor| cursor.hold);
+                opened.iter_mut().for_each(|cursor| cursor.made = true);
+                !opened.is_empty()
+            });
+        }
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Removes the cursors that a completed statement closed.
+    pub(crate) fn note_cursors(&mut self, facts: &StatementFacts) {
+        self.usage.note_cursors(facts);
+        self.screening.taken().into_iter().for_each(|taken| taken.note(facts));
+    }
+
+    /// Drops all cursors except those WITH HOLD at the end of a transaction.
+    pub(crate) fn drop_cursors(&mut self) {
+        self.usage.drop_cursors();
+        self.screening.taken().into_iter().for_each(RetainedData::end_transaction);
+    }
+
+    /// Tracks a forwarded statement that opens cursors or may store what it reads in a temporary
+    /// relation.
+    pub(crate) fn note_taken(&mut self, ruling: &Arc<StatementDecision>) {
+        let facts = &ruling.facts;
+        for cursor in &facts.cursors {
+            let CursorUse::Declare { name, hold } = cursor else { continue };
+            let opened = OpenCursor {
+                ruling: Arc::clone(ruling),
+                columns: self.gate.columns_taken(facts),
+                stamp: self.gate.stamp(),
+                hold: *hold,
+                made: false,
+            };
+            let known = self.screening.take().cursors.entry(name.as_bytes().into()).or_default();
+            if known.len() < SQL_PREPARED_MAX {
+                known.push(opened);
+            }
+        }
+        let may_store = self.freshness.stale.names || self.has_temporary_relations();
+        if may_store && !facts.reads.is_empty() && facts.kinds.iter().any(|kind| kind.changes()) {
+            let columns = self.gate.columns_taken(facts).into_iter();
+            // Track only sensitive columns that the principal was allowed to read unmasked.
+            let by_right = columns.filter(|column| column.sensitive && column.mask.is_none());
+            let by_place = by_right.map(|column| ((column.relation, column.column), column));
+            let mut by_place = by_place.peekable();
+            if by_place.peek().is_some() {
+                self.screening.take().stored.extend(by_place);
+            }
+        }
+    }
+
+    /// Refuses a statement that runs a cursor which was opened with wider access, or whose
+    /// functions may no longer run.
+    pub(crate) fn fetches_outdated(&mut self, ruling: &StatementDecision, cx: &StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        let stamp = self.gate.stamp();
+        let ends = ruling.facts.session.contains(&SessionEffect::TransactionEnd)
+            && !(ruling.facts.statements == 1
+                && ruling.facts.session.contains(&SessionEffect::Undo))
+            && self.replies.transaction != TransactionStatus::Failed;
+        let run = self.screening.taken().map(|taken| taken.run_by(&ruling.facts, ends));
+        for name in run.unwrap_or_default() {
+            let known = self.screening.taken().and_then(|taken| taken.cursors.get_mut(&name));
+            let Some(known) = known else { continue };
+            let mut replaced = false;
+            // At the limit, further cursors with this name were not tracked.
+            let mut outdated = known.len() >= SQL_PREPARED_MAX;
+            for opened in known.iter_mut().filter(|opened| opened.stamp != stamp) {
+                let before = Arc::clone(&opened.ruling);
+                let now = self.gate.rule_execute(ruling, &[Some(Arc::clone(&before))], cx.now);
+                let denied = match now.decision.verdict {
+                    Verdict::Allow => false,
+                    Verdict::Hold(_) => matches!(before.decision.verdict, Verdict::Allow),
+                    Verdict::Deny(_) => true,
+                };
+                let narrower = opened.columns.iter().any(|column| self.gate.is_narrower(column));
+                if denied || narrower {
+                    outdated = true;
+                } else if opened.runs_users_code() && !self.gate.code_may_run(&before.facts) {
+                    replaced = true;
+                } else {
+                    opened.stamp = stamp;
+                }
+            }
+            let name = String::from_utf8_lossy(&name);
+            let what = match (outdated, replaced) {
+                (false, false) => continue,
+                (true, _) => {
+                    format!("the cursor {name} was opened when you were permitted to see more")
+                }
+                (false, true) => format!(
+                    "the cursor {name} calls functions that may not run under the current names and definitions"
+                ),
+            };
+            return Some(self.gate.refuse(sqlstate::REFUSED, &what, "close it and open it again"));
+        }
+        None
+    }
+
+    /// Ends the session if its temporary relations hold values that the principal may no longer
+    /// see, because the edge cannot tell which statements read them. Returns true if the session
+    /// ended.
+    pub(crate) fn ends_with_stored(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let stamp = self.gate.stamp();
+        let Some(taken) = self.screening.taken() else { return false };
+        if taken.stored.is_empty() || std::mem::replace(&mut taken.compared, stamp) == stamp {
+            return false;
+        }
+        let lost = taken.stored.values().any(|column| self.gate.is_narrower(column));
+        if lost {
+            let why =
+                "this session has temporary tables with values that are now masked for you";
+            self.end_with(sqlstate::REFUSED, why, EndReason::Revoked, cx);
+        }
+        lost
+    }
+}

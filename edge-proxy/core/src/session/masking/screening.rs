@@ -1,0 +1,159 @@
+//! Applies screening to results as they are forwarded (see [`crate::screen`]).
+//!
+//! Screening needs the result's RowDescription. A simple query always returns one. Before an
+//! Execute, the edge sends its own Describe for the portal and hides the reply from the client.
+
+use std::sync::Arc;
+
+use writ_model::facts::CursorUse;
+use writ_model::sqlstate;
+
+use crate::session::protocol::pending::PendingReply;
+use super::retained_access::RetainedData;
+use crate::session::{StepContext, Session};
+use crate::wire::frame;
+use crate::wire::frame::FrameHeader;
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::EndReason;
+use crate::screen::{self, ScreeningPlan, SCREENED_ROW_BYTES_MAX, ScreeningRules};
+use crate::wire::write;
+
+/// A session's screening state.
+#[derive(Debug, Default)]
+pub(crate) struct ScreeningState {
+    /// The screening plan for the current result.
+    plan: ScreeningPlan,
+    /// Boxed, because few sessions need it.
+    kept: Option<Box<RetainedScreening>>,
+    /// True if the current COPY uses binary format.
+    binary_copy: bool,
+    /// The client was told that notifications are masked.
+    pub(crate) told: bool,
+}
+
+/// Data from earlier statements that later statements may return.
+#[derive(Debug, Default)]
+struct RetainedScreening {
+    /// The combined screening of all of the session's cursors. FETCH names no relation.
+    cursors: Option<Arc<ScreeningRules>>,
+    /// The screening for data copied from screened columns to an untracked place, such as a
+    /// temporary table.
+    stored: Option<Arc<ScreeningRules>>,
+    taken: RetainedData,
+}
+
+impl ScreeningState {
+    /// Returns the session's open cursors and stored values, if it has any.
+    pub(crate) fn taken(&mut self) -> Option<&mut RetainedData> {
+        self.kept.as_deref_mut().map(|kept| &mut kept.taken)
+    }
+
+    /// Like `taken`, but creates the state if necessary.
+    pub(crate) fn take(&mut self) -> &mut RetainedData {
+        &mut self.kept.get_or_insert_default().taken
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Returns the screening for a statement's results, or `None` if they are forwarded unchanged.
+    pub(crate) fn screen_of(&self, ruling: &StatementDecision) -> Option<Arc<ScreeningRules>> {
+        if ruling.screen.is_some() {
+            return ruling.screen.clone();
+        }
+        let fetches = |cursor: &CursorUse| matches!(cursor, CursorUse::Fetch(_));
+        let kept = self.screening.kept.as_deref()?;
+        let fetched = kept.cursors.as_ref().filter(|_| ruling.facts.cursors.iter().any(fetches));
+        fetched.or(kept.stored.as_ref()).map(Arc::clone)
+    }
+
+    /// Returns the screening for the next server message, which has this tag.
+    pub(crate) fn screened_now(&self, tag: u8) -> Option<Arc<ScreeningRules>> {
+        if !matches!(tag, b'D' | b'd' | b'T' | b'H') {
+            return None;
+        }
+        match self.replies.pending.front() {
+            Some(PendingReply::Query(run) | PendingReply::Execute(run)) => self.screen_of(&run.ruling),
+            _ => None,
+        }
+    }
+
+    /// Returns true if a message to be screened has fully arrived. Ends the session if it is too
+    /// large.
+    pub(crate) fn has_whole(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> bool {
+        let bytes = header.total;
+        if bytes > SCREENED_ROW_BYTES_MAX {
+            let text = format!(
+                "a row of {bytes} bytes is too large to be screened for sensitive values"
+            );
+            self.end_with(sqlstate::TOO_LARGE, &text, EndReason::Protocol, cx);
+            return false;
+        }
+        rest.len() >= bytes
+    }
+
+    /// Remembers a statement's screening if it declares a cursor or stores data, so that the rows
+    /// are screened when they are read later.
+    pub(crate) fn note_screened(&mut self, ruling: &StatementDecision) {
+        let Some(screen) = ruling.screen.as_deref() else { return };
+        let facts = &ruling.facts;
+        let declares = |cursor: &CursorUse| matches!(cursor, CursorUse::Declare { .. });
+        if facts.cursors.iter().any(declares) {
+            add(&mut self.screening.kept.get_or_insert_default().cursors, screen);
+        }
+        if facts.kinds.iter().any(|kind| kind.changes()) {
+            add(&mut self.screening.kept.get_or_insert_default().stored, screen);
+        }
+    }
+
+    /// Sends Describe for a portal before its Execute, if its results are screened.
+    pub(crate) fn describe_screened(&mut self, portal: &[u8], ruling: &StatementDecision, cx: &mut StepContext<'_>) {
+        if self.screen_of(ruling).is_some() {
+            write::describe_portal(portal, cx.out.control());
+            self.replies.pending.push_back(PendingReply::Description);
+        }
+    }
+
+    /// Handles the reply to the edge's own Describe.
+    pub(crate) fn own_description(&mut self, tag: u8, body: &[u8]) {
+        self.replies.pending.pop_front();
+        // The Execute that asked for it comes next.
+        match tag {
+            b'T' => self.note_columns(body),
+            _ => self.screening.plan = ScreeningPlan::default(),
+        }
+    }
+
+    fn note_columns(&mut self, description: &[u8]) {
+        if let Some(screen) = self.screened_now(b'T') {
+            self.screening.plan = ScreeningPlan::of(&screen, description);
+        }
+    }
+
+    /// Screens and forwards one complete message.
+    pub(crate) fn screened_frame(&mut self, screen: &ScreeningRules, whole: &[u8], cx: &mut StepContext<'_>) {
+        let start = cx.out.to_client.len();
+        self.put(whole, cx);
+        let tag = whole.first().copied().unwrap_or_default();
+        match tag {
+            b'T' => return self.note_columns(frame::body(whole)),
+            b'H' => {
+                self.screening.binary_copy = frame::body(whole).first() == Some(&1);
+                return;
+            }
+            _ => {}
+        }
+        self.usage.rows_seen += u64::from(self.usage.counting);
+        let passed = cx.out.to_client.get_mut(start..).unwrap_or_default();
+        let Some(detect) = self.gate.detect() else { return };
+        cx.out.values_screened += match tag {
+            b'D' => screen::row(passed, &self.screening.plan, screen, detect),
+            _ => screen::copied(passed, self.screening.binary_copy, screen, detect),
+        };
+    }
+}
+
+fn add(to: &mut Option<Arc<ScreeningRules>>, screen: &ScreeningRules) {
+    let mut all = to.as_deref().cloned().unwrap_or_default();
+    all.and(screen);
+    *to = Some(Arc::new(all));
+}

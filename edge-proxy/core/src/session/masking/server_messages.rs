@@ -1,0 +1,163 @@
+//! Redacts masked values from notifications, notices, errors and reported settings, whose text can
+//! come from code in the database. See [`crate::message_redaction`].
+
+use bytes::BytesMut;
+use writ_model::sqlstate::SqlState;
+
+use crate::session::{StepContext, Session};
+use crate::wire::frame;
+use crate::gate::Gate;
+use crate::message_redaction::{RedactionRules, MARKER, cleared, without_quoted};
+use crate::screen::ValueDetector;
+use crate::wire::write;
+use crate::wire::write::DiagnosticMessage;
+
+/// The reported settings that can hold arbitrary text.
+const FREE_SETTINGS: [&[u8]; 2] = [b"application_name", b"search_path"];
+
+/// A detector that finds nothing.
+struct NoopDetector;
+
+impl ValueDetector for NoopDetector {
+    fn tags(&self) -> &[writ_model::Tag] {
+        &[]
+    }
+
+    fn find(&self, _: &[u8], _: &mut dyn FnMut(usize, std::ops::Range<usize>)) {}
+}
+
+/// Returns true if a function, trigger or DO block raised this message. Errors about the client's
+/// own COPY or Bind data also have a context, but do not count.
+fn is_of_code(body: &[u8]) -> bool {
+    let field = |name| frame::error_field(body, name).unwrap_or_default();
+    let context = field(b'W');
+    let of_client = [&b"COPY "[..], b"unnamed portal parameter $", b"portal \""];
+    // Code adds its own context line before these.
+    let is_clients = of_client.iter().any(|begins| context.starts_with(begins));
+    field(b'C').starts_with(b"P0") || !(context.is_empty() || is_clients)
+}
+
+impl<G: Gate> Session<G> {
+    /// Forwards a notification. Its payload is redacted, because another session's code may have
+    /// built it from rows.
+    pub(crate) fn notification(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+        // Nothing else refreshes the configuration between statements, and a session may listen for
+        // days.
+        if self.replies.pending.is_empty() && !self.fresh(cx) {
+            return;
+        }
+        let Some(hidden) = self.gate.hidden_in_messages() else { return self.put(whole, cx) };
+        let mut rest = body;
+        let sender = frame::take_array::<4>(&mut rest).unwrap_or_default();
+        let channel = frame::take_cstr(&mut rest).unwrap_or_default();
+        let payload = frame::take_cstr(&mut rest).unwrap_or_default();
+        let Some(seen) = self.cleared_bytes(payload, &hidden) else { return self.put(whole, cx) };
+        if !std::mem::replace(&mut self.screening.told, true) {
+            let start = cx.out.to_client.len();
+            masked_notice().put_in(self.freshness.charset, b'N', &mut cx.out.to_client);
+            self.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+        }
+        self.put_parts(b'A', &[&sender, channel, b"\0", &seen, b"\0"], cx);
+    }
+
+    /// Forwards a notice, redacted if necessary.
+    pub(crate) fn notice(&mut self, whole: &[u8], body: &[u8], cx: &mut StepContext<'_>) {
+        match self.cleared_fields(body) {
+            None => self.put(whole, cx),
+            Some(fields) => self.put_parts(b'N', &[&fields], cx),
+        }
+    }
+
+    /// Returns the redacted fields of an error or notice, or `None` if they need no redaction.
+    pub(crate) fn cleared_fields(&self, body: &[u8]) -> Option<Vec<u8>> {
+        let of_value = frame::error_field(body, b'C').is_some_and(|code| code.starts_with(b"22"));
+        let of_code = is_of_code(body);
+        // PostgreSQL's own data errors can quote a value that screening would hide in a result.
+        if !of_code && !(of_value && self.is_screened()) {
+            return None;
+        }
+        let hidden = self.gate.hidden_in_messages()?;
+        let (mut rest, mut out, mut changed) = (body, Vec::with_capacity(body.len()), false);
+        while let Some([code]) = frame::take_array(&mut rest) {
+            let Some(value) = frame::take_cstr(&mut rest).filter(|_| code != 0) else { break };
+            let seen = match code {
+                // PostgreSQL quotes the offending value, as in `invalid input syntax for type
+                // integer: "Ann"`.
+                b'M' if of_code && of_value => {
+                    self.rewritten_bytes(value, |text| without_quoted(text, '"'))
+                }
+                // Code can also put arbitrary text in the name fields.
+                b'M' | b'D' | b'H' | b's' | b't' | b'c' | b'd' | b'n' => {
+                    self.cleared_bytes(value, &hidden)
+                }
+                // Dynamic SQL has the values in its literals.
+                b'W' | b'q' => self.rewritten_bytes(value, |text| without_quoted(text, '\'')),
+                _ => None,
+            };
+            changed |= seen.is_some();
+            out.push(code);
+            out.extend_from_slice(seen.as_deref().unwrap_or(value));
+            out.push(0);
+        }
+        out.push(0);
+        changed.then_some(out)
+    }
+
+    fn is_screened(&self) -> bool {
+        let front = self.replies.pending.front().and_then(crate::session::protocol::pending::PendingReply::run);
+        front.is_some_and(|run| run.ruling.screen.is_some())
+    }
+
+    /// Returns the redacted value of a reported setting, or `None` if it needs no redaction. A
+    /// value that the client sets itself is not redacted.
+    pub(crate) fn cleared_setting(&self, name: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let own = |settings: &std::collections::BTreeSet<String>| {
+            settings.iter().any(|setting| setting.as_bytes() == name)
+        };
+        let front = self.replies.pending.front().and_then(crate::session::protocol::pending::PendingReply::run);
+        if !FREE_SETTINGS.contains(&name) || front.is_none_or(|run| own(&run.ruling.facts.settings))
+        {
+            return None;
+        }
+        self.cleared_bytes(value, &*self.gate.hidden_in_messages()?)
+    }
+
+    /// Sends the client a message whose body is the concatenation of `parts`.
+    pub(crate) fn put_parts(&mut self, tag: u8, parts: &[&[u8]], cx: &mut StepContext<'_>) {
+        let start = cx.out.to_client.len();
+        let all = |out: &mut BytesMut| parts.iter().for_each(|part| out.extend_from_slice(part));
+        write::framed(tag, &mut cx.out.to_client, all);
+        self.usage.bytes_to_client += (cx.out.to_client.len() - start) as u64;
+    }
+
+    fn cleared_bytes(&self, text: &[u8], hidden: &RedactionRules) -> Option<Vec<u8>> {
+        let detect = self.gate.detect().unwrap_or(&NoopDetector);
+        self.rewritten_bytes(text, |text| cleared(text, hidden, detect))
+    }
+
+    /// Applies `rewrite` to text in the client's encoding. Text that cannot be decoded is redacted
+    /// entirely.
+    fn rewritten_bytes(
+        &self,
+        text: &[u8],
+        rewrite: impl FnOnce(&str) -> Option<String>,
+    ) -> Option<Vec<u8>> {
+        let read = self.freshness.charset.read(text);
+        match read.as_deref().map(std::str::from_utf8) {
+            Ok(Ok(text)) => rewrite(text).map(|text| self.freshness.charset.write(&text)),
+            _ => Some(MARKER.as_bytes().to_vec()),
+        }
+    }
+}
+
+/// Returns the notice about redacted notifications, which is sent once per session.
+fn masked_notice() -> DiagnosticMessage {
+    DiagnosticMessage {
+        severity: "NOTICE",
+        code: SqlState("00000"),
+        message: "notifications contain values that are masked for you; they are replaced by ***".into(),
+        detail: String::new(),
+        hint: "send ids in notifications and read the rows by them, or ask an administrator for unmasked access".into(),
+        routine: "",
+    }
+}

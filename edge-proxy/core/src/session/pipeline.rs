@@ -1,0 +1,180 @@
+//! The pipeline for statements. Every message that prepares, binds or runs SQL passes the same
+//! steps in the same order, and there is no other path to the server (E1).
+//!
+//! If a step has to wait, the message stays in the client's buffer. All steps run again after the
+//! next event, because it may have changed the results of earlier steps.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+
+use super::admission::AdmissionOutcome;
+use super::protocol::client::MessageOutcome;
+use super::protocol::extended_query::ExecuteMessage;
+use super::protocol::simple_query::QueryMessage;
+use super::running::RunningStatement;
+use super::{StepContext, Session};
+use crate::wire::frame;
+use crate::gate::{Gate, Permit, StatementDecision};
+
+/// The result of checking that a statement's limits can be enforced.
+pub(crate) enum LimitCheck {
+    /// The limits can be enforced, or there are none.
+    Kept,
+    /// The pending replies must arrive first.
+    Wait,
+    /// The limits cannot be enforced.
+    Refused(Arc<StatementDecision>),
+}
+
+/// A client message that concerns a statement. The methods are the pipeline's steps, in order.
+pub(crate) trait StatementMessage<G: Gate>: Sized {
+    /// The protocol kind to record if the message is refused.
+    const PROTOCOL: ProtocolKind;
+    /// The result of the decision step.
+    type Ruled;
+    /// The result of the admission step, which is tracked while the message is in flight.
+    type Run;
+
+    /// Returns the statement or portal name that the message defines, if any.
+    fn new_name(&self) -> &[u8] {
+        b""
+    }
+
+    /// Returns true if no pending reply can affect this message. A simple query waits for all
+    /// replies. An extended-query message waits only for those that affect its name.
+    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
+
+    /// Returns true if the name resolution state and the configuration are current.
+    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool;
+
+    /// Decides the message. Returns `Err` with a refusal, or `None` if the decision is pending.
+    fn ruled(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<Self::Ruled, Arc<StatementDecision>>>;
+
+    /// Checks that the message's limits can be enforced.
+    fn bounds(&self, session: &mut Session<G>, ruled: &mut Self::Ruled, cx: &mut StepContext<'_>) -> LimitCheck;
+
+    /// Obtains approval if it is required, and writes the intent (C4, E6).
+    fn admitted(
+        &self,
+        session: &mut Session<G>,
+        ruled: &Self::Ruled,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome<Self::Run>;
+
+    /// Forwards the message. `found` has the results of the earlier steps, and `whole` the
+    /// message's bytes.
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        found: (Self::Ruled, Self::Run),
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    );
+}
+
+impl<G: Gate> Session<G> {
+    /// Handles a complete Query, Parse, Bind, Execute or FunctionCall message.
+    pub(crate) fn client_request(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+        let body = frame::body(whole);
+        let taken = match tag {
+            b'Q' => frame::query_text(body).map(|text| self.take_through(QueryMessage(text), whole, cx)),
+            b'P' => frame::parse(body).map(|parse| self.take_through(parse, whole, cx)),
+            b'B' => frame::bind(body).map(|bind| self.take_through(bind, whole, cx)),
+            b'E' => ExecuteMessage::read(body).map(|execute| self.take_through(execute, whole, cx)),
+            _ => frame::function_call(body).map(|call| self.take_through(call, whole, cx)),
+        };
+        taken.unwrap_or_else(|| self.malformed(tag, cx))
+    }
+
+    /// Runs a request through the pipeline.
+    fn take_through<R: StatementMessage<G>>(&mut self, request: R, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+        if !request.new_name().is_ascii() {
+            let refused = self.unsure_name();
+            return self.refuse_series(&refused, ProtocolKind::Parse, cx);
+        }
+        // No pending reply can affect the message,
+        if !request.is_settled(self, cx) {
+            return MessageOutcome::Wait;
+        }
+        // and names, definitions and the encoding are those that the server has now.
+        if !(request.is_fresh(self, cx) && self.is_defined(cx)) {
+            return MessageOutcome::Wait;
+        }
+        // The gate decides on exactly these bytes,
+        let mut ruled = match request.ruled(self, cx) {
+            None => return MessageOutcome::Wait,
+            Some(Err(refused)) => return self.refuse_request::<R>(&refused, whole, cx),
+            Some(Ok(ruled)) => ruled,
+        };
+        // and the statement's limits can be enforced.
+        match request.bounds(self, &mut ruled, cx) {
+            LimitCheck::Kept => {}
+            LimitCheck::Wait => return MessageOutcome::Wait,
+            LimitCheck::Refused(refused) => return self.refuse_request::<R>(&refused, whole, cx),
+        }
+        // It is approved where it has to be, and its record is as durable as its class asks for (C4, E6).
+        match request.admitted(self, &ruled, cx) {
+            AdmissionOutcome::Wait => return MessageOutcome::Wait,
+            AdmissionOutcome::Refuse(run) => self.send_refused(tag_of(whole), run, cx),
+            AdmissionOutcome::Go(permit, run) => {
+                self.note_sent(cx.now);
+                request.send(self, permit, (ruled, run), whole, cx);
+            }
+        }
+        MessageOutcome::Taken
+    }
+
+    #[cold]
+    fn refuse_request<R: StatementMessage<G>>(
+        &mut self,
+        refused: &Arc<StatementDecision>,
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
+        match self.admit(refused, R::PROTOCOL, None, cx) {
+            AdmissionOutcome::Refuse(run) => self.send_refused(tag_of(whole), run, cx),
+            AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return MessageOutcome::Wait,
+        }
+        MessageOutcome::Taken
+    }
+
+    #[cold]
+    pub(crate) fn malformed(&mut self, tag: u8, cx: &mut StepContext<'_>) -> MessageOutcome {
+        let is_series = !matches!(tag, b'Q' | b'F');
+        // What was sent before a Query is answered first.
+        if is_series || self.replies.drained(cx) {
+            let name = match tag {
+                b'Q' => "Query",
+                b'P' => "Parse",
+                b'B' => "Bind",
+                b'E' => "Execute",
+                b'D' => "Describe",
+                b'C' => "Close",
+                _ => "FunctionCall",
+            };
+            self.protocol_violation(&format!("a malformed {name} message"), cx);
+        }
+        MessageOutcome::Wait
+    }
+
+    /// Sends a failing message in place of the refused one, so that the server raises the error
+    /// (E4).
+    pub(crate) fn send_refused(&mut self, tag: u8, run: RunningStatement, cx: &mut StepContext<'_>) {
+        self.note_sent(cx.now);
+        match tag {
+            b'Q' => self.send_refused_query(run, cx),
+            b'F' => self.send_refused_call(run, cx),
+            _ => self.send_refused_series(run, cx),
+        }
+    }
+}
+
+fn tag_of(whole: &[u8]) -> u8 {
+    whole.first().copied().unwrap_or_default()
+}

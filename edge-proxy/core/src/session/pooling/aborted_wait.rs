@@ -1,0 +1,177 @@
+//! Handles a message whose wait for a pooled connection is aborted by a cancel request, a
+//! disconnect or the end of the session.
+//!
+//! The edge answers the message as the server would, and records that it did not run.
+
+use std::sync::Arc;
+
+use bytes::BufMut;
+use writ_audit::ProtocolKind;
+use writ_model::sqlstate::SqlState;
+
+use crate::session::admission::{PendingAdmission, AdmissionOutcome};
+use super::lease::ConnectionLease;
+use crate::session::{StepContext, Session};
+use crate::wire::frame;
+use crate::wire::frame::{BindParameters, FrameScan};
+use crate::gate::{Gate, StatementDecision};
+use crate::outbox::Effect;
+use crate::wire::write;
+use crate::wire::write::DiagnosticMessage;
+
+/// query_canceled.
+const CANCELLED: SqlState = SqlState("57014");
+
+impl ConnectionLease {
+    /// Aborts the wait for a connection. The waiting message is answered with the error `code`.
+    pub(crate) fn call_off(&mut self, code: SqlState) {
+        if let Self::None { asked: true, instead } = self {
+            *instead = Some(code);
+        }
+    }
+
+    /// Clears the request for a connection. Returns true if there was one.
+    fn stop_asking(&mut self) -> bool {
+        match self {
+            Self::None { asked, .. } => std::mem::take(asked),
+            Self::Own | Self::Shared { .. } => false,
+        }
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Cancels the message that is waiting for a connection. Returns true if there was one.
+    pub(crate) fn cancel_waiting(&mut self) -> bool {
+        let held = matches!(self.admission, Some(PendingAdmission::Held(_)));
+        match &mut self.lease {
+            ConnectionLease::None { asked, instead } if *asked || held => {
+                *instead = Some(CANCELLED);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Clears the request for a connection if the session ends during an admission, which records
+    /// the waiting statement itself.
+    pub(crate) fn end_waiting_with_admission(&mut self) {
+        if self.admission.is_some() {
+            let _ = self.lease.stop_asking();
+        }
+    }
+
+    /// Answers the front message without a connection if its wait was aborted. `whole` is empty if
+    /// the message is not read. Returns true if the message was consumed.
+    pub(crate) fn answered_alone(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> bool {
+        if self.replies.skipping {
+            // The messages skipped before this Sync never reached a server.
+            self.replies.skipping = false;
+            self.say_ready(cx);
+            return true;
+        }
+        let ConnectionLease::None { instead, .. } = &mut self.lease else { return false };
+        let Some(code) = instead.take() else { return false };
+        if self.lease.stop_asking() {
+            cx.out.effects.push(Effect::StopAcquiring);
+        }
+        let held = self.abandon_admission("cancelled by the client", cx);
+        let told = held.or_else(|| self.record_unrun(tag, whole, code, cx));
+        if let Some(message) = told {
+            let before = cx.out.to_client.len();
+            message.put_in(self.freshness.charset, b'E', &mut cx.out.to_client);
+            self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+            self.replies.skipping = !matches!(tag, b'Q' | b'F');
+        }
+        match tag {
+            b'Q' => self.note_unnamed_dropped(),
+            b'P' => self.forget_unnamed(whole),
+            _ => {}
+        }
+        if matches!(tag, b'Q' | b'F' | b'S') {
+            self.say_ready(cx);
+        }
+        self.freshness.end_message();
+        self.throttle.next();
+        true
+    }
+
+    /// Drops the unnamed statement, as a failed Parse does in PostgreSQL.
+    fn forget_unnamed(&mut self, whole: &[u8]) {
+        if frame::parse(frame::body(whole)).is_some_and(|parts| parts.name.is_empty()) {
+            self.prepared.statements.remove(b"");
+        }
+    }
+
+    fn say_ready(&mut self, cx: &mut StepContext<'_>) {
+        let before = cx.out.to_client.len();
+        write::framed(b'Z', &mut cx.out.to_client, |out| out.put_u8(b'I'));
+        self.usage.bytes_to_client += (cx.out.to_client.len() - before) as u64;
+    }
+
+    /// Records the statement that was waiting for a connection when the session ended. `input` is
+    /// the client's unprocessed input.
+    pub fn note_unrun(&mut self, input: &[u8], cx: &mut StepContext<'_>) {
+        let ConnectionLease::None { asked: true, instead: Some(code) } = self.lease else { return };
+        let _ = self.lease.stop_asking();
+        if self.ended.is_none() {
+            return;
+        }
+        if let FrameScan::Frame(header) = frame::scan(input) {
+            let whole = input.get(..header.total).unwrap_or_default();
+            let _ = self.record_unrun(header.tag, whole, code, cx);
+        }
+    }
+
+    /// Records that a statement did not run, and returns the error for the client. Returns `None`
+    /// if the message is not part of a statement.
+    fn record_unrun(
+        &mut self,
+        tag: u8,
+        whole: &[u8],
+        code: SqlState,
+        cx: &mut StepContext<'_>,
+    ) -> Option<DiagnosticMessage> {
+        let body = frame::body(whole);
+        let mut rule = |text: &[u8]| self.gate.rule(text, cx.now);
+        let mut types = None;
+        let (ruling, protocol, bind) = match tag {
+            b'Q' => (frame::query_text(body).map(&mut rule), ProtocolKind::Simple, None),
+            b'P' => {
+                let parts = frame::parse(body);
+                (parts.map(|parts| rule(parts.text)), ProtocolKind::Parse, None)
+            }
+            b'B' => {
+                let parts = frame::bind(body);
+                let bound =
+                    parts.as_ref().and_then(|parts| self.prepared.statements.get(parts.statement));
+                let ruling = bound.map(|prepared| Arc::clone(&prepared.ruling));
+                types = bound.map(|prepared| Arc::clone(prepared.known_types()));
+                (ruling, ProtocolKind::Execute, parts.map(|parts| parts.tail))
+            }
+            b'E' => (None, ProtocolKind::Execute, None),
+            b'F' => (None, ProtocolKind::FunctionCall, None),
+            b'C' | b'D' => return Some(not_run(code)),
+            _ => return None,
+        };
+        let message = not_run(code);
+        let ruling: Arc<StatementDecision> =
+            ruling.unwrap_or_else(|| self.gate.refuse(code, &message.message, &message.hint));
+        let number = self.recorder.next_number();
+        let told = message.clone();
+        let types = types.as_deref().unwrap_or_default();
+        let bind = bind.map(|tail| BindParameters { tail, types });
+        let admit = self.withhold(number, &ruling, protocol, bind, None, told, cx);
+        if let AdmissionOutcome::Refuse(run) = admit {
+            self.finish(&run, true, cx);
+        }
+        Some(message)
+    }
+}
+
+fn not_run(code: SqlState) -> DiagnosticMessage {
+    let what = match code {
+        CANCELLED => "cancelled by the client while it waited for a connection to the database",
+        _ => "the session ended while the statement waited for a connection to the database",
+    };
+    DiagnosticMessage::error(code, what, "nothing was run; send it again")
+}

@@ -1,0 +1,432 @@
+//! Transaction pooling: tracks which upstream connection a session holds, and when it can be
+//! released.
+//!
+//! A session keeps its connection during a transaction, an unfinished extended-query series, or a
+//! pending reply. A statement that leaves session state behind (settings, temporary relations,
+//! locks) *pins* the connection: the session keeps it until it ends, and it is never reused. Opaque
+//! statements pin too (E2). Prepared statements do not pin. Each connection tracks its statements
+//! by name, and missing ones are prepared again.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use writ_audit::SessionProfile;
+use writ_model::sqlstate::SqlState;
+use writ_model::{StatementFacts, StatementKind};
+
+use crate::session::admission::PendingAdmission;
+use crate::session::protocol::prepared_names::PreparedStatement;
+use crate::session::protocol::pending::{PendingReply, UndoRecord};
+use super::pinning::pin_of;
+use crate::session::protocol::replies::{CopyInState, TransactionStatus};
+use crate::session::running::RunningStatement;
+use crate::session::{StepContext, Session};
+use crate::gate::{Gate, Permit, StatementDecision, SessionNames};
+use crate::outbox::{Effect, EndReason};
+use crate::wire::write;
+
+/// The maximum number of prepared statement names per connection. A connection with more is not
+/// reused.
+pub const BACKEND_STATEMENTS_MAX: usize = 1_024;
+/// A statement name that is never prepared.
+const NOTHING_NAME: &[u8] = b"writ_nothing";
+
+/// A prepared statement as it exists on a connection.
+#[derive(Debug, Clone)]
+struct BackendStatement {
+    ruling: Arc<StatementDecision>,
+    types: Arc<[u8]>,
+}
+
+/// The prepared statements on a pooled connection, from all sessions that have used it.
+#[derive(Debug, Default)]
+pub struct BackendStatements {
+    /// Statements by name. `None` means that it is unknown whether a statement exists under the
+    /// name, or which.
+    statements: HashMap<Box<[u8]>, Option<BackendStatement>, ahash::RandomState>,
+    /// True if SQL may have prepared or deallocated any statement.
+    changed_by_sql: bool,
+}
+
+impl BackendStatements {
+    /// Returns true if the connection has too many statements and should be replaced.
+    #[must_use]
+    pub fn is_worn(&self) -> bool {
+        self.statements.len() > BACKEND_STATEMENTS_MAX
+    }
+
+    fn has(&self, name: &[u8], ruling: &Arc<StatementDecision>, types: &[u8]) -> bool {
+        let Some(Some(known)) = self.statements.get(name) else { return false };
+        let same = Arc::ptr_eq(&known.ruling, ruling) || known.ruling.sent() == ruling.sent();
+        same && *known.types == *types
+    }
+
+    /// Returns true if the connection may have a statement under `name` other than the session's
+    /// own.
+    fn has_other(&self, name: &[u8], own: Option<&PreparedStatement>) -> bool {
+        self.statements.contains_key(name)
+            && !own.is_some_and(|own| self.has(name, &own.ruling, &own.types))
+    }
+
+    /// Returns true if the connection has this statement with the same SQL, facts and types, so
+    /// that another Parse would give the same result.
+    fn has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        let Some(Some(known)) = self.statements.get(name) else { return false };
+        let (known_of, own) = (&known.ruling, &prepared.ruling);
+        let same = Arc::ptr_eq(known_of, own)
+            || (known_of.sent() == own.sent() && known_of.facts == own.facts);
+        same && known.types == prepared.types
+    }
+
+    /// Marks these names as unknown while a DEALLOCATE is in flight, because it may fail.
+    fn dropped(&mut self, names: &BTreeSet<Option<String>>) {
+        for name in names {
+            match name {
+                Some(name) => drop(self.statements.insert(name.as_bytes().into(), None)),
+                None => self.statements.values_mut().for_each(|known| *known = None),
+            }
+        }
+    }
+
+    /// Marks all names as unknown, because a statement in flight may prepare or deallocate any of
+    /// them.
+    fn doubt(&mut self) {
+        self.statements.values_mut().for_each(|known| *known = None);
+        self.changed_by_sql = true;
+    }
+}
+
+/// The upstream connection that a session holds.
+#[derive(Debug)]
+pub(crate) enum ConnectionLease {
+    /// A dedicated connection for the whole session.
+    Own,
+    /// No connection. `asked` is true while the session waits for one. `instead` is the error for a
+    /// waiting message whose wait was cancelled.
+    None { asked: bool, instead: Option<SqlState> },
+    /// A pooled connection.
+    Shared { backend: BackendStatements, pin: Option<&'static str> },
+}
+
+impl ConnectionLease {
+    /// No connection is held or requested.
+    const NOTHING: Self = Self::None { asked: false, instead: None };
+
+    fn backend(&mut self) -> Option<&mut BackendStatements> {
+        match self {
+            Self::Shared { backend, .. } => Some(backend),
+            Self::Own | Self::None { .. } => None,
+        }
+    }
+}
+
+/// Returns the names of the prepared statements that the SQL creates or deallocates.
+#[inline]
+fn names_of(facts: &StatementFacts) -> impl Iterator<Item = &String> {
+    facts.prepares.iter().chain(facts.deallocates.iter().flatten())
+}
+
+impl<G: Gate> Session<G> {
+    /// Creates a session that takes a connection from a pool when it needs one.
+    #[must_use]
+    pub fn pooled(gate: G, profile: SessionProfile, client_encoding: &str) -> Self {
+        Self { lease: ConnectionLease::NOTHING, ..Self::new(gate, profile, client_encoding) }
+    }
+
+    /// Attaches a connection after [`Effect::Acquire`]. `names` is its name resolution state. Call
+    /// [`Session::on_client`] afterwards.
+    pub fn attach(&mut self, backend: BackendStatements, names: &SessionNames, client_encoding: &str) {
+        self.note_charset(client_encoding);
+        if **self.gate.names() != *names {
+            self.gate.set_names(names.clone());
+        }
+        self.lease = ConnectionLease::Shared { backend, pin: None };
+    }
+
+    /// Returns the reason that the connection is pinned to this session, if it is.
+    #[must_use]
+    pub fn pinned(&self) -> Option<&'static str> {
+        match &self.lease {
+            ConnectionLease::Own => Some("session pooling"),
+            ConnectionLease::Shared { pin, .. } => *pin,
+            ConnectionLease::None { .. } => None,
+        }
+    }
+
+    /// Releases the connection if it holds no state of this session.
+    pub fn detach(&mut self) -> Option<BackendStatements> {
+        if !self.is_at_rest() {
+            return None;
+        }
+        match std::mem::replace(&mut self.lease, ConnectionLease::NOTHING) {
+            ConnectionLease::Shared { backend, .. } => Some(backend),
+            ConnectionLease::Own | ConnectionLease::None { .. } => None,
+        }
+    }
+
+    /// Returns true if the session has a pooled connection that can be released.
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
+        let waits_on_it = match &self.admission {
+            None => false,
+            Some(PendingAdmission::Held(held)) => !held.waits_for_votes(),
+            Some(PendingAdmission::Recorded { .. }) => true,
+        };
+        // After an abrupt end, the next session would receive the replies still in flight.
+        matches!(self.ended, None | Some(EndReason::Terminated))
+            && matches!(self.lease, ConnectionLease::Shared { pin: None, .. })
+            && self.replies.is_quiet()
+            && !self.replies.skipping
+            && self.replies.copy_in == CopyInState::No
+            && !self.usage.runs_alone()
+            && self.freshness.probe.is_none()
+            && !self.freshness.stale.names
+            && self.frames.are_whole()
+            && !waits_on_it
+    }
+
+    /// Returns true if the client's next message has no connection to use, and requests one if
+    /// necessary.
+    pub(crate) fn lacks_connection(&mut self, cx: &mut StepContext<'_>) -> bool {
+        // A statement waiting for votes needs no connection. Otherwise held statements could
+        // exhaust the pool.
+        let votes =
+            matches!(&self.admission, Some(PendingAdmission::Held(held)) if held.waits_for_votes());
+        let ConnectionLease::None { asked, instead } = &mut self.lease else { return false };
+        if self.replies.skipping || instead.is_some() {
+            // The message is answered without a connection.
+            return true;
+        }
+        if votes {
+            return false;
+        }
+        if !std::mem::replace(asked, true) {
+            cx.out.effects.push(Effect::Acquire);
+        }
+        true
+    }
+
+    /// Pins the connection if a forwarded statement leaves session state in it.
+    pub(crate) fn note_pin(&mut self, facts: &StatementFacts) {
+        let ConnectionLease::Shared { backend, pin } = &mut self.lease else { return };
+        backend.dropped(&facts.deallocates);
+        let Some(why) = pin_of(facts) else { return };
+        *pin = Some(why);
+        let unnames = !facts.opaque.is_empty() || facts.kinds.contains(&StatementKind::Discard);
+        if unnames || !facts.prepares.is_empty() {
+            backend.doubt();
+        }
+    }
+
+    /// Pins the connection because the server reported a changed setting, which other sessions
+    /// would not know about.
+    pub(crate) fn note_told(&mut self) {
+        if let ConnectionLease::Shared { pin, .. } = &mut self.lease {
+            *pin = Some("a setting that changed");
+        }
+    }
+
+    /// Returns true if a statement could read another session's state. `currval` and `lastval` are
+    /// per connection.
+    pub(crate) fn asks_of_another(&self, facts: &StatementFacts) -> bool {
+        let remembers =
+            |name: &String| matches!(name.as_str(), "pg_catalog.currval" | "pg_catalog.lastval");
+        !matches!(self.lease, ConnectionLease::Own | ConnectionLease::Shared { pin: Some(_), .. })
+            && self.replies.transaction == TransactionStatus::Idle
+            && facts.functions.iter().any(remembers)
+    }
+
+    /// Marks a statement name as unknown, because the server skipped a message about it after an
+    /// error.
+    pub(crate) fn doubt_statement(&mut self, name: &[u8]) {
+        let known = self.lease.backend().and_then(|backend| backend.statements.get_mut(name));
+        known.into_iter().for_each(|known| *known = None);
+    }
+
+    /// Returns true if the connection's statement under `name` is the one that this session
+    /// prepared (E1).
+    pub(crate) fn backend_has(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        match &self.lease {
+            ConnectionLease::Own => true,
+            ConnectionLease::None { .. } => false,
+            ConnectionLease::Shared { backend, .. } => backend.has(name, &prepared.ruling, &prepared.types),
+        }
+    }
+
+    fn backend_has_just(&self, name: &[u8], prepared: &PreparedStatement) -> bool {
+        matches!(&self.lease, ConnectionLease::Shared { backend, .. } if backend.has_just(name, prepared))
+    }
+
+    /// Returns true if the session has a dedicated connection.
+    pub(crate) fn backend_is_own(&self) -> bool {
+        matches!(self.lease, ConnectionLease::Own)
+    }
+
+    /// Returns true if `EXECUTE name` could run a statement that another session prepared on this
+    /// connection (E1).
+    pub(crate) fn backend_has_other(&self, name: &[u8]) -> bool {
+        match &self.lease {
+            ConnectionLease::Own => false,
+            ConnectionLease::None { .. } => true,
+            ConnectionLease::Shared { backend, .. } => {
+                backend.has_other(name, self.prepared.statements.get(name))
+            }
+        }
+    }
+
+    /// Records that a forwarded Query drops the unnamed statement and the unnamed portal.
+    pub(crate) fn note_unnamed_dropped(&mut self) {
+        self.prepared.portals.remove(b"");
+        if !self.backend_is_own() {
+            self.note_prepared(b"", None);
+            // It must not be prepared again on any later connection.
+            self.prepared.statements.remove(b"");
+        }
+    }
+
+    /// Records that the connection's statement under `name` was replaced or closed.
+    pub(crate) fn note_prepared(&mut self, name: &[u8], prepared: Option<&PreparedStatement>) {
+        let Some(backend) = self.lease.backend() else { return };
+        match prepared {
+            // The name stays unknown, because the Close has not been answered yet.
+            None => backend.statements.insert(name.into(), None),
+            Some(PreparedStatement { ruling, types, .. }) => {
+                let known = BackendStatement { ruling: Arc::clone(ruling), types: Arc::clone(types) };
+                backend.statements.insert(name.into(), Some(known))
+            }
+        };
+    }
+
+    /// Prepares the session's statement `name` on a connection that lacks it.
+    pub(crate) fn prepare_again(
+        &mut self,
+        name: &[u8],
+        prepared: &PreparedStatement,
+        undo: UndoRecord,
+        cx: &mut StepContext<'_>,
+    ) {
+        let text = self.bytes_of(&prepared.ruling);
+        let out = cx.out.statement(Permit::grant());
+        write::close(b'S', name, out);
+        write::parse(name, text, &prepared.types, out);
+        let before = self.prepared.statements.get(name).cloned().map(Box::new);
+        let undo = match undo {
+            UndoRecord::Nothing => UndoRecord::Statement(name.into(), before),
+            undo => undo,
+        };
+        self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+        self.replies.pending.push_back(PendingReply::Renewal(undo));
+        self.replies.in_series();
+        self.note_prepared(name, Some(prepared));
+    }
+
+    /// Closes another session's statement under `name`, so that this session can use the name.
+    fn vacate(&mut self, name: &[u8], cx: &mut StepContext<'_>) {
+        let Some(backend) = self.lease.backend() else { return };
+        let taken = backend.statements.get_mut(name).map(|known| *known = None).is_some();
+        if taken && !name.is_empty() {
+            write::close(b'S', name, cx.out.control());
+            self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+            self.replies.flushed = false;
+        }
+    }
+
+    /// Prepares the connection for PREPARE and DEALLOCATE, so that each name is taken or free
+    /// exactly as on a dedicated connection.
+    pub(crate) fn vacate_for(&mut self, facts: &StatementFacts, cx: &mut StepContext<'_>) {
+        for name in names_of(facts) {
+            let name = name.as_bytes();
+            match self.prepared.statements.get(name).cloned() {
+                None => self.vacate(name, cx),
+                Some(own) if !self.backend_has(name, &own) => self.occupy(name, cx),
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Returns true if a name used by PREPARE or DEALLOCATE depends on pending replies.
+    pub(crate) fn names_unsettled(&mut self, facts: &StatementFacts, cx: &mut StepContext<'_>) -> bool {
+        !self.backend_is_own()
+            && names_of(facts).any(|name| {
+                let name = name.as_bytes();
+                self.replies.statement_unsettled(name) || self.awaits_deallocate(name, cx)
+            })
+    }
+
+    /// Removes the session's statements after a successful DEALLOCATE, on whichever connection they
+    /// were prepared.
+    pub(crate) fn note_deallocated(&mut self, facts: &StatementFacts) {
+        for name in &facts.deallocates {
+            match name {
+                Some(name) => drop(self.prepared.statements.remove(name.as_bytes())),
+                // DEALLOCATE ALL does not affect the unnamed statement.
+                None => self.prepared.statements.retain(<[u8]>::is_empty),
+            }
+        }
+    }
+
+    /// Returns true if a DEALLOCATE in flight may drop the statement `name`, so that the caller
+    /// must wait for its reply.
+    pub(crate) fn awaits_deallocate(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
+        let drops = |run: &RunningStatement| {
+            let names = &run.ruling.facts.deallocates;
+            names.iter().any(|dropped| dropped.as_ref().is_none_or(|n| n.as_bytes() == name))
+        };
+        let awaits =
+            !name.is_empty() && self.replies.pending.iter().any(|p| p.run().is_some_and(drops));
+        if awaits {
+            self.replies.flush(cx);
+        }
+        awaits
+    }
+
+    /// Prepares an empty statement under a name that the session prepared on another connection, so
+    /// that the server finds the name taken. Unlike the real statement, an empty one cannot fail to
+    /// parse.
+    fn occupy(&mut self, name: &[u8], cx: &mut StepContext<'_>) {
+        let out = cx.out.control();
+        write::close(b'S', name, out);
+        write::parse(name, b"", &[], out);
+        self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+        self.replies.pending.push_back(PendingReply::Renewal(UndoRecord::Nothing));
+        self.note_prepared(name, None);
+        self.replies.in_series();
+    }
+
+    /// Handles a Parse on a pooled connection. Returns false if the caller must still forward it.
+    pub(crate) fn parse_shared(
+        &mut self,
+        name: &[u8],
+        prepared: &PreparedStatement,
+        cx: &mut StepContext<'_>,
+    ) -> bool {
+        if self.backend_is_own() {
+            return false;
+        }
+        if !name.is_empty()
+            && let ConnectionLease::Shared { backend: BackendStatements { changed_by_sql: false, .. }, .. } = self.lease
+            && let Some(own) = self.prepared.statements.get(name).cloned()
+        {
+            // The name must be taken, so that the server raises its own duplicate statement error.
+            if !self.backend_has(name, &own) {
+                self.occupy(name, cx);
+            }
+            return false;
+        }
+        if !name.is_empty()
+            && self.backend_has_just(name, prepared)
+            && !self.replies.may_have_failed()
+        {
+            // The server already has the statement. Send a no-op, so that the reply arrives in
+            // order.
+            write::close(b'S', NOTHING_NAME, cx.out.control());
+            self.replies.in_series();
+            let undo = self.prepared.set_statement(name, Some(prepared.clone()));
+            self.replies.pending.push_back(PendingReply::Known(undo));
+            return true;
+        }
+        self.vacate(name, cx);
+        self.note_prepared(name, Some(prepared));
+        false
+    }
+}

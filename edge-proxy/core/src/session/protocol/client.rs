@@ -1,0 +1,454 @@
+//! Handles messages from the client.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+
+use writ_model::facts::{CursorUse, SessionEffect};
+use writ_model::sqlstate::SqlState;
+use writ_model::{StatementFacts, StatementKind, sqlstate};
+
+use crate::session::admission::AdmissionOutcome;
+use super::pending::PendingReply;
+use super::replies::{CopyInState, TransactionStatus};
+use crate::session::{BIND_BYTES_MAX, CONTROL_BYTES_MAX, StepContext, PENDING_MAX, SQL_PREPARED_MAX, STATEMENT_BYTES_MAX, Session};
+use crate::wire::frame;
+use crate::wire::frame::{FrameHeader, FrameScan};
+use crate::gate::{Gate, Permit, StatementDecision};
+use crate::outbox::EndReason;
+use crate::wire::write;
+
+/// out_of_memory.
+const NO_MEMORY: SqlState = SqlState("53200");
+
+/// The result of handling a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MessageOutcome {
+    /// The message was consumed.
+    Taken,
+    /// The message stays in the buffer until the next event.
+    Wait,
+}
+
+/// Returns the maximum size in bytes of a buffered message of type `tag`. Larger messages are
+/// refused. COPY data is streamed and not buffered.
+#[must_use]
+pub fn client_message_bytes_max(tag: u8) -> usize {
+    match tag {
+        b'Q' | b'P' => STATEMENT_BYTES_MAX,
+        b'B' | b'F' => BIND_BYTES_MAX,
+        b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => CONTROL_BYTES_MAX,
+        _ => 0,
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Processes bytes from the client and returns the number consumed. Call it again with the
+    /// remaining bytes when more arrive or after any event.
+    pub fn on_client(&mut self, input: &[u8], cx: &mut StepContext<'_>) -> usize {
+        let mut used = 0;
+        while self.ended.is_none() {
+            let rest = input.get(used..).unwrap_or_default();
+            if self.frames.client_pass > 0 || self.frames.client_drop > 0 {
+                if rest.is_empty() {
+                    break;
+                }
+                used += self.frames.continue_client(rest, cx);
+                continue;
+            }
+            match frame::scan(rest) {
+                FrameScan::Incomplete => break,
+                FrameScan::Malformed(length) => {
+                    self.protocol_violation(&format!("a message of {length} bytes"), cx);
+                }
+                FrameScan::Frame(header) => match self.client_frame(header, rest, cx) {
+                    Some(taken) => used += taken,
+                    None => break,
+                },
+            }
+        }
+        used
+    }
+
+    /// Handles one frame, or the start of a streamed frame. Returns `None` to wait.
+    fn client_frame(&mut self, header: FrameHeader, rest: &[u8], cx: &mut StepContext<'_>) -> Option<usize> {
+        let FrameHeader { tag, total } = header;
+        if self.replies.skipping && !matches!(tag, b'S' | b'X') {
+            // The server would ignore everything until Sync, so do not forward it.
+            self.frames.client_drop = total;
+            self.throttle.next();
+            return Some(0);
+        }
+        // A message that is already buffered needs no more memory.
+        let fits = total <= client_message_bytes_max(tag)
+            && (total <= self.frames.message_room || rest.len() >= total);
+        match tag {
+            b'd' => return self.copy_data(total, cx),
+            b'Q' | b'P' | b'B' | b'F' if !fits => return self.oversize(header, cx),
+            b'Q' | b'P' | b'B' | b'F' => {}
+            b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' if fits => {}
+            b'D' | b'E' | b'C' | b'f' | b'S' | b'H' | b'c' | b'X' => {
+                self.protocol_violation("an oversized control message", cx);
+                return None;
+            }
+            // Reject an unknown type at its header, without waiting for its body.
+            other => {
+                self.protocol_violation(&format!("message type 0x{other:02x}"), cx);
+                return None;
+            }
+        }
+        if self.replies.copy_in == CopyInState::Running && !matches!(tag, b'c' | b'f' | b'S' | b'H') {
+            self.not_copied(tag, cx);
+            return None;
+        }
+        if self.holds_back(tag) {
+            self.replies.flush(cx);
+            return None;
+        }
+        let whole = rest.get(..total)?;
+        if self.throttle.counts(tag)
+            && let Some(waits) = self.throttled(header, cx)
+        {
+            return waits;
+        }
+        if !matches!(tag, b'X' | b'c' | b'f') && self.lacks_connection(cx) {
+            return self.answered_alone(tag, whole, cx).then_some(total);
+        }
+        if self.replies.pending.len() >= PENDING_MAX {
+            self.replies.flush(cx);
+            return None;
+        }
+        let step = self.client_message(tag, whole, cx);
+        if step == MessageOutcome::Taken {
+            self.freshness.end_message();
+            self.throttle.next();
+        }
+        (step == MessageOutcome::Taken).then_some(total)
+    }
+
+    /// Handles a complete message of a known type.
+    fn client_message(&mut self, tag: u8, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+        match tag {
+            b'Q' | b'P' | b'B' | b'E' | b'F' => self.client_request(tag, whole, cx),
+            b'D' => self.client_describe(whole, cx),
+            b'C' => self.client_close(whole, cx),
+            b'S' => self.client_sync(cx),
+            b'H' => self.client_flush(cx),
+            b'c' | b'f' => self.client_copy_end(whole, cx),
+            // Statements sent before Terminate still run, and their outcomes are recorded.
+            b'X' if self.replies.drained(cx) => {
+                self.end(EndReason::Terminated, cx);
+                MessageOutcome::Taken
+            }
+            // Terminate, with replies still pending. All other types were handled above.
+            _ => MessageOutcome::Wait,
+        }
+    }
+
+    /// Streams COPY data to the server. The COPY statement was already decided.
+    fn copy_data(&mut self, total: usize, cx: &mut StepContext<'_>) -> Option<usize> {
+        match self.replies.copy_in {
+            CopyInState::Running => self.frames.client_pass = total,
+            // The server has not asked for data yet. Wait for the pending replies.
+            CopyInState::No if self.replies.copy_may_come() => {
+                self.replies.flush(cx);
+                return None;
+            }
+            // The server ignores it outside a COPY.
+            CopyInState::No => self.frames.client_drop = total,
+        }
+        Some(0)
+    }
+
+    /// Ends the session on a message that is not allowed during COPY FROM STDIN. The server is
+    /// waiting for data, so the message would never be answered.
+    fn not_copied(&mut self, tag: u8, cx: &mut StepContext<'_>) {
+        match tag {
+            b'X' => self.end(EndReason::Terminated, cx),
+            _ => self.protocol_violation("an unexpected message during COPY", cx),
+        }
+    }
+
+    fn client_copy_end(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+        match self.replies.copy_in {
+            CopyInState::Running => {
+                // The reply to the COPY also answers this message.
+                cx.out.control().extend_from_slice(whole);
+                self.replies.copy_in = CopyInState::No;
+                self.replies.flushed = false;
+                MessageOutcome::Taken
+            }
+            CopyInState::No if self.replies.copy_may_come() => {
+                self.replies.flush(cx);
+                MessageOutcome::Wait
+            }
+            CopyInState::No => MessageOutcome::Taken,
+        }
+    }
+
+    /// Refuses an oversized message, in order and without reading it (E1), and discards its body.
+    fn oversize(&mut self, header: FrameHeader, cx: &mut StepContext<'_>) -> Option<usize> {
+        let limit = client_message_bytes_max(header.tag);
+        let total = header.total;
+        let ruling = if total > limit {
+            self.gate.refuse(
+                sqlstate::TOO_LARGE,
+                &format!("a message of {total} bytes is over the limit of {limit}"),
+                "split the statement, or load the data with COPY",
+            )
+        } else {
+            self.gate.refuse(
+                NO_MEMORY,
+                &format!("out of memory for a message of {total} bytes: this edge's session buffers are at their limit"),
+                "try again in a moment, split the statement, or load the data with COPY",
+            )
+        };
+        self.refuse_frame(header, &ruling, cx)
+    }
+
+    /// Refuses a message in order, without parsing it.
+    pub(crate) fn refuse_frame(
+        &mut self,
+        header: FrameHeader,
+        ruling: &Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<usize> {
+        let (simple, protocol) = match header.tag {
+            b'Q' | b'F' => (true, ProtocolKind::Simple),
+            b'E' => (false, ProtocolKind::Execute),
+            _ => (false, ProtocolKind::Parse),
+        };
+        if self.lacks_connection(cx) {
+            let answered = self.answered_alone(header.tag, b"", cx);
+            self.frames.client_drop = if answered { header.total } else { 0 };
+            return answered.then_some(0);
+        }
+        if simple && !self.replies.drained(cx) {
+            return None;
+        }
+        match self.admit(ruling, protocol, None, cx) {
+            AdmissionOutcome::Refuse(run) => self.send_refused(header.tag, run, cx),
+            AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => return None,
+        }
+        self.throttle.next();
+        self.frames.client_drop = header.total;
+        Some(0)
+    }
+
+    /// Decodes the client's SQL and decides it with [`Session::rule_read`].
+    pub(crate) fn rule(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        match self.read(text) {
+            Ok(text) => self.rule_read(&text, cx),
+            Err(refused) => Some(refused),
+        }
+    }
+
+    /// Decides SQL, and the prepared statements that it executes, under the configuration loaded by
+    /// [`Session::fresh`].
+    pub(crate) fn rule_read(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        let ruling = self.rule_text(text, cx)?;
+        if let Some(refused) = self.unwritable(&ruling) {
+            return Some(refused);
+        }
+        if self.uncertain_order(&ruling) {
+            return Some(self.gate.refuse(
+                sqlstate::REFUSED,
+                "the query string both uses names and ends a transaction that changed name resolution",
+                "send the COMMIT or ROLLBACK by itself, then the rest",
+            ));
+        }
+        if let Some(refused) = self.runs_past_changes(&ruling.facts) {
+            return Some(refused);
+        }
+        if let Some(refused) = self.fetches_bound(&ruling.facts) {
+            return if self.replies.awaits_end_of_portals(0, cx) { None } else { Some(refused) };
+        }
+        if self.asks_of_another(&ruling.facts) {
+            return Some(self.gate.refuse(
+                sqlstate::REFUSED,
+                "connections are pooled, so the last value of a sequence may belong to another session",
+                "use RETURNING, or read the value in the transaction that generated it",
+            ));
+        }
+        self.with_executed(ruling, cx)
+    }
+
+    /// Decides previously decided SQL again under the latest configuration.
+    pub(crate) fn rule_again(&mut self, text: &[u8], cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        let ruling = self.rule_text(text, cx)?;
+        self.with_executed(ruling, cx)
+    }
+
+    /// Combines a decision with the current decisions on the prepared statements that it executes.
+    fn with_executed(&mut self, ruling: Arc<StatementDecision>, cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        if self.screening.taken().is_some() {
+            if self.ends_with_stored(cx) {
+                return None;
+            }
+            if let Some(refused) = self.fetches_outdated(&ruling, cx) {
+                return Some(refused);
+            }
+        }
+        if ruling.facts.executes.is_empty() {
+            return Some(ruling);
+        }
+        let mut prepared = Vec::new();
+        for name in &ruling.facts.executes {
+            prepared.extend(self.executed_rulings(name.as_bytes(), cx)?);
+        }
+        Some(self.gate.rule_execute(&ruling, &prepared, cx.now))
+    }
+
+    /// Loads the latest configuration. Ends the session and returns false if the principal has lost
+    /// access.
+    pub(crate) fn fresh(&mut self, cx: &mut StepContext<'_>) -> bool {
+        let stamp = self.gate.stamp();
+        match self.gate.refresh(cx.now) {
+            Ok(()) => {
+                if self.gate.stamp() != stamp {
+                    self.note_refreshed();
+                }
+                let counting = self.gate.counts_usage();
+                if counting && !self.usage.counting {
+                    self.usage.bytes_charged = self.usage.bytes_to_client;
+                }
+                self.usage.counting = counting;
+                true
+            }
+            Err(reason) => {
+                self.end_with(sqlstate::AUTHENTICATION, &reason, EndReason::Revoked, cx);
+                false
+            }
+        }
+    }
+
+    /// Returns true if one query string both uses names and ends a transaction in which earlier
+    /// queries changed settings or definitions (E2). Analysis tracks only the changes made within
+    /// the string itself.
+    fn uncertain_order(&self, ruling: &StatementDecision) -> bool {
+        let facts = &ruling.facts;
+        let uses_names = !facts.reads.is_empty()
+            || !facts.writes.is_empty()
+            // The server replans a prepared statement with the names in effect when it runs.
+            || !facts.executes.is_empty()
+            || self.uses_unlisted(facts);
+        facts.statements > 1
+            && uses_names
+            && facts.session.contains(&SessionEffect::TransactionEnd)
+            && self.freshness.stale.any()
+    }
+
+    /// Returns true if a statement may use relations that its facts do not list (E1, E3). These are
+    /// relations that it creates itself, and temporary relations, whose names resolve to other
+    /// relations once they are dropped.
+    fn uses_unlisted(&self, facts: &StatementFacts) -> bool {
+        use StatementKind as K;
+        let uses_none =
+            |k: &K| matches!(k, K::Transaction | K::Set | K::Discard | K::Notify | K::Empty);
+        let defined = self.freshness.stale.catalog || self.freshness.stale.catalog_in_transaction;
+        (defined && facts.kinds.iter().any(|kind| kind.changes()))
+            || (self.has_temporary_relations() && !facts.kinds.iter().all(uses_none))
+    }
+
+    /// Returns the decisions on everything that `EXECUTE name` may run. That is every statement
+    /// that this session ever prepared under the name, because the success of PREPARE and
+    /// DEALLOCATE is not tracked.
+    fn executed_rulings(
+        &mut self,
+        name: &[u8],
+        cx: &mut StepContext<'_>,
+    ) -> Option<Vec<Option<Arc<StatementDecision>>>> {
+        let mut known: Vec<_> = self.prepared.by_sql.get(name).cloned().unwrap_or_default();
+        known.extend(self.prepared.statements.get(name).map(|p| Arc::clone(&p.ruling)));
+        if self.backend_has_other(name) || known.is_empty() || known.len() > SQL_PREPARED_MAX {
+            return Some(vec![None]);
+        }
+        known.iter().map(|ruling| self.still_valid(ruling, cx)).collect()
+    }
+
+    /// Decides the same SQL under the latest configuration. Returns `Some(None)` if the SQL to send
+    /// now differs from what the server has, and `None` if the decision is pending.
+    fn still_valid(
+        &mut self,
+        before: &Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Option<Arc<StatementDecision>>> {
+        let fresh = self.rule_text(&before.text, cx)?;
+        Some((fresh.sent() == before.sent()).then_some(fresh))
+    }
+
+    /// Tracks the session state that a forwarded statement may change.
+    pub(crate) fn note_effects(&mut self, ruling: &Arc<StatementDecision>, cx: &mut StepContext<'_>) {
+        let facts = &ruling.facts;
+        if facts.leaves_nothing() {
+            return;
+        }
+        self.note_late(facts);
+        self.note_pin(facts);
+        self.note_change(ruling, cx.now);
+        // An opaque statement may change anything (E2).
+        let unknown = !facts.opaque.is_empty();
+        if unknown || facts.session.contains(&SessionEffect::Names) {
+            self.freshness.stale.names_changed();
+        }
+        if unknown || facts.session.contains(&SessionEffect::Definitions) {
+            self.freshness.stale.definitions_changed();
+            let ends = unknown || self.replies.transaction != TransactionStatus::Open;
+            self.note_redefinition(ruling, ends, cx);
+            if self.has_temporary_relations() {
+                // The name resolution query also reports the code behind temporary relations.
+                self.freshness.stale.names_changed();
+            }
+        }
+        if facts.session.contains(&SessionEffect::TransactionEnd) {
+            self.may_redefine(cx);
+            self.freshness.stale.transaction_may_end();
+        }
+        self.note_screened(ruling);
+        self.note_taken(ruling);
+        for cursor in &facts.cursors {
+            if let CursorUse::Declare { name, hold } = cursor {
+                self.usage.open_cursor(name.as_bytes(), &ruling.decision.limits, *hold);
+            }
+        }
+        for name in &facts.prepares {
+            let known = self.prepared.by_sql.entry(name.as_bytes().into()).or_default();
+            if known.len() <= SQL_PREPARED_MAX {
+                known.push(Arc::clone(ruling));
+            }
+        }
+        if facts.kinds.contains(&StatementKind::Cursor)
+            || facts.kinds.contains(&StatementKind::Discard)
+        {
+            // A cursor can take over a portal's name, so what Execute would run is no longer known
+            // (E2).
+            self.prepared.portals.retain(<[u8]>::is_empty);
+        }
+    }
+
+    fn client_sync(&mut self, cx: &mut StepContext<'_>) -> MessageOutcome {
+        if self.replies.copy_in == CopyInState::Running {
+            // The server ignores Sync during COPY, unless the COPY has just failed. Drop it,
+            // because the edge could not tell whether to expect a reply.
+            return MessageOutcome::Taken;
+        }
+        self.finish_bound(cx);
+        write::bare(b'S', cx.out.control());
+        self.replies.flushed = true;
+        self.replies.pending.push_back(PendingReply::Sync);
+        self.replies.series_open = false;
+        self.replies.skipping = false;
+        MessageOutcome::Taken
+    }
+
+    fn client_flush(&mut self, cx: &mut StepContext<'_>) -> MessageOutcome {
+        write::bare(b'H', cx.out.control());
+        self.replies.flushed = true;
+        MessageOutcome::Taken
+    }
+
+    pub(crate) fn forward(&mut self, permit: Permit, whole: &[u8], cx: &mut StepContext<'_>) {
+        cx.out.statement(permit).extend_from_slice(whole);
+        self.replies.in_series();
+    }
+}

@@ -1,0 +1,94 @@
+//! Decodes the client's SQL, and chooses the bytes in which it is forwarded.
+//!
+//! The server must read exactly the SQL that was decided (E1). Its decoding depends on
+//! `client_encoding`, which any statement can change and which is reported only with the next
+//! ReadyForQuery. SQL is therefore forwarded unchanged only if it is ASCII, or if the server is
+//! idle and uses UTF-8. Otherwise it is rewritten in ASCII, which every encoding reads the same
+//! way.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use writ_model::sqlstate::{self, SqlState};
+use writ_sql::{Charset, CharsetError};
+
+use crate::session::Session;
+use crate::gate::{Gate, StatementDecision};
+use crate::wire::write;
+
+/// untranslatable_character.
+const UNTRANSLATABLE: SqlState = SqlState("22P05");
+
+impl<G: Gate> Session<G> {
+    /// Records the server's `client_encoding`. An unknown name is an encoding that PostgreSQL
+    /// supports and the edge does not.
+    pub(crate) fn note_charset(&mut self, name: &str) {
+        // This runs whenever a pooled connection is attached, so skip the lookup in the common
+        // case.
+        self.freshness.charset = match name {
+            "UTF8" => Charset::UTF8,
+            name => Charset::named(name).unwrap_or(Charset::NOT_KNOWN),
+        };
+    }
+
+    /// Decodes the client's SQL to UTF-8, or returns a refusal that explains why it cannot.
+    pub(crate) fn read<'t>(&mut self, text: &'t [u8]) -> Result<Cow<'t, [u8]>, Arc<StatementDecision>> {
+        self.freshness.charset.read(text).map_err(|error| match error {
+            CharsetError::Character { .. } => self.gate.refuse(
+                UNTRANSLATABLE,
+                &error.to_string(),
+                "send the SQL in the encoding set by client_encoding, or SET client_encoding",
+            ),
+            CharsetError::Encoding(_) => self.gate.refuse(
+                sqlstate::REFUSED,
+                &format!("{error}, and the statement is not ASCII"),
+                "SET client_encoding = 'UTF8' and send it again",
+            ),
+        })
+    }
+
+    /// Returns true if the server is certain to read UTF-8, because nothing in flight could change
+    /// its encoding.
+    pub(crate) fn server_reads_utf8(&self) -> bool {
+        self.freshness.charset.is_utf8()
+            && self.replies.pending.is_empty()
+            && !self.replies.series_open
+    }
+
+    /// Refuses a statement if it has no form that the server is certain to read as it was decided.
+    pub(crate) fn unwritable(&mut self, ruling: &StatementDecision) -> Option<Arc<StatementDecision>> {
+        let sure =
+            self.server_reads_utf8() || ruling.sent().is_ascii() || ruling.in_ascii().is_some();
+        (!sure).then(|| {
+            self.gate.refuse(
+                sqlstate::REFUSED,
+                "a non-ASCII character combined with UESCAPE cannot be forwarded in this client_encoding or in a pipeline",
+                "write the constant without U& and UESCAPE",
+            )
+        })
+    }
+
+    /// Returns the bytes to send for a decided statement, given the server's current encoding.
+    pub(crate) fn bytes_of<'r>(&self, ruling: &'r StatementDecision) -> &'r [u8] {
+        let sent = ruling.sent();
+        if self.server_reads_utf8() || sent.is_ascii() {
+            return sent;
+        }
+        // A statement without an ASCII form was already refused. If not, fail closed.
+        ruling.in_ascii().unwrap_or(write::REFUSED_TEXT)
+    }
+
+    /// Returns true if the server is certain to read a portal or statement name as the edge does.
+    pub(crate) fn name_is_sure(&self, name: &[u8]) -> bool {
+        name.is_ascii() || self.server_reads_utf8()
+    }
+
+    /// Builds the refusal for a non-ASCII name that could be confused with another.
+    pub(crate) fn unsure_name(&mut self) -> Arc<StatementDecision> {
+        self.gate.refuse(
+            sqlstate::REFUSED,
+            "the name of a prepared statement or portal is not in ASCII",
+            "name it in ASCII, or use SQL's PREPARE or DECLARE",
+        )
+    }
+}

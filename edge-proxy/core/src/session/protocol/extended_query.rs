@@ -1,0 +1,535 @@
+//! The extended query protocol. SQL is decided at Parse, decided again at Bind if the configuration
+//! has changed, and admitted at each Execute.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_model::catalog::FIRST_USER_OID;
+use writ_model::facts::CursorUse;
+use writ_model::sqlstate;
+use writ_model::{StatementFacts, Verdict};
+
+use crate::session::admission::{AS_THE_SERVER, AdmissionOutcome};
+use super::client::MessageOutcome;
+use super::prepared_names::{Portal, PreparedStatement, portal_name};
+use super::pending::{DescribeTarget, PendingReply, UndoRecord};
+use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::running::RunningStatement;
+use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::{StepContext, PREPARED_MAX, Session};
+use crate::wire::frame;
+use crate::wire::frame::BindParameters;
+use crate::gate::{Gate, Permit, StatementDecision};
+use crate::wire::write;
+
+/// The statement name used to make the server raise a refusal. No statement is ever stored under
+/// it.
+pub(crate) const REFUSED_NAME: &[u8] = b"writ_refused";
+
+/// A prepared statement, revalidated for reuse.
+#[derive(Debug)]
+pub(crate) struct RevalidatedStatement {
+    prepared: PreparedStatement,
+    /// True if the server has different SQL under this name, or none.
+    lacks: bool,
+    /// True if the statement was decided again.
+    changed: bool,
+}
+
+/// An Execute message.
+pub(crate) struct ExecuteMessage<'m> {
+    portal: &'m [u8],
+    /// The maximum number of rows, or 0 for no limit.
+    row_limit: u32,
+}
+
+impl<'m> ExecuteMessage<'m> {
+    /// Parses an Execute message's body. Returns `None` if it is malformed.
+    pub(crate) fn read(body: &'m [u8]) -> Option<Self> {
+        let (portal, row_limit) = frame::execute(body)?;
+        Some(Self { portal, row_limit: u32::try_from(row_limit).unwrap_or(0) })
+    }
+}
+
+/// The decision and bind values for an Execute.
+pub(crate) struct ExecuteDecision {
+    ruling: Arc<StatementDecision>,
+    /// The Bind message's formats and values.
+    bind: Arc<[u8]>,
+    types: Option<Arc<[u8]>>,
+    /// True if the portal's approval grant has already been used.
+    granted: bool,
+    metered: bool,
+}
+
+impl<G: Gate> StatementMessage<G> for frame::ParseMessage<'_> {
+    const PROTOCOL: ProtocolKind = ProtocolKind::Parse;
+    type Ruled = Arc<StatementDecision>;
+    type Run = ();
+
+    fn new_name(&self) -> &[u8] {
+        self.name
+    }
+
+    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        let unsettled = !self.name.is_empty() && session.shares_unsettled(self.name);
+        !unsettled && !session.awaits_deallocate(self.name, cx)
+    }
+
+    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        (session.knows_names() || session.ready_to_rule(Some(self.text), cx) == DecisionReadiness::Yes)
+            && session.fresh(cx)
+    }
+
+    fn ruled(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<Arc<StatementDecision>, Arc<StatementDecision>>> {
+        let of_users = |oid: &u32| *oid >= FIRST_USER_OID;
+        // The OIDs follow a two-byte count.
+        let oids = self.types.get(2..).unwrap_or_default().chunks_exact(4);
+        let oids = oids.filter_map(|oid| oid.try_into().ok());
+        let mut types = oids.map(u32::from_be_bytes).filter(of_users);
+        if let Some(name) = session.gate.type_with_code(&mut types) {
+            // E2: the SQL does not show that this code runs.
+            let what = format!(
+                "a parameter has the type {name}, which runs user-defined code on its input"
+            );
+            let next = format!("omit the parameter's type, and write $1::{name} in the SQL");
+            return Some(Ok(session.gate.refuse(sqlstate::REFUSED, &what, &next)));
+        }
+        session.rule(self.text, cx).map(Ok)
+    }
+
+    fn bounds(&self, session: &mut Session<G>, _: &mut Arc<StatementDecision>, _: &mut StepContext<'_>) -> LimitCheck {
+        session.too_many(session.prepared.statements.len(), "prepared statements")
+    }
+
+    fn admitted(
+        &self,
+        session: &mut Session<G>,
+        ruling: &Arc<StatementDecision>,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome<()> {
+        session.admit_prepared(ruling, cx)
+    }
+
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        (ruling, ()): (Arc<StatementDecision>, ()),
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        let (types, stamp) = (self.types.into(), session.gate.stamp());
+        let prepared = PreparedStatement { ruling, types, described: None, stamp };
+        if session.parse_shared(self.name, &prepared, cx) {
+            return;
+        }
+        if prepared.ruling.is_sent_as_it_came() && self.text.is_ascii() {
+            session.forward(permit, whole, cx);
+        } else {
+            let text = session.bytes_of(&prepared.ruling);
+            write::parse(self.name, text, self.types, cx.out.statement(permit));
+            session.replies.in_series();
+        }
+        let undo = session.prepared.set_statement(self.name, Some(prepared));
+        session.replies.pending.push_back(PendingReply::Parse(undo, None));
+    }
+}
+
+impl<G: Gate> StatementMessage<G> for frame::BindMessage<'_> {
+    const PROTOCOL: ProtocolKind = ProtocolKind::Parse;
+    type Ruled = RevalidatedStatement;
+    type Run = Option<Box<RunningStatement>>;
+
+    fn new_name(&self) -> &[u8] {
+        self.portal
+    }
+
+    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        !session.replies.statement_unsettled(self.statement)
+            && !session.awaits_deallocate(self.statement, cx)
+    }
+
+    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        (session.knows_names() || session.ready_to_bind(self.statement, cx) == DecisionReadiness::Yes)
+            && session.fresh(cx)
+    }
+
+    fn ruled(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<RevalidatedStatement, Arc<StatementDecision>>> {
+        let names = &session.prepared;
+        let known = names.statements.get(self.statement);
+        match known.filter(|_| !names.by_sql.contains_key(self.statement)).cloned() {
+            Some(prepared) => session.renewed(self.statement, prepared, cx),
+            None => Some(Err(session.unknown_statement(self.statement))),
+        }
+    }
+
+    fn bounds(&self, session: &mut Session<G>, _: &mut RevalidatedStatement, _: &mut StepContext<'_>) -> LimitCheck {
+        session.too_many(session.prepared.portals.len(), "portals")
+    }
+
+    fn admitted(
+        &self,
+        session: &mut Session<G>,
+        ruled: &RevalidatedStatement,
+        cx: &mut StepContext<'_>,
+    ) -> AdmissionOutcome<Option<Box<RunningStatement>>> {
+        let bind = BindParameters { tail: self.tail, types: ruled.prepared.known_types() };
+        session.admit_bound(&ruled.prepared.ruling, bind, cx)
+    }
+
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        (renewed, run): (RevalidatedStatement, Option<Box<RunningStatement>>),
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        let is_binary = frame::has_binary(self.tail);
+        let types = is_binary.then(|| Arc::clone(renewed.prepared.known_types()));
+        let ruling = session.renew(self.statement, renewed, cx);
+        // The server plans the statement now, which may run functions.
+        session.note_pin(&ruling.facts);
+        session.forward(permit, whole, cx);
+        if self.portal.is_empty() {
+            // The unnamed portal is replaced even if the Bind fails.
+            session.usage.forget_cursor(self.portal);
+        } else {
+            session.prepared.bound.insert(portal_name(self.portal).into());
+        }
+        let (stamp, bind) = (session.gate.stamp(), self.tail.into());
+        let names = Arc::clone(session.gate.names());
+        let granted = run.is_some() && matches!(ruling.decision.verdict, Verdict::Hold(_));
+        if let Some(run) = run {
+            session.note_planned(self.portal, RunningStatement { ruling: Arc::clone(&ruling), ..*run });
+        }
+        let portal = Portal { ruling, stamp, names, bind, types, granted };
+        session.usage.open_cursor(self.portal, &portal.ruling.decision.limits, false);
+        let undo = session.prepared.set_portal(self.portal, Some(portal));
+        session.replies.pending.push_back(PendingReply::Bind(undo));
+    }
+}
+
+impl<G: Gate> StatementMessage<G> for ExecuteMessage<'_> {
+    const PROTOCOL: ProtocolKind = ProtocolKind::Execute;
+    type Ruled = ExecuteDecision;
+    type Run = RunningStatement;
+
+    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        !session.portal_unsettled(self.portal, cx)
+    }
+
+    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        // The statement's own names were resolved at Bind, but the functions that it calls resolve
+        // theirs when they run.
+        let knows = session.knows_names()
+            || !session.looks_up_late(self.portal)
+            || session.ready_to_rule(None, cx) == DecisionReadiness::Yes;
+        knows && session.fresh(cx)
+    }
+
+    fn ruled(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<ExecuteDecision, Arc<StatementDecision>>> {
+        let Some(portal) = session.prepared.portals.get(self.portal) else {
+            let what = "no portal with this name was created by Bind";
+            let next = "use FETCH for a cursor, or bind again";
+            return Some(Err(session.gate.refuse(sqlstate::UNKNOWN_PORTAL, what, next)));
+        };
+        let (bind, types, granted) =
+            (Arc::clone(&portal.bind), portal.types.clone(), portal.granted);
+        let stands =
+            portal.stamp == session.gate.stamp() && portal.ruling.facts.executes.is_empty();
+        let ruling = match stands {
+            true => Some(Arc::clone(&portal.ruling)),
+            false => session.portal_ruling(&portal.clone(), cx)?,
+        };
+        let Some(ruling) = ruling else {
+            let what = "names, definitions or rules changed between Bind and Execute";
+            return Some(Err(session.gate.refuse(sqlstate::REFUSED, what, "bind again")));
+        };
+        if let Some(refused) = session.runs_past_changes(&ruling.facts) {
+            return Some(Err(refused));
+        }
+        match session.fetches_bound(&ruling.facts) {
+            Some(_) if session.replies.awaits_end_of_portals(0, cx) => None,
+            Some(refused) => Some(Err(refused)),
+            None => Some(Ok(ExecuteDecision { ruling, bind, types, granted, metered: false })),
+        }
+    }
+
+    fn bounds(&self, session: &mut Session<G>, ruled: &mut ExecuteDecision, cx: &mut StepContext<'_>) -> LimitCheck {
+        let (facts, decision) = (&ruled.ruling.facts, &ruled.ruling.decision);
+        if matches!(decision.verdict, Verdict::Deny(_)) {
+            return LimitCheck::Kept;
+        }
+        // A suspended portal resumes even if its names have been redefined in the meantime.
+        let suspends = self.row_limit > 0 && session.reads_what_others_define(facts);
+        ruled.metered = suspends || session.is_metered(facts, &decision.limits, Some(self.portal));
+        if ruled.metered
+            && let Some((what, next)) = session.unboundable(facts, &decision.limits)
+        {
+            return LimitCheck::Refused(session.gate.refuse(sqlstate::REFUSED, what, next));
+        }
+        match session.runs_behind(&ruled.ruling, ruled.metered, cx) {
+            true => LimitCheck::Wait,
+            false => LimitCheck::Kept,
+        }
+    }
+
+    fn admitted(&self, session: &mut Session<G>, ruled: &ExecuteDecision, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+        let ExecuteDecision { ruling, bind, types, granted, .. } = ruled;
+        if session.has_planned()
+            && let Some(planned) = session.take_planned(self.portal, ruling, cx)
+        {
+            return planned;
+        }
+        let bind = BindParameters { tail: bind, types: types.as_deref().unwrap_or_default() };
+        if *granted {
+            session.admit_continuation(ruling, bind, cx)
+        } else {
+            session.admit(ruling, ProtocolKind::Execute, Some(bind), cx)
+        }
+    }
+
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        (ExecuteDecision { ruling, metered, .. }, mut run): (ExecuteDecision, RunningStatement),
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        run.row_limit = self.row_limit;
+        if metered {
+            session.start_meter(&run, Some(self.portal), cx);
+        }
+        if let Some(portal) = session.prepared.portals.get_mut(self.portal) {
+            portal.granted = matches!(ruling.decision.verdict, Verdict::Hold(_));
+        }
+        if !ruling.written_back.is_empty() || ruling.rewritten.is_some() {
+            let portal = session.prepared.portals.get(self.portal);
+            let bind = portal.map(|portal| Arc::clone(&portal.bind));
+            session.tell_written_back(&ruling, &bind.unwrap_or_default(), cx);
+        }
+        session.describe_screened(self.portal, &ruling, cx);
+        session.vacate_for(&ruling.facts, cx);
+        session.forward(permit, whole, cx);
+        session.note_effects(&ruling, cx);
+        session.replies.pending.push_back(PendingReply::Execute(run));
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Refuses FETCH from a portal created by Bind, because it would bypass the admission of
+    /// Execute (E1).
+    pub(crate) fn fetches_bound(&mut self, facts: &StatementFacts) -> Option<Arc<StatementDecision>> {
+        let bound = |cursor: &CursorUse| match cursor {
+            CursorUse::Fetch(name) => self.prepared.bound.contains(portal_name(name.as_bytes())),
+            _ => false,
+        };
+        if !facts.cursors.iter().any(bound) {
+            return None;
+        }
+        Some(self.gate.refuse(
+            sqlstate::REFUSED,
+            "FETCH and MOVE are not supported on a portal that was created by Bind",
+            "use Execute for it, or DECLARE a cursor",
+        ))
+    }
+
+    /// Admits or refuses a message that executes nothing yet. A held statement may be prepared,
+    /// because nothing runs before its Execute.
+    pub(crate) fn admit_prepared(&mut self, ruling: &Arc<StatementDecision>, cx: &mut StepContext<'_>) -> AdmissionOutcome<()> {
+        if !matches!(ruling.decision.verdict, Verdict::Deny(_)) {
+            return AdmissionOutcome::Go(Permit::grant(), ());
+        }
+        match self.admit(ruling, ProtocolKind::Parse, None, cx) {
+            AdmissionOutcome::Refuse(run) => AdmissionOutcome::Refuse(run),
+            AdmissionOutcome::Go(..) | AdmissionOutcome::Wait => AdmissionOutcome::Wait,
+        }
+    }
+
+    /// Returns true if an Execute must wait for the pending replies, either because it is metered
+    /// and its rows must not mix with others, or because its admission depends on those replies.
+    fn runs_behind(&mut self, ruling: &StatementDecision, metered: bool, cx: &mut StepContext<'_>) -> bool {
+        let counts = metered && self.replies.copy_may_come();
+        let waits =
+            counts || self.guesses_ahead(ruling, cx) || self.names_unsettled(&ruling.facts, cx);
+        if waits {
+            self.replies.flush(cx);
+        }
+        waits
+    }
+
+    /// Refuses another prepared statement or portal if `count` has reached the limit.
+    fn too_many(&mut self, count: usize, what: &str) -> LimitCheck {
+        if count < PREPARED_MAX {
+            return LimitCheck::Kept;
+        }
+        let what = format!("the session has {PREPARED_MAX} {what}");
+        let next = "close those that are not needed";
+        LimitCheck::Refused(self.gate.refuse(sqlstate::TOO_LARGE, &what, next))
+    }
+
+    /// Revalidates a prepared statement under the latest configuration. Returns `Err` if it is now
+    /// denied, and `None` if the decision is pending.
+    fn renewed(
+        &mut self,
+        name: &[u8],
+        prepared: PreparedStatement,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<RevalidatedStatement, Arc<StatementDecision>>> {
+        let stamp = self.gate.stamp();
+        // E1: the target of an EXECUTE can change without a change of configuration.
+        if prepared.stamp == stamp && prepared.ruling.facts.executes.is_empty() {
+            let lacks = !self.backend_has(name, &prepared);
+            return Some(Ok(RevalidatedStatement { prepared, lacks, changed: false }));
+        }
+        let fresh = self.rule_again(&prepared.ruling.text, cx)?;
+        if matches!(fresh.decision.verdict, Verdict::Deny(_)) {
+            return Some(Err(fresh));
+        }
+        let differs = fresh.sent() != prepared.ruling.sent();
+        let prepared = PreparedStatement { ruling: fresh, stamp, ..prepared };
+        let lacks = differs || !self.backend_has(name, &prepared);
+        Some(Ok(RevalidatedStatement { prepared, lacks, changed: true }))
+    }
+
+    /// Stores a revalidated statement, and prepares it again if the server has different SQL or
+    /// none.
+    fn renew(&mut self, name: &[u8], renewed: RevalidatedStatement, cx: &mut StepContext<'_>) -> Arc<StatementDecision> {
+        let RevalidatedStatement { prepared, lacks, changed } = renewed;
+        let undo = match changed {
+            true => self.prepared.set_statement(name, Some(prepared.clone())),
+            false => UndoRecord::Nothing,
+        };
+        if lacks {
+            self.prepare_again(name, &prepared, undo, cx);
+        }
+        prepared.ruling
+    }
+
+    pub(crate) fn client_describe(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+        let Some((what, name)) = frame::target(frame::body(whole)) else {
+            return self.malformed(b'D', cx);
+        };
+        if !self.name_is_sure(name) {
+            let ruling = self.unsure_name();
+            return self.refuse_series(&ruling, ProtocolKind::Parse, cx);
+        }
+        if what == b'S' && (self.shares_unsettled(name) || self.awaits_deallocate(name, cx)) {
+            return MessageOutcome::Wait;
+        }
+        if what == b'S' && !self.backend_is_own() {
+            match self.restore(name, cx) {
+                None => return MessageOutcome::Wait,
+                Some(Err(refused)) => return self.refuse_series(&refused, ProtocolKind::Parse, cx),
+                Some(Ok(())) => {}
+            }
+        }
+        cx.out.control().extend_from_slice(whole);
+        self.replies.in_series();
+        let prepared = if what == b'S' { self.prepared.statements.get(name) } else { None };
+        let described = prepared.map(|prepared| {
+            Box::new(DescribeTarget { name: name.into(), types: Arc::clone(&prepared.types) })
+        });
+        self.replies.pending.push_back(PendingReply::Describe(described));
+        MessageOutcome::Taken
+    }
+
+    pub(crate) fn client_close(&mut self, whole: &[u8], cx: &mut StepContext<'_>) -> MessageOutcome {
+        let Some((what, name)) = frame::target(frame::body(whole)) else {
+            return self.malformed(b'C', cx);
+        };
+        if !self.name_is_sure(name) {
+            let ruling = self.unsure_name();
+            return self.refuse_series(&ruling, ProtocolKind::Parse, cx);
+        }
+        if what == b'S' && (self.shares_unsettled(name) || self.awaits_deallocate(name, cx)) {
+            return MessageOutcome::Wait;
+        }
+        cx.out.control().extend_from_slice(whole);
+        self.replies.in_series();
+        let undo = if what == b'S' {
+            self.note_prepared(name, None);
+            self.prepared.set_statement(name, None)
+        } else {
+            self.prepared.set_portal(name, None)
+        };
+        self.replies.pending.push_back(PendingReply::Close(undo));
+        MessageOutcome::Taken
+    }
+
+    /// Calls [`Session::ready_to_rule`] for the statement prepared under `name`.
+    fn ready_to_bind(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> DecisionReadiness {
+        let ruling =
+            self.prepared.statements.get(name).map(|prepared| Arc::clone(&prepared.ruling));
+        self.ready_to_rule(ruling.as_ref().map(|ruling| &*ruling.text), cx)
+    }
+
+    fn unknown_statement(&mut self, name: &[u8]) -> Arc<StatementDecision> {
+        if self.prepared.by_sql.contains_key(name) {
+            return self.gate.refuse(
+                sqlstate::UNKNOWN_STATEMENT,
+                "no prepared statement with this name was created by Parse",
+                "run it with EXECUTE, or prepare it by Parse under another name",
+            );
+        }
+        // Drivers that re-prepare automatically match PostgreSQL's exact wording.
+        let words = match name {
+            [] => "unnamed prepared statement does not exist".to_owned(),
+            name => {
+                format!("prepared statement \"{}\" does not exist", String::from_utf8_lossy(name))
+            }
+        };
+        self.gate.refuse(sqlstate::UNKNOWN_STATEMENT, &words, AS_THE_SERVER)
+    }
+
+    /// Ensures that a pooled connection has this session's statement under `name`. Returns `Err` if
+    /// the statement is now denied, and `None` if the decision is pending.
+    fn restore(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> Option<Result<(), Arc<StatementDecision>>> {
+        let Some(prepared) = self.prepared.statements.get(name).cloned() else {
+            return Some(Err(self.unknown_statement(name)));
+        };
+        if self.backend_has(name, &prepared) {
+            return Some(Ok(()));
+        }
+        // E1: decide the statement again before sending it, however long ago it was prepared.
+        if self.ready_to_bind(name, cx) == DecisionReadiness::Wait || !self.fresh(cx) {
+            return None;
+        }
+        Some(self.renewed(name, prepared, cx)?.map(|renewed| drop(self.renew(name, renewed, cx))))
+    }
+
+    pub(crate) fn refuse_series(
+        &mut self,
+        ruling: &Arc<StatementDecision>,
+        protocol: ProtocolKind,
+        cx: &mut StepContext<'_>,
+    ) -> MessageOutcome {
+        if let AdmissionOutcome::Refuse(run) = self.admit(ruling, protocol, None, cx) {
+            self.send_refused_series(run, cx);
+        }
+        MessageOutcome::Taken
+    }
+
+    /// Sends a Parse that fails in place of the refused message, so that the server raises the
+    /// error and skips to Sync (E4).
+    pub(crate) fn send_refused_series(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
+        write::parse(REFUSED_NAME, write::REFUSED_TEXT, &[], cx.out.control());
+        self.replies.in_series();
+        self.replies.pending.push_back(PendingReply::Parse(UndoRecord::Nothing, Some(run)));
+    }
+}

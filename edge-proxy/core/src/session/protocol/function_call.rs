@@ -1,0 +1,108 @@
+//! Handles FunctionCall, a call by OID that libpq uses for large objects. It is decided as the
+//! equivalent SELECT (E1) and forwarded unchanged.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_model::Verdict;
+use writ_model::sqlstate;
+
+use crate::session::admission::AdmissionOutcome;
+use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::running::RunningStatement;
+use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::{StepContext, Session};
+use crate::wire::frame;
+use crate::wire::frame::BindParameters;
+use crate::gate::{Gate, Permit, StatementDecision};
+use crate::wire::write;
+
+impl<G: Gate> StatementMessage<G> for frame::FunctionCall {
+    const PROTOCOL: ProtocolKind = ProtocolKind::FunctionCall;
+    type Ruled = Arc<StatementDecision>;
+    type Run = RunningStatement;
+
+    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        session.replies.drained(cx)
+    }
+
+    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        session.ready_to_rule(None, cx) == DecisionReadiness::Yes && session.fresh(cx)
+    }
+
+    fn ruled(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<Arc<StatementDecision>, Arc<StatementDecision>>> {
+        session.rule_called(self, cx).map(Ok)
+    }
+
+    fn bounds(&self, _: &mut Session<G>, _: &mut Arc<StatementDecision>, _: &mut StepContext<'_>) -> LimitCheck {
+        // A call that would need metering was already refused.
+        LimitCheck::Kept
+    }
+
+    fn admitted(&self, session: &mut Session<G>, ruling: &Arc<StatementDecision>, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+        session.admit(
+            ruling,
+            ProtocolKind::FunctionCall,
+            Some(BindParameters { tail: &self.tail, types: &[] }),
+            cx,
+        )
+    }
+
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        (ruling, run): (Arc<StatementDecision>, RunningStatement),
+        whole: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        cx.out.statement(permit).extend_from_slice(whole);
+        session.note_effects(&ruling, cx);
+        session.replies.push_query(run);
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Decides a call as the equivalent SELECT. Returns `None` if the decision is pending.
+    fn rule_called(&mut self, call: &frame::FunctionCall, cx: &mut StepContext<'_>) -> Option<Arc<StatementDecision>> {
+        let Some(text) = self.gate.function_call_text(call.oid, call.arguments) else {
+            let what = "the OID in the fast-path function call is unknown";
+            return Some(self.only_by_select(what));
+        };
+        let ruling = self.rule_read(text.as_bytes(), cx)?;
+        // Deciding loads the latest catalog, in which the function may have been renamed.
+        if self.gate.function_call_text(call.oid, call.arguments) != Some(text) {
+            return Some(self.only_by_select("the function was renamed concurrently"));
+        }
+        Some(self.as_call(ruling))
+    }
+
+    pub(crate) fn send_refused_call(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
+        write::refused_call(cx.out.control());
+        self.replies.push_query(run);
+    }
+
+    /// Refuses the call if the equivalent SELECT would need masking or metering (E2).
+    fn as_call(&mut self, ruling: Arc<StatementDecision>) -> Arc<StatementDecision> {
+        let decision = &ruling.decision;
+        if matches!(decision.verdict, Verdict::Deny(_)) {
+            return ruling;
+        }
+        let what = if ruling.rewritten.is_some() || ruling.screen.is_some() {
+            "the result of a fast-path function call cannot be masked"
+        } else if self.is_metered(&ruling.facts, &decision.limits, None) {
+            "the result of a fast-path function call cannot be counted against limits"
+        } else {
+            return ruling;
+        };
+        self.only_by_select(what)
+    }
+
+    fn only_by_select(&mut self, what: &str) -> Arc<StatementDecision> {
+        self.gate.refuse(sqlstate::REFUSED, what, "call the function with SELECT")
+    }
+}

@@ -1,0 +1,243 @@
+//! The ordered queue entries for messages that were forwarded and are not answered yet.
+
+use std::sync::Arc;
+
+use writ_model::facts::SessionEffect;
+
+use super::prepared_names::{Portal, PreparedStatement};
+use crate::session::running::RunningStatement;
+use crate::session::{StepContext, Session};
+use crate::gate::Gate;
+use crate::wire::write;
+use crate::wire::write::DiagnosticMessage;
+
+/// A record that reverts a message's assumed effect if the server rejects the message.
+#[derive(Debug)]
+pub(crate) enum UndoRecord {
+    Nothing,
+    Statement(Box<[u8]>, Option<Box<PreparedStatement>>),
+    Portal(Box<[u8]>, Option<Box<Portal>>),
+}
+
+impl UndoRecord {
+    /// The portal that the message was about.
+    pub(crate) fn portal(&self) -> Option<&[u8]> {
+        match self {
+            Self::Portal(name, _) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// The statement that the message was about.
+    pub(crate) fn statement(&self) -> Option<&[u8]> {
+        match self {
+            Self::Statement(name, _) => Some(name),
+            _ => None,
+        }
+    }
+}
+
+/// One forwarded message.
+#[derive(Debug)]
+pub(crate) enum PendingReply {
+    /// A Query (or a refusal in its place): ends at ReadyForQuery.
+    Query(RunningStatement),
+    /// A Parse. It has a `RunningStatement` if it stands in for a refused message.
+    Parse(UndoRecord, Option<RunningStatement>),
+    /// A Parse of a statement that the pooled connection already has. A no-op Close was sent
+    /// instead.
+    Known(UndoRecord),
+    Bind(UndoRecord),
+    /// A Describe of a prepared statement, or of a portal if `None`.
+    Describe(Option<Box<DescribeTarget>>),
+    Close(UndoRecord),
+    Execute(RunningStatement),
+    Sync,
+    /// A probe message, whose replies are hidden from the client. `last` marks the end of the
+    /// probe.
+    Own {
+        last: bool,
+    },
+    /// The Sync of a probe.
+    OwnSync,
+    /// The edge's own BEGIN, COMMIT or ROLLBACK around a statement.
+    Wrap(RunningStatement),
+    /// The edge's own Parse or Close before a Bind, which prepares a statement again under a new
+    /// configuration.
+    Renewal(UndoRecord),
+    /// The edge's own Describe before an Execute whose rows are screened.
+    Description,
+}
+
+/// A prepared statement that the client has asked to describe.
+#[derive(Debug)]
+pub(crate) struct DescribeTarget {
+    pub(crate) name: Box<[u8]>,
+    /// The types that it was parsed with. The name may refer to another statement by the time of
+    /// the reply.
+    pub(crate) types: Arc<[u8]>,
+}
+
+impl PendingReply {
+    /// Returns the statement whose outcome must be recorded, if any.
+    pub(crate) fn into_run(self) -> Option<RunningStatement> {
+        match self {
+            Self::Query(run) | Self::Execute(run) | Self::Wrap(run) | Self::Parse(_, Some(run)) => {
+                Some(run)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the statement that this message runs, if any.
+    pub(crate) fn run(&self) -> Option<&RunningStatement> {
+        match self {
+            Self::Query(run) | Self::Execute(run) | Self::Wrap(run) => Some(run),
+            _ => None,
+        }
+    }
+
+    /// Returns the number of the statement that this message runs.
+    pub(crate) fn run_number(&self) -> Option<u64> {
+        self.run().map(|run| run.number)
+    }
+
+    /// Returns the error that replaces the server's error, if this message is a refusal.
+    pub(crate) fn refusal(&self) -> Option<&DiagnosticMessage> {
+        match self {
+            Self::Query(run) | Self::Execute(run) | Self::Parse(_, Some(run)) => {
+                run.refusal.as_deref()
+            }
+            _ => None,
+        }
+    }
+
+    /// Records that the server rejected this message. Even a failed Parse drops the previous
+    /// unnamed statement, so it is not restored.
+    pub(crate) fn note_refused(&mut self) {
+        if let Self::Parse(UndoRecord::Statement(name, before), _) = self
+            && name.is_empty()
+        {
+            *before = None;
+        }
+    }
+
+    /// Returns true if this message may end the transaction and so drop all portals.
+    pub(crate) fn may_end_portals(&self) -> bool {
+        let ends =
+            |run: &RunningStatement| run.ruling.facts.session.contains(&SessionEffect::TransactionEnd);
+        matches!(self, Self::Sync | Self::Query(_)) || self.run().is_some_and(ends)
+    }
+
+    /// Returns the undo record for the message's assumed effect.
+    pub(crate) fn assumed(&self) -> Option<&UndoRecord> {
+        match self {
+            Self::Parse(undo, _)
+            | Self::Known(undo)
+            | Self::Bind(undo)
+            | Self::Close(undo)
+            | Self::Renewal(undo) => Some(undo),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn undo(&mut self) -> Option<&mut UndoRecord> {
+        match self {
+            Self::Parse(undo, _)
+            | Self::Known(undo)
+            | Self::Bind(undo)
+            | Self::Close(undo)
+            | Self::Renewal(undo) => Some(undo),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the replies to this message are hidden from the client.
+    pub(crate) fn is_ours(&self) -> bool {
+        matches!(
+            self,
+            Self::Own { .. }
+                | Self::OwnSync
+                | Self::Renewal(_)
+                | Self::Known(_)
+                | Self::Wrap(_)
+                | Self::Description
+        )
+    }
+}
+
+/// Returns true if the command tag shows that the transaction ended. ROLLBACK TO has the same tag
+/// as ROLLBACK, but keeps older portals.
+fn ends_transaction(run: &RunningStatement) -> bool {
+    let may_be_to = || run.ruling.text.windows(2).any(|two| two.eq_ignore_ascii_case(b"to"));
+    match run.tag.as_str() {
+        "COMMIT" | "PREPARE TRANSACTION" => true,
+        "ROLLBACK" => !may_be_to(),
+        _ => false,
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Returns true if the connection is pooled and the statement under `name` depends on pending
+    /// replies, which determine what to send.
+    pub(crate) fn shares_unsettled(&self, name: &[u8]) -> bool {
+        !self.backend_is_own() && self.replies.statement_unsettled(name)
+    }
+
+    /// Returns true if the portal under `name` depends on pending replies, including one that may
+    /// end the transaction.
+    pub(crate) fn portal_unsettled(&mut self, name: &[u8], cx: &mut StepContext<'_>) -> bool {
+        let sets = |pending: &PendingReply| match pending {
+            PendingReply::Bind(undo) | PendingReply::Close(undo) => undo.portal() == Some(name),
+            _ => false,
+        };
+        match self.replies.pending.iter().rposition(sets) {
+            Some(at) => self.replies.awaits_end_of_portals(at, cx),
+            None => {
+                self.prepared.portals.get(name).is_some()
+                    && self.replies.awaits_end_of_portals(0, cx)
+            }
+        }
+    }
+
+    /// Removes the messages that the server skips after an error, up to the next Sync, and reverts
+    /// them in reverse order. Returns the statements among them in their original order.
+    pub(crate) fn skip_to_sync(&mut self, cx: &mut StepContext<'_>) -> Vec<RunningStatement> {
+        let end = self
+            .replies
+            .pending
+            .iter()
+            .position(|p| matches!(p, PendingReply::Sync | PendingReply::OwnSync))
+            .unwrap_or(self.replies.pending.len());
+        self.replies.skipping = end == self.replies.pending.len();
+        let (mut runs, mut skips_query) = (Vec::new(), false);
+        for mut pending in self.replies.pending.drain(..end).rev().collect::<Vec<_>>() {
+            if let Some(undo) = pending.undo() {
+                let undo = std::mem::replace(undo, UndoRecord::Nothing);
+                if let Some(name) = undo.statement() {
+                    self.doubt_statement(name);
+                }
+                self.prepared.undo(undo, &mut self.replies.pending);
+            }
+            skips_query |= matches!(pending, PendingReply::Query(_));
+            runs.extend(pending.into_run());
+        }
+        if skips_query && self.replies.skipping {
+            // One of the edge's own messages failed before a Query. The client waits for
+            // ReadyForQuery and will not send Sync.
+            write::bare(b'S', cx.out.control());
+            self.replies.pending.push_back(PendingReply::Sync);
+            self.replies.skipping = false;
+        }
+        runs.reverse();
+        runs
+    }
+
+    /// Drops all portals if a completed Execute ended their transaction.
+    pub(crate) fn note_portals_ended(&mut self, run: &RunningStatement) {
+        let facts = &run.ruling.facts;
+        if facts.session.contains(&SessionEffect::TransactionEnd) && ends_transaction(run) {
+            self.prepared.forget_portals(&mut self.replies.pending);
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! A session's prepared statements and portals, by name. Most are unnamed, and looking those up
+//! needs no hashing.
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+
+use crate::session::PORTAL_NAME_BYTES;
+use super::pending::{PendingReply, UndoRecord};
+use crate::gate::{StatementDecision, SessionNames, DecisionVersion};
+
+/// A prepared statement.
+#[derive(Debug, Clone)]
+pub(crate) struct PreparedStatement {
+    pub(crate) ruling: Arc<StatementDecision>,
+    /// Parameter types as the client sent them.
+    pub(crate) types: Arc<[u8]>,
+    /// The types of all parameters, once the server has described them.
+    pub(crate) described: Option<Arc<[u8]>>,
+    pub(crate) stamp: DecisionVersion,
+}
+
+impl PreparedStatement {
+    /// The types of the parameters, as far as they are known.
+    pub(crate) fn known_types(&self) -> &Arc<[u8]> {
+        self.described.as_ref().unwrap_or(&self.types)
+    }
+}
+
+/// A portal created by Bind.
+#[derive(Debug, Clone)]
+pub(crate) struct Portal {
+    pub(crate) ruling: Arc<StatementDecision>,
+    pub(crate) stamp: DecisionVersion,
+    /// The name resolution state at Bind.
+    pub(crate) names: Arc<SessionNames>,
+    /// The Bind message's formats and values.
+    pub(crate) bind: Arc<[u8]>,
+    /// The types of the values, as far as they are known. `None` if no value is binary.
+    pub(crate) types: Option<Arc<[u8]>>,
+    /// True if its approval grant was used. Further Executes of this portal continue the same
+    /// statement.
+    pub(crate) granted: bool,
+}
+
+/// The session's statements and portals, as they will be once the server has processed all pending
+/// messages.
+#[derive(Debug, Default)]
+pub(crate) struct PreparedNames {
+    pub(crate) statements: NameMap<PreparedStatement>,
+    pub(crate) portals: NameMap<Portal>,
+    /// The names of the portals bound in this transaction, truncated as FETCH would truncate them.
+    pub(crate) bound: HashSet<Box<[u8]>, ahash::RandomState>,
+    /// Every statement forwarded with SQL's PREPARE, by name.
+    pub(crate) by_sql: BTreeMap<Box<[u8]>, Vec<Arc<StatementDecision>>>,
+}
+
+/// Truncates a portal name as PostgreSQL does.
+pub(crate) fn portal_name(name: &[u8]) -> &[u8] {
+    name.get(..PORTAL_NAME_BYTES).unwrap_or(name)
+}
+
+impl PreparedNames {
+    /// Sets or removes a prepared statement. Returns the record that reverts this.
+    #[inline]
+    pub(crate) fn set_statement(&mut self, name: &[u8], prepared: Option<PreparedStatement>) -> UndoRecord {
+        let before = match prepared {
+            Some(prepared) => self.statements.insert(name, prepared),
+            None => self.statements.remove(name),
+        };
+        UndoRecord::Statement(name.into(), before.map(Box::new))
+    }
+
+    /// Sets or removes a portal. Returns the record that reverts this.
+    #[inline]
+    pub(crate) fn set_portal(&mut self, name: &[u8], portal: Option<Portal>) -> UndoRecord {
+        let before = match portal {
+            Some(portal) => self.portals.insert(name, portal),
+            None => self.portals.remove(name),
+        };
+        UndoRecord::Portal(name.into(), before.map(Box::new))
+    }
+
+    /// Reverts the assumed effect of a message. `later` has the pending messages that follow it.
+    ///
+    /// If one of those has redefined the name, its definition stays and it inherits this message's
+    /// undo record (E1).
+    pub(crate) fn undo(&mut self, undo: UndoRecord, later: &mut VecDeque<PendingReply>) {
+        let mut later = later.iter_mut().filter_map(PendingReply::undo);
+        match undo {
+            UndoRecord::Nothing => {}
+            UndoRecord::Statement(name, before) => {
+                let later = later.find_map(|undo| match undo {
+                    UndoRecord::Statement(same, then) if *same == name => Some(then),
+                    _ => None,
+                });
+                match (later, before) {
+                    (Some(then), before) => *then = before,
+                    (None, Some(before)) => drop(self.statements.insert(&name, *before)),
+                    (None, None) => drop(self.statements.remove(&name)),
+                }
+            }
+            UndoRecord::Portal(name, before) => {
+                let later = later.find_map(|undo| match undo {
+                    UndoRecord::Portal(same, then) if *same == name => Some(then),
+                    _ => None,
+                });
+                match (later, before) {
+                    (Some(then), before) => *then = before,
+                    (None, Some(before)) => drop(self.portals.insert(&name, *before)),
+                    (None, None) => drop(self.portals.remove(&name)),
+                }
+            }
+        }
+    }
+
+    /// Drops all portals at the end of a transaction, except those created by Binds that are still
+    /// unanswered. Those belong to the next transaction, and a FETCH from one must not be mistaken
+    /// for a FETCH from a cursor (E1).
+    #[inline]
+    pub(crate) fn forget_portals(&mut self, unanswered: &mut VecDeque<PendingReply>) {
+        if unanswered.is_empty() {
+            self.portals.clear();
+            return self.bound.clear();
+        }
+        let mut later = HashSet::<&[u8], ahash::RandomState>::default();
+        let mut changed = HashSet::<&[u8], ahash::RandomState>::default();
+        for pending in unanswered {
+            let binds = matches!(pending, PendingReply::Bind(_));
+            let Some(UndoRecord::Portal(name, before)) = pending.undo() else { continue };
+            // The name's previous portal is gone, unless an earlier pending message created it.
+            if changed.insert(name) {
+                *before = None;
+            }
+            if binds {
+                later.insert(&**name);
+            }
+        }
+        self.portals.retain(|name| later.contains(name));
+        let later: HashSet<&[u8], ahash::RandomState> =
+            later.into_iter().map(portal_name).collect();
+        self.bound.retain(|name| later.contains(&**name));
+    }
+}
+
+/// A map keyed by name, with a fast path for the empty name.
+#[derive(Debug)]
+pub(crate) struct NameMap<V> {
+    unnamed: Option<V>,
+    named: HashMap<Box<[u8]>, V, ahash::RandomState>,
+}
+
+impl<V> Default for NameMap<V> {
+    fn default() -> Self {
+        Self { unnamed: None, named: HashMap::default() }
+    }
+}
+
+impl<V> NameMap<V> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&V> {
+        if name.is_empty() { self.unnamed.as_ref() } else { self.named.get(name) }
+    }
+
+    pub(crate) fn get_mut(&mut self, name: &[u8]) -> Option<&mut V> {
+        if name.is_empty() { self.unnamed.as_mut() } else { self.named.get_mut(name) }
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.unnamed.iter().chain(self.named.values())
+    }
+
+    /// Inserts a value and returns the previous one.
+    pub(crate) fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
+        if name.is_empty() {
+            self.unnamed.replace(value)
+        } else {
+            self.named.insert(name.into(), value)
+        }
+    }
+
+    /// Removes a value and returns it.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Option<V> {
+        if name.is_empty() { self.unnamed.take() } else { self.named.remove(name) }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.named.len() + usize::from(self.unnamed.is_some())
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.unnamed = None;
+        self.named.clear();
+    }
+
+    /// Keeps only the names for which `wanted` returns true.
+    pub(crate) fn retain(&mut self, mut wanted: impl FnMut(&[u8]) -> bool) {
+        if !wanted(b"") {
+            self.unnamed = None;
+        }
+        self.named.retain(|name, _| wanted(name));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_empty_name_is_a_name_like_any_other() {
+        for name in [&b""[..], b"a"] {
+            let mut map = NameMap::default();
+            assert_eq!((map.get(name), map.len()), (None, 0));
+            assert_eq!(map.insert(name, 1), None);
+            assert_eq!(map.insert(name, 2), Some(1));
+            assert_eq!((map.get(name), map.len()), (Some(&2), 1));
+            *map.get_mut(name).expect("there") += 1;
+            let other: &[u8] = if name.is_empty() { b"a" } else { b"" };
+            assert_eq!(map.insert(other, 9), None);
+            map.retain(|kept| kept == name);
+            assert_eq!((map.get(name), map.get(other), map.len()), (Some(&3), None, 1));
+            assert_eq!(map.remove(name), Some(3));
+            assert_eq!(map.remove(name), None);
+            map.insert(name, 4);
+            map.clear();
+            assert_eq!(map.len(), 0);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Tracks the server's protocol state: pending replies, the transaction status, and the current
+//! series of extended-query messages.
+
+use std::collections::VecDeque;
+
+use crate::session::StepContext;
+use super::pending::{PendingReply, UndoRecord};
+use crate::session::running::RunningStatement;
+use crate::wire::write;
+
+/// The transaction state that the server last reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TransactionStatus {
+    Idle,
+    Open,
+    Failed,
+}
+
+/// The state of COPY FROM STDIN.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyInState {
+    No,
+    Running,
+}
+
+/// The server's protocol state, as of its last reply.
+#[derive(Debug)]
+pub(crate) struct ReplyTracker {
+    /// The forwarded messages that are not answered yet, in order.
+    pub(crate) pending: VecDeque<PendingReply>,
+    pub(crate) transaction: TransactionStatus,
+    /// The server ignores everything until Sync.
+    pub(crate) skipping: bool,
+    /// Extended messages were forwarded since the last Sync.
+    pub(crate) series_open: bool,
+    /// Nothing was forwarded since the last Flush or Sync.
+    pub(crate) flushed: bool,
+    pub(crate) copy_in: CopyInState,
+}
+
+impl Default for ReplyTracker {
+    fn default() -> Self {
+        Self {
+            pending: VecDeque::new(),
+            transaction: TransactionStatus::Idle,
+            skipping: false,
+            series_open: false,
+            flushed: true,
+            copy_in: CopyInState::No,
+        }
+    }
+}
+
+impl ReplyTracker {
+    /// Returns true if no reply is pending, and no transaction or series is open.
+    #[inline]
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.pending.is_empty() && self.transaction == TransactionStatus::Idle && !self.series_open
+    }
+
+    /// Sends Flush if the server may be buffering replies.
+    #[inline]
+    pub(crate) fn flush(&mut self, cx: &mut StepContext<'_>) {
+        if !self.flushed {
+            write::bare(b'H', cx.out.control());
+            self.flushed = true;
+        }
+    }
+
+    /// Returns true if every forwarded message has been answered. Otherwise flushes. A simple query
+    /// starts only after this.
+    #[inline]
+    pub(crate) fn drained(&mut self, cx: &mut StepContext<'_>) -> bool {
+        if self.pending.is_empty() {
+            return true;
+        }
+        self.flush(cx);
+        false
+    }
+
+    /// Records that an extended-query message was forwarded.
+    #[inline]
+    pub(crate) fn in_series(&mut self) {
+        self.series_open = true;
+        self.flushed = false;
+    }
+
+    /// Records a forwarded Query or FunctionCall, which ends the current series. Later messages
+    /// start a new series even before it is answered.
+    #[inline]
+    pub(crate) fn push_query(&mut self, run: RunningStatement) {
+        self.pending.push_back(PendingReply::Query(run));
+        (self.series_open, self.flushed) = (false, true);
+    }
+
+    /// Returns true if a statement is in flight, and so may request COPY data or return rows.
+    #[inline]
+    pub(crate) fn copy_may_come(&self) -> bool {
+        let runs =
+            |p: &PendingReply| matches!(p, PendingReply::Query(_) | PendingReply::Execute(_) | PendingReply::Wrap(_));
+        self.pending.iter().any(runs)
+    }
+
+    /// Returns true if the transaction is known to have failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.transaction == TransactionStatus::Failed && !self.is_undecided()
+    }
+
+    /// Returns true if a message in flight may end the transaction or make it fail.
+    fn is_undecided(&self) -> bool {
+        self.pending.iter().any(|p| matches!(p, PendingReply::Sync | PendingReply::Query(_)))
+    }
+
+    /// Returns true if the transaction has failed or its status is not known yet.
+    pub(crate) fn may_have_failed(&self) -> bool {
+        self.transaction == TransactionStatus::Failed || self.is_undecided()
+    }
+
+    /// Returns true if a pending message from an earlier series redefines the name (E1).
+    ///
+    /// The server may reject or skip that message, so only its reply settles the name. A message in
+    /// the same series does not count, because a failure also skips everything after it.
+    #[inline]
+    pub(crate) fn is_unsettled(&self, names: impl Fn(&UndoRecord) -> bool) -> bool {
+        let sets = |pending: &PendingReply| pending.assumed().is_some_and(&names);
+        let Some(at) = self.pending.iter().rposition(sets) else { return false };
+        self.pending.iter().skip(at).any(|pending| matches!(pending, PendingReply::Sync))
+    }
+
+    /// Calls `is_unsettled` for the name of a prepared statement.
+    #[inline]
+    pub(crate) fn statement_unsettled(&self, name: &[u8]) -> bool {
+        self.is_unsettled(|undo| undo.statement() == Some(name))
+    }
+
+    /// Returns true if a pending message at index `at` or later may drop portals. Makes sure that
+    /// the server sends its reply.
+    #[inline]
+    pub(crate) fn awaits_end_of_portals(&mut self, at: usize, cx: &mut StepContext<'_>) -> bool {
+        let last = self.pending.iter().skip(at).rfind(|pending| pending.may_end_portals());
+        match last {
+            None => return false,
+            // These messages flush the server's output.
+            Some(PendingReply::Sync | PendingReply::Query(_)) => {}
+            Some(_) => self.flush(cx),
+        }
+        true
+    }
+
+    /// Removes the pending Syncs when COPY FROM STDIN starts. The server ignores them, so their
+    /// series stays open.
+    pub(crate) fn drop_syncs(&mut self) {
+        let before = self.pending.len();
+        self.pending.retain(|pending| !matches!(pending, PendingReply::Sync));
+        self.series_open |= before != self.pending.len();
+    }
+}

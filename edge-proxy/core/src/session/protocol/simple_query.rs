@@ -1,0 +1,118 @@
+//! The simple query protocol. A Query is forwarded only after all earlier messages are answered.
+
+use std::sync::Arc;
+
+use writ_audit::ProtocolKind;
+use writ_model::{Verdict, sqlstate};
+
+use crate::session::admission::AdmissionOutcome;
+use crate::session::freshness::probe::DecisionReadiness;
+use crate::session::running::RunningStatement;
+use crate::session::pipeline::{LimitCheck, StatementMessage};
+use crate::session::{StepContext, Session};
+use crate::gate::{Gate, Permit, StatementDecision};
+use crate::wire::write;
+
+/// The SQL of a Query message.
+pub(crate) struct QueryMessage<'m>(pub(crate) &'m [u8]);
+
+/// The decision on a Query, and a flag for metering.
+pub(crate) struct QueryDecision {
+    ruling: Arc<StatementDecision>,
+    metered: bool,
+}
+
+impl<G: Gate> StatementMessage<G> for QueryMessage<'_> {
+    const PROTOCOL: ProtocolKind = ProtocolKind::Simple;
+    type Ruled = QueryDecision;
+    type Run = RunningStatement;
+
+    fn is_settled(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        session.replies.drained(cx)
+    }
+
+    fn is_fresh(&self, session: &mut Session<G>, cx: &mut StepContext<'_>) -> bool {
+        (session.knows_names() || session.ready_to_rule(Some(self.0), cx) == DecisionReadiness::Yes)
+            && session.fresh(cx)
+    }
+
+    fn ruled(
+        &self,
+        session: &mut Session<G>,
+        cx: &mut StepContext<'_>,
+    ) -> Option<Result<QueryDecision, Arc<StatementDecision>>> {
+        session.rule(self.0, cx).map(|ruling| Ok(QueryDecision { ruling, metered: false }))
+    }
+
+    fn bounds(&self, session: &mut Session<G>, ruled: &mut QueryDecision, cx: &mut StepContext<'_>) -> LimitCheck {
+        let decision = &ruled.ruling.decision;
+        let denied = matches!(decision.verdict, Verdict::Deny(_));
+        ruled.metered = !denied && session.is_metered(&ruled.ruling.facts, &decision.limits, None);
+        match ruled.metered.then(|| session.unwrappable(&ruled.ruling)).flatten() {
+            Some(refused) => LimitCheck::Refused(refused),
+            None if ruled.metered && matches!(decision.verdict, Verdict::Allow) => {
+                session.seal_for(&ruled.ruling, cx)
+            }
+            None => LimitCheck::Kept,
+        }
+    }
+
+    fn admitted(&self, session: &mut Session<G>, ruled: &QueryDecision, cx: &mut StepContext<'_>) -> AdmissionOutcome {
+        session.admit(&ruled.ruling, ProtocolKind::Simple, None, cx)
+    }
+
+    fn send(
+        self,
+        session: &mut Session<G>,
+        permit: Permit,
+        (QueryDecision { ruling, metered }, run): (QueryDecision, RunningStatement),
+        _: &[u8],
+        cx: &mut StepContext<'_>,
+    ) {
+        session.tell_written_back(&ruling, &[], cx);
+        if metered {
+            session.start_meter(&run, None, cx);
+            if session.needs_wrap(&ruling.facts) {
+                return session.begin_wrap(permit, run, cx);
+            }
+        }
+        session.vacate_for(&ruling.facts, cx);
+        session.note_unnamed_dropped();
+        write::query(session.bytes_of(&ruling), cx.out.statement(permit));
+        session.note_effects(&ruling, cx);
+        session.replies.push_query(run);
+    }
+}
+
+impl<G: Gate> Session<G> {
+    /// Refuses a query whose limits cannot be enforced in this form.
+    fn unwrappable(&mut self, ruling: &StatementDecision) -> Option<Arc<StatementDecision>> {
+        let (what, next) = self.why_unwrappable(ruling)?;
+        Some(self.gate.refuse(sqlstate::REFUSED, what, next))
+    }
+
+    fn why_unwrappable(&self, ruling: &StatementDecision) -> Option<(&'static str, &'static str)> {
+        let facts = &ruling.facts;
+        if let Some(why) = self.unboundable(facts, &ruling.decision.limits) {
+            return Some(why);
+        }
+        if self.replies.series_open && self.needs_wrap(facts) {
+            return Some((
+                "changed rows cannot be counted in the middle of an extended-query series",
+                "send Sync first",
+            ));
+        }
+        // Another session's statement with the same name cannot be closed while a statement is
+        // metered.
+        (facts.names_statements() && !self.backend_is_own()).then_some((
+            "limits cannot be enforced for PREPARE and DEALLOCATE on pooled connections",
+            "use the driver's prepared statements instead",
+        ))
+    }
+
+    pub(crate) fn send_refused_query(&mut self, run: RunningStatement, cx: &mut StepContext<'_>) {
+        self.note_unnamed_dropped();
+        write::query(write::REFUSED_TEXT, cx.out.control());
+        self.replies.push_query(run);
+    }
+}

@@ -1,0 +1,92 @@
+//! Stops another session of the same principal by the process id that its client was given, as pgAdmin's Stop button does.
+//!
+//! The edge hands out its own process ids, which mean nothing to the server. It stops such a session itself, and sends the server
+//! a constant. Any other id is the server's: that call is an ordinary statement, which policy decides on.
+
+use std::collections::BTreeSet;
+
+use writ_model::facts::WriteExtent;
+use writ_model::{StatementFacts, StatementKind};
+
+/// The maximum length of such a call, in bytes.
+const TEXT_BYTES_MAX: usize = 128;
+
+/// The smallest process id that the edge hands out. Linux gives no process an id this large.
+pub const FIRST_PROCESS_ID: i32 = 1 << 22;
+
+/// A request to cancel or terminate a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StopRequest {
+    /// The process id that the session's client was given.
+    pub process_id: i32,
+    /// True to terminate the session, and false to cancel only its statement.
+    pub ends: bool,
+}
+
+impl StopRequest {
+    /// Parses SQL that is exactly `SELECT pg_cancel_backend(N)` or `SELECT
+    /// pg_terminate_backend(N)`.
+    pub(crate) fn read(text: &str) -> Option<Self> {
+        let call = text.trim_end_matches([';', ' ', '\n']).strip_suffix(')')?;
+        if call.len() > TEXT_BYTES_MAX {
+            return None;
+        }
+        let call = call.trim_start().to_ascii_lowercase();
+        let call = call.strip_prefix("select")?.strip_prefix([' ', '\n'])?.trim_start();
+        let (name, number) = call.strip_prefix("pg_catalog.").unwrap_or(call).split_once('(')?;
+        let ends = match name {
+            "pg_cancel_backend" => false,
+            "pg_terminate_backend" => true,
+            _ => return None,
+        };
+        let process_id = number.trim().parse().ok().filter(|id| *id >= FIRST_PROCESS_ID)?;
+        Some(Self { process_id, ends })
+    }
+
+    fn function(self) -> &'static str {
+        if self.ends { "pg_terminate_backend" } else { "pg_cancel_backend" }
+    }
+
+    /// Returns the SQL to send to the server instead. `stops` is true if the principal has such a
+    /// session.
+    pub(crate) fn sent(self, stops: bool) -> String {
+        format!("SELECT {stops} AS {}", self.function())
+    }
+
+    /// Returns the facts for policy evaluation and the audit record.
+    pub(crate) fn facts(self) -> StatementFacts {
+        StatementFacts {
+            kinds: BTreeSet::from([StatementKind::Select]),
+            statements: 1,
+            extent: WriteExtent::Bounded,
+            functions: BTreeSet::from([format!("pg_catalog.{}", self.function())]),
+            ..StatementFacts::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_call_alone_is_one() {
+        let stop = |process_id, ends| Some(StopRequest { process_id, ends });
+        for (text, expected) in [
+            ("SELECT pg_cancel_backend(7000000)", stop(7_000_000, false)),
+            ("select\n pg_catalog.pg_terminate_backend( 7000000 );\n", stop(7_000_000, true)),
+            ("SELECT pg_cancel_backend(7)", None),
+            ("SELECT pg_cancel_backend(pid) FROM pg_stat_activity", None),
+            ("SELECT pg_cancel_backend(7000000), ssn FROM (SELECT ssn FROM customers)", None),
+            ("SELECT pg_cancel_backend(7000000); SELECT (1)", None),
+            ("SELECT pg_cancel_backend($1)", None),
+            ("SELECT pg_cancel_backend(7000000, 1000)", None),
+            ("SELECT pg_cancel_backend(99999999999)", None),
+            ("SELECT mine.pg_cancel_backend(7000000)", None),
+            ("selectpg_cancel_backend(7000000)", None),
+            ("SELECT pg_reload_conf()", None),
+        ] {
+            assert_eq!(StopRequest::read(text), expected, "{text}");
+        }
+    }
+}

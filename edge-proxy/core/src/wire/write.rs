@@ -1,0 +1,249 @@
+//! Encodes the messages that the edge itself sends to clients and servers.
+
+use bytes::{BufMut, BytesMut};
+use writ_model::sqlstate::SqlState;
+use writ_sql::Charset;
+
+/// The SQL sent in place of a refused statement (E4). It is a syntax error in every session state,
+/// so the server itself raises the error, fails the transaction and skips to Sync.
+pub const REFUSED_TEXT: &[u8] = b"writ_refused";
+
+/// The fields of an ErrorResponse or NoticeResponse.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiagnosticMessage {
+    /// `ERROR`, `FATAL` or `NOTICE`.
+    pub severity: &'static str,
+    /// The SQLSTATE.
+    pub code: SqlState,
+    /// The primary message.
+    pub message: String,
+    /// The DETAIL field, `rule=… request=… epoch=…`. Omitted if empty.
+    pub detail: String,
+    /// The HINT field, which suggests the next step. Omitted if empty.
+    pub hint: String,
+    /// The name of the PostgreSQL routine that would have raised the error, for clients that check
+    /// it. Omitted if empty.
+    pub routine: &'static str,
+}
+
+impl DiagnosticMessage {
+    /// An error that leaves the session usable.
+    #[must_use]
+    pub fn error(code: SqlState, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self {
+            severity: "ERROR",
+            code,
+            message: message.into(),
+            detail: String::new(),
+            hint: hint.into(),
+            routine: "",
+        }
+    }
+
+    /// An error that ends the session.
+    #[must_use]
+    pub fn fatal(code: SqlState, message: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { severity: "FATAL", ..Self::error(code, message, hint) }
+    }
+
+    /// Appends it as a frame with `tag`: `E` or `N`.
+    pub fn put(&self, tag: u8, out: &mut BytesMut) {
+        self.put_in(Charset::UTF8, tag, out);
+    }
+
+    /// Like `put`, but in the client's encoding.
+    pub fn put_in(&self, charset: Charset, tag: u8, out: &mut BytesMut) {
+        let field = |code: u8, text: &str, out: &mut BytesMut| {
+            out.put_u8(code);
+            cstr(&charset.write(text), out);
+        };
+        framed(tag, out, |out| {
+            field(b'S', self.severity, out);
+            field(b'V', self.severity, out);
+            field(b'C', self.code.0, out);
+            field(b'M', &self.message, out);
+            let rest = [(b'D', &*self.detail), (b'H', &*self.hint), (b'R', self.routine)];
+            for (code, text) in rest {
+                if !text.is_empty() {
+                    field(code, text, out);
+                }
+            }
+            out.put_u8(0);
+        });
+    }
+}
+
+/// Appends `text` and a zero byte; zero bytes inside are left out, as the protocol cannot carry them.
+fn cstr(text: &[u8], out: &mut BytesMut) {
+    if !text.is_empty() && memchr::memchr(0, text).is_some() {
+        out.extend(text.iter().filter(|b| **b != 0));
+    } else {
+        out.extend_from_slice(text);
+    }
+    out.extend_from_slice(&[0]);
+}
+
+/// Appends a frame with `tag` whose body `write` writes.
+pub fn framed(tag: u8, out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
+    let at = out.len() + 1;
+    // Unlike `put_u8` and its like, this is inlined.
+    out.extend_from_slice(&[tag, 0, 0, 0, 0]);
+    write(out);
+    let length = u32::try_from(out.len() - at).unwrap_or(u32::MAX);
+    if let Some(place) = out.get_mut(at..at + 4) {
+        place.copy_from_slice(&length.to_be_bytes());
+    }
+}
+
+/// Appends a Query.
+pub fn query(text: &[u8], out: &mut BytesMut) {
+    framed(b'Q', out, |out| cstr(text, out));
+}
+
+/// Appends a FunctionCall with OID 0, which the server rejects in place of a refused call (E4).
+/// Unlike a Query, it keeps the unnamed statement, as the client's call would.
+pub fn refused_call(out: &mut BytesMut) {
+    const OID_FORMATS_ARGUMENTS_FORMAT: [u8; 10] = [0; 10];
+    framed(b'F', out, |out| out.extend_from_slice(&OID_FORMATS_ARGUMENTS_FORMAT));
+}
+
+/// Appends a Parse; `types` is the raw count and OIDs.
+pub fn parse(name: &[u8], text: &[u8], types: &[u8], out: &mut BytesMut) {
+    framed(b'P', out, |out| {
+        cstr(name, out);
+        cstr(text, out);
+        out.put_slice(if types.is_empty() { &[0, 0] } else { types });
+    });
+}
+
+/// Appends a Bind without values, all results as text.
+pub fn bind_plain(portal: &[u8], statement: &[u8], out: &mut BytesMut) {
+    framed(b'B', out, |out| {
+        cstr(portal, out);
+        cstr(statement, out);
+        out.put_slice(&[0; 6]);
+    });
+}
+
+/// Appends an Execute without a row limit.
+pub fn execute(portal: &[u8], out: &mut BytesMut) {
+    framed(b'E', out, |out| {
+        cstr(portal, out);
+        out.put_i32(0);
+    });
+}
+
+/// Appends a Describe of a portal.
+pub fn describe_portal(name: &[u8], out: &mut BytesMut) {
+    framed(b'D', out, |out| {
+        out.put_u8(b'P');
+        cstr(name, out);
+    });
+}
+
+/// Appends a Close of a statement (`S`) or a portal (`P`).
+pub fn close(what: u8, name: &[u8], out: &mut BytesMut) {
+    framed(b'C', out, |out| {
+        out.put_u8(what);
+        cstr(name, out);
+    });
+}
+
+/// Appends a frame without a body: Sync, Flush, Terminate.
+pub fn bare(tag: u8, out: &mut BytesMut) {
+    framed(tag, out, |_| {});
+}
+
+/// The treatment of the position fields of an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ErrorPositions {
+    /// Keep the positions, which refer to the client's SQL.
+    Kept,
+    /// Omit the positions, which refer to SQL that the client has not seen.
+    LeftOut,
+    /// Replace the statement position with this one, counted in characters from 1.
+    At(usize),
+}
+
+/// The parts of an ErrorResponse to hide from the client (E3).
+#[derive(Debug, Clone, Copy)]
+pub struct ErrorRedaction {
+    /// The treatment of positions. Positions in rewritten SQL would reveal the rewrite.
+    pub positions: ErrorPositions,
+    /// True to replace the DETAIL, because it quotes a row with masked columns.
+    pub row: bool,
+}
+
+/// The replacement for a DETAIL that quotes such a row.
+const ROW_NOT_SHOWN: &[u8] = b"The row is not shown: some of its columns are masked for you.";
+
+/// Appends an ErrorResponse with this body, minus the parts in `left_out`.
+pub fn error_without(body: &[u8], left_out: ErrorRedaction, out: &mut BytesMut) {
+    framed(b'E', out, |out| {
+        let mut rest = body;
+        while let Some([code]) = crate::wire::frame::take_array(&mut rest) {
+            if code == 0 {
+                break;
+            }
+            let Some(value) = crate::wire::frame::take_cstr(&mut rest) else { break };
+            let value = if code == b'D' && left_out.row { ROW_NOT_SHOWN } else { value };
+            match (left_out.positions, code) {
+                (ErrorPositions::LeftOut, b'P' | b'p' | b'q') => {}
+                (ErrorPositions::At(position), b'P') => {
+                    out.put_u8(code);
+                    cstr(position.to_string().as_bytes(), out);
+                }
+                _ => {
+                    out.put_u8(code);
+                    cstr(value, out);
+                }
+            }
+        }
+        out.put_u8(0);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::frame::{body, error_field};
+
+    #[test]
+    fn messages_carry_their_fields() {
+        let mut out = BytesMut::new();
+        let message = DiagnosticMessage::error(writ_model::sqlstate::REFUSED, "no\0pe", "ask");
+        message.put(b'E', &mut out);
+        assert_eq!(error_field(body(&out), b'C'), Some(&b"42501"[..]));
+        assert_eq!(error_field(body(&out), b'M'), Some(&b"nope"[..]));
+        assert_eq!(error_field(body(&out), b'H'), Some(&b"ask"[..]));
+        assert_eq!(error_field(body(&out), b'D'), None);
+    }
+
+    #[test]
+    fn messages_are_in_the_clients_encoding() {
+        let mut out = BytesMut::new();
+        let latin1 = Charset::named("LATIN1").expect("known");
+        let message = DiagnosticMessage::error(writ_model::sqlstate::REFUSED, "no é", "");
+        message.put_in(latin1, b'E', &mut out);
+        assert_eq!(error_field(body(&out), b'M'), Some(&b"no \xe9"[..]));
+    }
+
+    #[test]
+    fn positions_are_left_out() {
+        let mut out = BytesMut::new();
+        let left_out = ErrorRedaction { positions: ErrorPositions::LeftOut, row: false };
+        error_without(b"SERROR\0C42703\0P17\0Mx\0Dd\0\0", left_out, &mut out);
+        assert_eq!(error_field(body(&out), b'P'), None);
+        assert_eq!(error_field(body(&out), b'M'), Some(&b"x"[..]));
+        assert_eq!(error_field(body(&out), b'D'), Some(&b"d"[..]));
+    }
+
+    #[test]
+    fn a_row_is_left_out() {
+        let mut out = BytesMut::new();
+        let left_out = ErrorRedaction { positions: ErrorPositions::At(12), row: true };
+        error_without(b"SERROR\0C23514\0P17\0DFailing row contains (7).\0\0", left_out, &mut out);
+        assert_eq!(error_field(body(&out), b'P'), Some(&b"12"[..]));
+        assert_eq!(error_field(body(&out), b'D'), Some(ROW_NOT_SHOWN));
+    }
+}
